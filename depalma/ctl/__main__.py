@@ -9,11 +9,11 @@ from depalma.ctl.main import main as run_command
 
 
 def main() -> NoReturn:
-    """Runs the command and exits with its code."""
+    """Runs the subcommand and exits with its code."""
     try:
         run_command()
     finally:
-        gc.freeze()  # spares the interpreter a search for cycles among all modules while it shuts down
+        gc.freeze()  # This saves a garbage collection over all modules while the interpreter shuts down.
 
 
 if __name__ == "__main__":

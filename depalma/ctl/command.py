@@ -1,4 +1,4 @@
-"""Click classes of `depalmactl`: commands found by name only when used, examples in every help, one way to fail."""
+"""The click classes of `depalmactl`: lazily imported subcommands, examples in every help, and uniform errors."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from depalma.ctl.render.help_screens import OptionGroups, grouped_options, write
 from depalma.ctl.render.short_help import one_screen, option_rows, screen_formatter
 from depalma.ctl.session import CliSession
 
-#: Where a command finds its arguments as they were typed (click itself forgets whether there was a `--`).
+#: The key in `ctx.meta` for a subcommand's arguments as they were typed. Click itself forgets whether there was a `--`.
 ARGUMENTS = "depalma.arguments"
-#: The settings of a command whose last arguments are another command.
+#: The click settings of a subcommand whose last arguments are a command, with options of its own.
 PASS_THROUGH = {"ignore_unknown_options": False, "allow_interspersed_args": False}
 #: These have Slurm's options and output, not ours, and are listed under `slurm`.
 SLURM_COMMANDS = ("sbatch", "squeue", "scancel", "sinfo", "sacct", "srun", "scontrol", "sacctmgr", "sshare")
 
 
 class Entry(NamedTuple):
-    """A command that is not imported yet."""
+    """A subcommand that is not imported yet, and its line in the help."""
 
     place: str  #: `module:attribute`, below `depalma.ctl`
     text: str
@@ -53,9 +53,9 @@ _SHORT_HELP = click.Option(
 
 
 class CliCommand(click.Command):
-    """A command that takes the global options too, and whose help has groups of options and examples.
+    """A subcommand that also takes the global options, and whose help has groups of options and examples.
 
-    A command with more options than fit a screen names its `main_options` for `-h`: each flag with one short line.
+    One with more options than fit a screen names its `main_options` for `-h`: each flag with one short line.
     """
 
     def __init__(
@@ -90,6 +90,7 @@ class CliCommand(click.Command):
         return one_screen(ctx, "Main options", option_rows(ctx, self.main_options), self.examples)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Records the raw arguments, and adds advice to the error if an unknown option is that of another tool."""
         ctx.meta[ARGUMENTS] = list(args)
         try:
             return super().parse_args(ctx, args)
@@ -101,9 +102,11 @@ class CliCommand(click.Command):
             raise click.UsageError(f"no such option: {error.option_name} ({advice})", ctx) from error
 
     def invoke(self, ctx: click.Context) -> Any:
+        """Replaces the names of jobs in the parameters by their ids, and runs the subcommand."""
         ctx.ensure_object(CliSession).has_started = True
         for parameter in self.params:
-            # The types of ids.py replace the names of jobs now, when the global options have chosen the cluster.
+            # The types of ids.py resolve names only here, because during parsing the global options may not have chosen
+            # the cluster yet.
             if hasattr(parameter.type, "with_ids") and ctx.params.get(name := str(parameter.name)):
                 with_ids, given = partial(parameter.type.with_ids, ctx.obj), ctx.params[name]
                 is_several = parameter.nargs < 0 or parameter.multiple
@@ -124,7 +127,7 @@ class CliCommand(click.Command):
 
 
 class SubGroup(click.Group):
-    """A group of commands such as `code`. It understands `help` and habits, and suggests names for mistyped ones."""
+    """A group of subcommands, such as `code`. It knows `help` and other tools' words, and suggests names for typos."""
 
     command_class = CliCommand
 
@@ -147,7 +150,7 @@ class SubGroup(click.Group):
         return one_screen(ctx, "Commands", list(self.summaries().items()), self.examples)
 
     def summaries(self) -> dict[str, str]:
-        """Returns the commands that the help lists, each with its line."""
+        """Returns the subcommands that the help lists, each with its one-line description."""
         return {name: _first_paragraph(found) for name, found in self.commands.items() if not found.hidden}
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -158,10 +161,12 @@ class SubGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Finds the subcommand. It also accepts `help NAME`, and the words of other tools that habits.py lists."""
         if args[0] == "help" and not ctx.resilient_parsing:
             args = [word for word in args if word not in ("help", "-h", "--help", "-a", "--all")]
             if not args:
-                click.echo(click.Group.get_help(self, ctx))  # all of it, however low the terminal is
+                # This is the full help, however few lines the terminal has.
+                click.echo(click.Group.get_help(self, ctx))
                 ctx.exit()
             args.append("--help")
         if self.get_command(ctx, args[0]) is None and not ctx.resilient_parsing:
@@ -169,7 +174,10 @@ class SubGroup(click.Group):
         return super().resolve_command(ctx, args)
 
     def _follow_habit(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Returns our words for those of another tool. Errors: click.UsageError, with advice."""
+        """Translates the subcommand of another tool, such as `get pods`, into ours, and returns the new arguments.
+
+        Errors: click.UsageError with advice, if there is no clear translation.
+        """
         known, is_root = list(self.summaries()), ctx.parent is None
         ours = habits.command_for(args, is_root=is_root, known=known)
         if ours is None:
@@ -181,7 +189,10 @@ class SubGroup(click.Group):
 
 
 class Root(SubGroup):
-    """`depalmactl` itself. It imports a command when that is used, and turns each failure into a line and a code."""
+    """`depalmactl` itself.
+
+    It imports a subcommand on first use, and turns each failure into a line and an exit code.
+    """
 
     def __init__(
         self, *args: Any, sections: Mapping[str, Mapping[str, Entry]], older: Mapping[str, Entry], **kwargs: Any
@@ -198,6 +209,7 @@ class Root(SubGroup):
         return {name: entry.text for name, entry in self._listed.items()}
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Imports and returns the subcommand of this name. An older form is hidden, and its help names the new one."""
         if cmd_name in SLURM_COMMANDS:
             from depalma.ctl.slurm.dispatch import SlurmCommand
 
@@ -244,9 +256,11 @@ class Root(SubGroup):
             formatter.write_dl([(f"{name:<10}", entry.text) for name, entry in self._sections[title].items()])
 
     def main(self, args: Sequence[str] | None = None, *main_args: Any, **extra: Any) -> Any:
+        """Runs `depalmactl`, reports any exception as an error message, and exits with the matching code."""
         arguments = list(sys.argv[1:] if args is None else args)
         extra["standalone_mode"] = False
-        # Made here and filled in by the global options, because it is still needed after click has given up.
+        # The session is created here, and not by click, because reporting an error needs it after click's context is
+        # gone. The global options fill it in.
         session = extra["obj"] = CliSession(color=not os.environ.get("NO_COLOR"))
         standard_streams.open_streams()
         try:
@@ -268,21 +282,27 @@ def command(name: str, *, examples: Sequence[str], **settings: Any) -> Callable[
 
 
 def refuse_other_options(ctx: click.Context, mode: str, *allowed: str) -> None:
-    """Refuses options that would have no effect beside the option `mode`. Errors: click.UsageError."""
+    """Refuses every option that was typed besides `mode` and the `allowed` ones, since it would have no effect.
+
+    Errors: click.UsageError.
+    """
     for flags in _typed_options(ctx):
         if not {mode, *allowed} & set(flags):
             raise click.UsageError(f"{flags[-1]} cannot be used with {mode}", ctx)
 
 
 def refuse_without(ctx: click.Context, needed: str, *dependent: str) -> None:
-    """Refuses the `dependent` options, because what they need was not given. Errors: click.UsageError."""
+    """Refuses any of the `dependent` options that was typed.
+
+    The caller has found that `needed` is missing. Errors: click.UsageError.
+    """
     for flags in _typed_options(ctx):
         if set(dependent) & set(flags):
             raise click.UsageError(f"{flags[-1]} needs {needed}", ctx)
 
 
 def _typed_options(ctx: click.Context) -> list[list[str]]:
-    """Returns the flags of each of the command's own options that is on the command line."""
+    """Returns the flags of each of the subcommand's own options that is on the command line."""
     own = (one for one in ctx.command.params if isinstance(one, click.Option) and not isinstance(one, GlobalOption))
     typed = click.core.ParameterSource.COMMANDLINE
     return [option.opts for option in own if ctx.get_parameter_source(str(option.name)) is typed]
@@ -293,6 +313,7 @@ def _first_paragraph(command: click.Command) -> str:
 
 
 def _nearest(name: str, known: Sequence[str]) -> str:
+    """Returns a hint for a mistyped subcommand: the most similar names, or else the first known ones."""
     from difflib import get_close_matches
 
     near = get_close_matches(name, known, n=2, cutoff=0.7)
@@ -302,7 +323,10 @@ def _nearest(name: str, known: Sequence[str]) -> str:
 
 
 def _wants_json(arguments: Sequence[str]) -> bool:
-    """Returns whether errors are to be JSON; works before (and without) parsing, for errors of the parser itself."""
+    """Returns whether errors are to be printed as JSON.
+
+    It scans the raw arguments for `-o`, because the error may come from the parser itself.
+    """
     wanted = os.environ.get("DEPALMA_OUTPUT", "")
     previous = ""
     for argument in arguments:

@@ -19,11 +19,12 @@ INTERRUPTED = 130
 WAIT_TIMED_OUT = 124
 OWN_FAILURE = 125
 
-#: Answers of the cluster that mean "it is not (yet) there", not "you may not".
+#: The codes of refusals which mean that something is not there yet, or is gone. They exit with FAILED, not REFUSED.
 _FAILED_CODES = frozenset({"not_finished", "no_result", "log_unavailable", "events_gone", "result_gone", "output_gone"})
 
 
-#: First words of click's own messages; others may begin with a name, whose capitals count.
+#: The first words of click's own messages, which are put in lower case. Other messages may begin with a name, whose
+#: case matters.
 _CLICK_WORDS = frozenset({"No", "Invalid", "Missing", "Option", "Got", "Could", "Value", "Unknown"})
 
 
@@ -56,7 +57,7 @@ def report(error: Exception, *, as_json: bool, passes_job_code: bool) -> int:
 
 
 def _classify(error: Exception) -> tuple[int, str]:
-    """Returns the exit code and the stable word."""
+    """Returns the exit code for an error, and the stable `code` that `-o json` reports."""
     if isinstance(error, (click.UsageError, UnicodeEncodeError)):
         return USAGE, "usage"
     if isinstance(error, Failure):
@@ -80,13 +81,14 @@ def exit_code_of(code: str) -> int:
 
 
 def _message(error: Exception) -> str:
+    """Returns the one line that the user sees for an error."""
     if isinstance(error, click.UsageError):
         return _usage_message(error)
     if isinstance(error, click.ClickException):
         return error.format_message()
     if isinstance(error, DepalmaError):
         return str(error)
-    if isinstance(error, UnicodeEncodeError):  # nothing was sent: neither the cluster nor its log can hold it
+    if isinstance(error, UnicodeEncodeError):  # Nothing was sent, because the cluster stores only valid UTF-8.
         near = os.fsencode(error.object[max(0, error.start - 20) : error.end])
         return f"{near!r}: not UTF-8; allowed: text in UTF-8"
     if isinstance(error, OSError):
@@ -97,6 +99,7 @@ def _message(error: Exception) -> str:
 
 
 def _usage_message(error: click.UsageError) -> str:
+    """Returns a usage error of click in the style of our messages, with a pointer to the subcommand's help."""
     message = error.format_message().rstrip(".")
     if message.split(" ", 1)[0] in _CLICK_WORDS:
         message = message[:1].lower() + message[1:]

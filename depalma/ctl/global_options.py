@@ -1,4 +1,4 @@
-"""The options that every command takes, before or after its name."""
+"""The options that every subcommand takes, before or after its name."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def root_options() -> list[GlobalOption]:
 
 
 def inherited_options(own: Iterable[click.Parameter]) -> list[GlobalOption]:
-    """Returns the global options for a command. A flag that is among its `own` keeps the command's meaning."""
+    """Returns the global options for a subcommand, without the flags that its `own` parameters already use."""
     taken = {flag for parameter in own for flag in parameter.opts}
     options = root_options()
     for option in options:
@@ -55,6 +55,7 @@ def inherited_options(own: Iterable[click.Parameter]) -> list[GlobalOption]:
 
 
 def _store(ctx: click.Context, option: click.Parameter, value: Any) -> None:
+    """Stores the value of a global option in the session. A job script's directives may set only `-o` and `-q`."""
     session = ctx.find_object(CliSession)
     if session is None or value is None or value is False:
         return

@@ -1,4 +1,4 @@
-"""Leads from what users of Slurm, Docker and kubectl type to our commands and options.
+"""Translates the habits of Slurm, Docker and kubectl users into our subcommands and options.
 
 A habit with one clear meaning is carried out. One that could mean several things gets advice.
 """
@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-#: Our command, and the first words that stand for it.
+#: Each of our subcommands, with the words of other tools that stand for it.
 _COMMANDS = {
     "jobs": ("ls", "list", "status", "job ls", "job list", "get jobs", "get job", "get pods", "get pod"),
     "show": ("describe", "inspect", "describe job", "describe pod", "job show", "seff", "sstat"),
@@ -27,7 +27,7 @@ _COMMANDS = {
     "group ls": ("groups", "partitions"),
     "ui": ("dashboard", "web"),
 }
-#: The same within a group of commands, such as `host`.
+#: The same within a group of subcommands, such as `host`.
 _SUBCOMMANDS = {
     "ls": ("list",),
     "show": ("describe", "inspect"),
@@ -55,7 +55,8 @@ _ADVICE = {
     "`jobs --waiting` lists waiting jobs in the order in which they start": ("sprio",),
     "`context add` saves the address of a cluster and your token": ("login", "connect"),
 }
-#: Our option, and those of other tools. They are only suggested, since their values differ: `--time 10` is minutes.
+#: Each of our options, with its names in other tools. These are only suggested, since values differ: Slurm's `--time
+#: 10` means minutes.
 _OPTIONS = {
     "--memory": ("--mem", "-m", "--mem-per-cpu"),
     "--timeout": ("--time", "-t", "--time-limit", "--walltime"),
@@ -81,7 +82,7 @@ _OPTIONS = {
     "--follow": ("-w", "--watch"),
     "-o json": ("--json", "--format"),
 }
-#: Options of other tools that are another command here, by our command.
+#: By subcommand: the options of other tools whose job is done by a different subcommand here, with the advice.
 _OPTION_ADVICE: dict[str, dict[str, tuple[str, ...]]] = {
     "run": {"`submit` starts a job in the background, and --detach a shell": ("-d",)},
     "ps": {"`jobs --all` lists all jobs": ("-a", "--all")},
@@ -91,7 +92,7 @@ _OPTION_ADVICE: dict[str, dict[str, tuple[str, ...]]] = {
 
 
 def command_for(words: Sequence[str], *, is_root: bool, known: Collection[str]) -> list[str] | None:
-    """Returns the words with our command in the place of a habit, or None if they begin with no habit."""
+    """Returns the words with another tool's subcommand replaced by ours, or None if they begin with no such habit."""
     table = _COMMANDS if is_root else _SUBCOMMANDS
     for length in (2, 1):
         typed, rest = " ".join(words[:length]), words[length:]
@@ -102,7 +103,10 @@ def command_for(words: Sequence[str], *, is_root: bool, known: Collection[str]) 
 
 
 def _for_one_item(command: str, rest: Sequence[str]) -> str:
-    """`status` and `get nodes` ask for a list, but `status 42` and `get nodes h1` for one item."""
+    """Returns the subcommand that shows one item instead of the one that lists, if `rest` names an item.
+
+    `status` and `get nodes` ask for a list, but `status 42` and `get nodes h1` ask for one item.
+    """
     if not rest or rest[0].startswith("-"):
         return command
     if command == "host ls":
@@ -113,12 +117,12 @@ def _for_one_item(command: str, rest: Sequence[str]) -> str:
 
 
 def advice_for_command(name: str) -> str | None:
-    """Returns what to use instead of a command that we do not have."""
+    """Returns what to use instead of a subcommand that `depalmactl` does not have, if that is known."""
     return next((advice for advice, habits in _ADVICE.items() if name in habits), None)
 
 
 def advice_for_option(flag: str, command: str, known: Collection[str]) -> str | None:
-    """Returns what to use instead of an option that a command does not have; `known` are those that it has."""
+    """Returns what to use instead of an option that a subcommand lacks. `known` are the options that it has."""
     for advice, habits in _OPTION_ADVICE.get(command, {}).items():
         if flag in habits:
             return advice

@@ -1,7 +1,7 @@
-"""Ends a user's session when its `depalmactl` is killed.
+"""Ends a user's interactive session when its `depalmactl` is killed.
 
 The cluster cannot tell a killed client from a laptop that resets its connections and goes to sleep, so it waits for
-both. A watchdog beside the client can tell, and frees the GPU at once.
+both to return. A watchdog process on the client's machine can tell, and frees the job's GPU at once.
 """
 
 from __future__ import annotations
@@ -17,13 +17,16 @@ from depalma.ctl.own_command import own_command
 from depalma.ctl.session import CliSession
 from depalma.model.views import ExecGranted
 
-#: Its input ends when we do.
+#: A shell that blocks on a pipe from this process, and runs its arguments when our death closes that pipe.
 _WATCHDOG = ("/bin/sh", "-c", 'read nothing; exec "$@"', "depalma-watchdog")
 
 
 @contextlib.contextmanager
 def watchdog(session: CliSession, granted: ExecGranted) -> Iterator[bool]:
-    """Has the stream hung up if this process dies meanwhile. Yields whether that is possible here."""
+    """Starts a process that hangs up the stream if this process is killed within the block.
+
+    Yields whether the watchdog could be started.
+    """
     words = own_command(session, "attach", granted.task, "--hang-up", msgspec.json.encode(granted).decode())
     quiet = subprocess.DEVNULL
     try:
@@ -41,7 +44,7 @@ def watchdog(session: CliSession, granted: ExecGranted) -> Iterator[bool]:
 
 
 def hang_up(session: CliSession, granted_json: str) -> None:
-    """Connects in place of the dead client, only to tell the host that it need not wait."""
+    """Connects to a stream in place of its dead client, only to tell the host that it need not wait for that client."""
     from depalma.client.resuming import ExecNotStarted, connected
     from depalma.streams.stream import Stream
 

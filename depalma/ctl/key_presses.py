@@ -22,14 +22,14 @@ _NAMES = {
 
 
 def key_names(typed: str) -> list[str]:
-    """Returns the keys in what a terminal has sent. Over ssh, several often arrive together."""
+    """Splits terminal input into the names of keys. Over ssh, several keys often arrive in one read."""
     return [_NAMES.get(key.replace("\x1bO", "\x1b["), key) for key in _KEY.findall(typed)]
 
 
 class KeyPresses:
-    """Within `with`, the terminal hands over each key at once and echoes none; afterwards it is as it was.
+    """A context in which the terminal delivers each key at once and without echo. Its mode is restored afterwards.
 
-    Where stdin is no terminal, and on Windows, there are no keys, and waiting for one is just waiting.
+    If stdin is not a terminal, and on Windows, no key is ever read, and `wait` only sleeps.
     """
 
     def __init__(self) -> None:
@@ -55,11 +55,11 @@ class KeyPresses:
             termios.tcsetattr(self._terminal, termios.TCSADRAIN, self._before)
 
     def wait(self, timeout_s: float) -> str:
-        """Returns the next key, or nothing after the time."""
+        """Returns the name of the next key, or "" if none is pressed within `timeout_s`."""
         if self._terminal < 0:
             time.sleep(timeout_s)
             return ""
         if not self._keys and select.select([self._terminal], [], [], timeout_s)[0]:
             typed = os.read(self._terminal, 4096).decode("utf-8", "replace")
-            self._keys = key_names(typed) or ["ctrl-c"]  # the terminal is closed
+            self._keys = key_names(typed) or ["ctrl-c"]  # An empty read means that the terminal is closed.
         return self._keys.pop(0) if self._keys else ""

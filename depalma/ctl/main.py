@@ -1,6 +1,6 @@
-"""The entry point of `depalmactl`, and the list of its commands.
+"""The entry point of `depalmactl`, and the list of its subcommands.
 
-Each command's module is imported when that command runs, so that a trivial command pays for nothing it does not use.
+A subcommand's module is imported only when that subcommand runs, which keeps the start fast.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ COMMANDS = {
         "selftest": Entry("selftest.command:selftest", "Test that this cluster survives faults"),
     },
 }
-#: Released commands that another one has taken over. They keep working, but the help does not list them.
+#: Released subcommands that another one has replaced. They keep working, but the help does not list them.
 #: The text of each entry is what to type today.
 OLDER_COMMANDS = {
     "explain": Entry("commands.why:explain", "why"),

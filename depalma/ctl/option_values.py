@@ -24,7 +24,7 @@ else:  # generic in the newest click only
 
 
 class Number(click.FloatRange):
-    """A number in a range; `nan` and `inf`, which Python reads as numbers, are none. A refusal says what is allowed."""
+    """A finite number in a range. It refuses the `nan` and `inf` that Python accepts, and says what is allowed."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         try:
@@ -56,6 +56,7 @@ class Whole(click.IntRange):
 
 
 def _range(limits: click.IntRange | click.FloatRange) -> str:
+    """Describes the allowed range for an error message, such as ` 1 to 1000`."""
     if limits.max is not None:
         return f" {limits.min} to {limits.max}"
     if limits.min is None:
@@ -64,7 +65,7 @@ def _range(limits: click.IntRange | click.FloatRange) -> str:
 
 
 def parse_gpus(text: str) -> float:
-    """Returns a number of GPUs, or a part of one. Errors: ValueError."""
+    """Parses a whole number of GPUs, or a fraction of one GPU. Errors: ValueError."""
     try:
         gpus = gpu_fractions.normal(float(text))
         gpu_fractions.parts_of(gpus)
@@ -89,7 +90,10 @@ def parse_env(entries: Sequence[str]) -> dict[str, str]:
 
 
 def parse_gang(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> int | None:
-    """Returns the size of a gang, -1 for all tasks of the job. Errors: click.BadParameter."""
+    """Parses the size of a gang.
+
+    `all` becomes -1, which stands for all tasks of the job. Errors: click.BadParameter.
+    """
     if text is None or text == ALL:
         return -1 if text else None
     if not text.isdecimal() or len(text) > 18 or not int(text):
@@ -109,7 +113,7 @@ def parse_counts(_ctx: click.Context, _parameter: click.Parameter, entries: Sequ
 
 
 class Parsed(AnyType):
-    """A click type made of a parser."""
+    """A click type that calls a parsing function, and reports its ValueError as a usage error."""
 
     def __init__(self, name: str, parse: Callable[[str], Any]) -> None:
         self.name = name

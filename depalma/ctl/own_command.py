@@ -9,17 +9,20 @@ from depalma.ctl.session import CliSession
 
 
 def own_command(session: CliSession, *words: str) -> list[str]:
-    """Returns the command line. It holds no token."""
+    """Returns the argv that runs `depalmactl WORDS` against the session's cluster. It contains no token."""
     return [sys.executable, "-P", "-m", "depalma.ctl", *_cluster_options(session), *words]
 
 
 def _cluster_options(session: CliSession) -> list[str]:
-    """Returns the options that name this cluster anywhere: an editor starts ssh without the shell's variables."""
+    """Returns the global options that select the session's cluster without the help of environment variables.
+
+    They are needed because an editor starts ssh, and thus `depalmactl`, without the variables of the user's shell.
+    """
     connection, environ = session.connection, os.environ
     if connection.origin.startswith("context "):
         options = ["--context", connection.origin.removeprefix("context ")]
         if environ.get("DEPALMA_TOKEN") and not session.context:
-            options = []  # A context that is named would bring its own token.
+            options = []  # With --context, the context's token would override DEPALMA_TOKEN.
     elif session.masters or connection.origin == "DEPALMA_MASTERS":
         options = ["--masters", ",".join(connection.masters)]
     else:

@@ -1,4 +1,4 @@
-"""The reference page of `depalmactl`, made from the commands themselves (see bin/make_cli_docs.py)."""
+"""The reference page of `depalmactl`, made from the subcommands themselves (see bin/make_cli_docs.py)."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ _OLDER = "These keep working as they were released, and each has its `--help`. T
 
 
 def markdown() -> str:
-    """Returns the whole page."""
+    """Returns the reference page as Markdown."""
     parts = [_HEAD, "## Global options", _GLOBAL, _options(cli.params)]
     for title, section in COMMANDS.items():
         parts.append(f"## {title}")
@@ -92,7 +92,7 @@ def markdown() -> str:
 
 
 def leaves() -> dict[str, click.Command]:
-    """Returns every command that does something, by its words: `jobs`, `code add`."""
+    """Returns every subcommand that is not a group, by its words, such as `jobs` or `code add`."""
     names = [name for section in COMMANDS.values() for name in section]
     return {
         " ".join(path): command
@@ -103,7 +103,7 @@ def leaves() -> dict[str, click.Command]:
 
 
 def _walk(path: Sequence[str]) -> Iterator[tuple[list[str], click.Command]]:
-    """Yields a command and those below it."""
+    """Yields the subcommand at `path` and, if it is a group, all below it, each with its words."""
     command: click.Command | None = cli
     for name in path:
         assert isinstance(command, click.Group)
@@ -116,7 +116,7 @@ def _walk(path: Sequence[str]) -> Iterator[tuple[list[str], click.Command]]:
 
 
 def _command(path: Sequence[str], command: click.Command) -> list[str]:
-    """Returns what the page says of a command. Click's own help is not used: its layout changes with its version."""
+    """Returns the Markdown blocks for one subcommand. Click's help is not used, as its layout varies by version."""
     arguments = [str(parameter.metavar) for parameter in command.params if isinstance(parameter, click.Argument)]
     kind = "COMMAND" if isinstance(command, click.Group) else "[OPTIONS]"
     usage = " ".join(["depalmactl", *path, kind, *arguments])
@@ -142,4 +142,5 @@ def _options(parameters: Sequence[click.Parameter], title: str = "Options") -> s
 
 
 def _block(lines: Sequence[str]) -> str:
+    """Returns example lines as a Markdown console block, or "" if there are none."""
     return "\n".join(["```console", *[f"$ {line}" for line in lines], "```"]) if lines else ""

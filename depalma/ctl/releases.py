@@ -12,7 +12,10 @@ from depalma.ctl.session import CliSession
 
 
 class Releases(NamedTuple):
-    """Names by release. Masters that do not answer, and hosts that never had an agent, are left out."""
+    """The names of masters and of hosts, by the release that they run.
+
+    Masters that do not answer, and hosts that never had an agent, are left out.
+    """
 
     masters: dict[str, list[str]]
     agents: dict[str, list[str]]
@@ -20,7 +23,10 @@ class Releases(NamedTuple):
 
 
 def fetch_releases(session: CliSession) -> Releases:
-    """Asks any master; it needs no leader. Errors: DepalmaError."""
+    """Returns the releases of masters and agents.
+
+    Any master can answer, even without a leader. Errors: DepalmaError.
+    """
     answer = session.run(master_routes.masters())
     hosts = session.run(host_routes.hosts(consistency="stale"))
     return Releases(

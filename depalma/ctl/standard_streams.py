@@ -15,9 +15,10 @@ from depalma.files import whole_files
 
 
 class _WaitingStream(io.RawIOBase):
-    """Waits for input and for room, also where a program that shares the pipe or terminal has made it non-blocking.
+    """Makes reads and writes block on a file descriptor that another program has made non-blocking.
 
-    Python takes "nothing yet" for the end of such input. The mode stays: the other program relies on it.
+    Python would take an empty non-blocking read for the end of the input. The descriptor's mode is not changed, because
+    the program that shares the pipe or terminal relies on it.
     """
 
     def __init__(self, raw: io.FileIO) -> None:
@@ -51,19 +52,20 @@ class _WaitingStream(io.RawIOBase):
 
 
 def unbuffered(stream: TextIO) -> BinaryIO:
-    """Returns the bytes of a stream for a thread: Python aborts at exit if a thread holds the lock of a buffer.
+    """Returns the raw binary stream below a text stream, for use in a thread.
 
-    `read` returns what is there, nothing only at the end; `write` takes all.
+    Python aborts at exit if a thread holds the lock of a buffered stream. `read` returns the available bytes, and is
+    empty only at the end of the input. `write` writes everything.
     """
     raw = getattr(stream.buffer, "raw", stream.buffer)
     return cast(BinaryIO, _WaitingStream(cast(io.FileIO, raw)))
 
 
 def open_streams() -> None:
-    """Takes what the caller has closed (`<&- >&-`) for /dev/null, waits on what is non-blocking, and escapes what the
-    locale has no character for.
+    """Makes stdin, stdout and stderr safe to use.
 
-    UTF-8 has one for everything that the cluster holds, and instead of ASCII click takes UTF-8.
+    A stream that the caller has closed (`<&- >&-`) becomes /dev/null, and a non-blocking one is wrapped so that it
+    blocks. Output escapes the characters that the locale's encoding lacks.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         stream = getattr(sys, name)
@@ -93,7 +95,10 @@ def has_unread_input() -> bool:
 
 
 def protect_stdout(warn: Callable[[str], None]) -> None:
-    """Makes the file of `> ann.token` private. The shell has created it, usually readable by everybody."""
+    """Makes stdout private if it is a file, before a secret is printed.
+
+    With `> ann.token` the shell has created that file, usually readable by everybody.
+    """
     try:
         mode = os.fstat(sys.stdout.fileno()).st_mode
     except OSError:
@@ -106,8 +111,11 @@ def protect_stdout(warn: Callable[[str], None]) -> None:
 
 
 def give_up_what_cannot_be_written() -> None:
-    """Points stdout elsewhere if nobody takes what is left: the interpreter's own flush at exit would complain and make
-    the exit code 120. Commands flush what they print, so that this has been an error already."""
+    """Redirects stdout to /dev/null if its buffered output cannot be written, as after a broken pipe.
+
+    Otherwise the interpreter's flush at exit would print an error and change the exit code to 120. Subcommands flush
+    what they print, so the failed write has been handled already.
+    """
     try:
         sys.stdout.flush()
     except OSError:
@@ -115,17 +123,19 @@ def give_up_what_cannot_be_written() -> None:
 
 
 def _lacks_characters(encoding: str) -> bool:
+    """Returns whether an encoding may fail on the cluster's texts. ASCII does not count, as click uses UTF-8 for it."""
     return codecs.lookup(encoding).name not in ("utf-8", "ascii")
 
 
 def _is_nonblocking(stream: TextIO) -> bool:
     try:
         return os.name == "posix" and not os.get_blocking(stream.fileno())
-    except OSError:  # it is no file
+    except OSError:  # The stream has no file descriptor.
         return False
 
 
 def _waiting(stream: io.TextIOWrapper) -> TextIO:
+    """Returns a blocking replacement for a non-blocking text stream, with the same encoding and buffering."""
     raw = cast(io.RawIOBase, unbuffered(stream))
     buffer = io.BufferedWriter(raw) if stream.writable() else io.BufferedReader(raw)
     by_line = stream.line_buffering or stream.write_through

@@ -1,4 +1,4 @@
-"""Points in time as option values: `2026-11-27T03:00`, `03:00`, `+2h`; of the past, `2d`."""
+"""Points in time as option values: `2026-11-27T03:00`, `03:00`, `+2h`, or `2d` for two days ago."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Methods of both clients about masters and code, and plain requests."""
+"""Methods of both clients about masters and the code log, and raw requests."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ class CodeVersion(Struct, frozen=True):
     name: str
     digest: str
     acknowledged: tuple[str, ...]
-    missing: tuple[str, ...]  #: live hosts that did not acknowledge in time
-    lagging: dict[str, str] = {}  #: hosts that are marked as behind it, with the reason
+    missing: tuple[str, ...]  #: live hosts that did not acknowledge the entry in time
+    lagging: dict[str, str] = {}  #: hosts that are marked as lagging behind the entry, with the reason
     failed: dict[str, int] = {}  #: hosts where the command failed, with the exit code
 
 
@@ -103,7 +103,10 @@ class ClusterMethods:
 def packed_code(
     path: str | os.PathLike[str], name: str | None, requirements: str | os.PathLike[str] | None
 ) -> tuple[str, str, bytes, bytes]:
-    """Returns name, kind, archive and requirements for `add_code`. Errors: ArchiveError, BadRequirements."""
+    """Packs code for `add_code`.
+
+    Returns its name, its kind, its archive, and its checked requirements. Errors: ArchiveError, BadRequirements.
+    """
     from depalma.files.archive import pack
     from depalma.model.requirements import as_sent, check
 
@@ -114,8 +117,10 @@ def packed_code(
 
 
 def add_code(name: str, kind: str, archive: bytes, requirements: bytes, timeout_s: float) -> ApiCall[CodeVersion]:
-    """Appends to the code log and waits until every live host has the entry, at most `timeout_s`; `missing` names the
-    hosts that do not have it by then."""
+    """Appends an entry to the code log, and waits at most `timeout_s` until every live host has it.
+
+    `missing` in the result names the hosts that do not have the entry by then.
+    """
     from depalma.client import code_log  # loads the hash library
 
     index = yield from code_log.add(name, kind, archive, requirements)
@@ -123,6 +128,10 @@ def add_code(name: str, kind: str, archive: bytes, requirements: bytes, timeout_
 
 
 def _acknowledged(index: int, timeout_s: float) -> ApiCall[CodeVersion]:
+    """Waits until each live host has acknowledged an entry of the code log or failed at it, at most `timeout_s`.
+
+    The wait is split into short long polls, so that a frozen master is noticed.
+    """
     deadline = time.monotonic() + timeout_s
     while True:
         slice_s = max(0.0, min(SLICE_S, deadline - time.monotonic()))

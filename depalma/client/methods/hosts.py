@@ -21,7 +21,7 @@ from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 
 
 class HostOptions(TypedDict, total=False):
-    """Settings of a host. One that is not given keeps its value, or has its default if the host is new."""
+    """Settings of a host. A setting that is not given keeps its value, or has its default if the host is new."""
 
     groups: Sequence[str]
     labels: Mapping[str, str | None]  #: set one by one; None removes one (of a host that exists)
@@ -33,7 +33,7 @@ class HostOptions(TypedDict, total=False):
 
 
 def all_gpus(*, host: str | None = None, model: str | None = None, state: str | None = None) -> ApiCall[list[GpuView]]:
-    """Returns the GPUs of all pages."""
+    """Returns all GPUs that match the filters, as structs."""
     return [decoded(gpu, GpuView) for gpu in (yield from gpu_routes.gpus(host=host, model=model, state=state))]
 
 
@@ -150,6 +150,7 @@ class HostMethods:
 
 
 def _checked(options: HostOptions) -> dict[str, Any]:
+    """Returns the options as fields of a request, after checking that `groups` is a list of strings."""
     checked: dict[str, Any] = dict(options)
     if "groups" in checked:
         checked["groups"] = texts("groups", checked["groups"])

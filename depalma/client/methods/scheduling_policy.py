@@ -1,4 +1,4 @@
-"""Methods of both clients about the order of jobs: limits, quotas, shares and ageing."""
+"""Methods of both clients about the scheduling policy: limits, quotas, shares and ageing."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ class SchedulingPolicyMethods:
 
     @api_method
     def set_order(self, *, half_life_s: float | None = None, age_s: float | None = None) -> ApiCall[None]:
-        """Changes how fast past usage decays, and after how long without a task a priority gets one (0: never).
+        """Changes how fast past usage decays, and how long a low priority waits until it may start one task.
 
-        What is None stays. Errors: Rejected.
+        An `age_s` of 0 turns ageing off. An argument that is None keeps its value. Errors: Rejected.
         """
         yield from policy_routes.change(half_life_s=half_life_s, age_s=age_s)
 
@@ -58,7 +58,10 @@ class SchedulingPolicyMethods:
 
     @api_method
     def set_share(self, user: str, weight: float) -> ApiCall[None]:
-        """Sets a user's weight: within a priority, users get slots in proportion to theirs. Errors: Rejected."""
+        """Sets a user's weight.
+
+        Within one priority, users get slots in proportion to their weights. Errors: Rejected.
+        """
         yield from policy_routes.set_share(user, weight)
 
     @api_method

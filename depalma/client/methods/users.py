@@ -15,7 +15,7 @@ from depalma.model.users import VALID_S, AuditView, Identity, NewToken, UserRemo
 
 
 class UsersMethods:
-    """Who may do what, and who did it."""
+    """Users and their permissions, the pausing of workstations, and the audit log."""
 
     @api_method
     def whoami(self) -> ApiCall[Identity]:
@@ -38,13 +38,16 @@ class UsersMethods:
     def set_user(
         self, name: str, *, role: str | None = None, submits_for: Sequence[str] | None = None
     ) -> ApiCall[UserView]:
-        """Changes what is given, for all tokens of the user at once."""
+        """Changes the given permissions of a user, for all tokens of that user at once."""
         names = None if submits_for is None else texts("submits_for", submits_for)
         return decoded((yield from user_routes.change(name, role, names)), UserView)
 
     @api_method
     def remove_user(self, name: str) -> ApiCall[UserRemoval]:
-        """Removes a user with all tokens and schedules; returns those schedules, and their jobs, which go on."""
+        """Removes a user with the user's tokens and schedules.
+
+        Returns those schedules, and the jobs, which continue.
+        """
         return decoded((yield from user_routes.remove(name)), UserRemoval)
 
     @api_method
@@ -54,7 +57,7 @@ class UsersMethods:
 
     @api_method
     def revoke_tokens(self, name: str, token_id: str | None = None) -> ApiCall[list[str]]:
-        """Ends one token of a user, or all, with their open streams and shells; returns the ids."""
+        """Revokes one token of a user, or all, and closes their open streams and shells. Returns the tokens' ids."""
         return (yield from user_routes.revoke_tokens(name, token_id))
 
     @api_method
@@ -78,7 +81,7 @@ class UsersMethods:
     ) -> ApiCall[list[AuditView]]:
         """Returns who changed what from `since` on and before `until` (seconds since the epoch), oldest first.
 
-        `action` is the beginning of one, such as `host.`. If entries may be missing, a warning is logged.
+        `action` is a prefix of the actions, such as `host.`. If entries may be missing, a warning is logged.
         """
         filters = {"since": since, "until": until, "person": person, "action": action}
         pages = [(yield from user_routes.audit_page(filters, None))]

@@ -14,7 +14,7 @@ from depalma.model.views import WebhookSaved
 
 
 class WebhookOptions(TypedDict, total=False):
-    """Settings of a webhook. One that is not given keeps its value, or has its default if the webhook is new."""
+    """Settings of a webhook. A setting that is not given keeps its value, or has its default in a new webhook."""
 
     kinds: Sequence[str]  #: of events: `job.finished` (the default), `task.*`, `*`
     jobs: Sequence[int]  #: only events of these jobs; empty = of any
@@ -67,6 +67,7 @@ class WebhookMethods:
 
 
 def _checked(options: WebhookOptions) -> dict[str, Any]:
+    """Returns the options as fields of a request, after checking that the lists of names are lists of strings."""
     checked: dict[str, Any] = dict(options)
     for key in ("kinds", "tags", "users"):
         if key in checked:

@@ -1,4 +1,4 @@
-"""What the commands of a restore, and later `doctor`, say about the data that hosts have from before it."""
+"""What the subcommands that restore, and later `doctor`, say about the data that hosts have from before a restore."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ _ROOM_ADVICE = "; no command frees held blobs, so remove other data, or raise ma
 
 
 def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
-    """Says what to expect of the hosts. `only_on_hosts` names the data sets and jobs whose data the backup lacks."""
+    """Tells the user what a restore means for the hosts and their data.
+
+    `only_on_hosts` names the data sets and jobs whose data the backup lacks.
+    """
     if only_on_hosts:
         session.warn(
             f"the backup does not hold the data of {listed(only_on_hosts, limit=_MOST_NAMED)}; "
@@ -32,7 +35,11 @@ def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
 
 
 def hold_findings(held: HeldDataJson | None, *, lacks_room: bool) -> Iterator[Finding]:
-    """Yields findings about the data that is held after a restore, and about when that hold ends."""
+    """Yields findings about the data that is kept from deletion for some days after a restore.
+
+    That data may be newer than the backup. `lacks_room` says that tasks wait for room in the store, which makes the
+    held data worth a warning.
+    """
     if held is None:
         return
     until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"

@@ -21,7 +21,7 @@ from depalma.ctl.time_options import PAST
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AuditViewJson
 
-#: The columns of the export: a promise. New ones come at the end.
+#: The columns of the CSV export. Scripts rely on their order, so new ones go at the end.
 _CSV_COLUMNS = ("index", "at", "person", "proven", "token", "address", "action", "target", "detail")
 _COLUMNS: Sequence[Column[AuditViewJson]] = (
     Column("INDEX", lambda row: row["index"], right=True, wide=True),
@@ -54,7 +54,10 @@ def audit(session: CliSession, /, **filters: Any) -> None:
 
 
 def show_audit_log(session: CliSession, filters: Mapping[str, object], last: int | None = None) -> None:
-    """Prints the entries that match, or the last ones of them."""
+    """Prints the entries of the audit log that match the filters, or only the `last` of them.
+
+    CSV and JSON lines are printed page by page, so a long log need not fit into memory.
+    """
     pages: Iterable[Iterable[AuditViewJson]] = _pages(session, filters)
     if last is not None:
         pages = [deque(chain.from_iterable(pages), maxlen=last)]
@@ -69,6 +72,7 @@ def show_audit_log(session: CliSession, filters: Mapping[str, object], last: int
 
 
 def _pages(session: CliSession, filters: Mapping[str, object]) -> Iterator[list[AuditViewJson]]:
+    """Yields the matching entries page by page, and finally warns of any reason why entries may be missing."""
     after: int | None = 0
     notes: list[str] = []
     while after is not None:
@@ -81,5 +85,6 @@ def _pages(session: CliSession, filters: Mapping[str, object]) -> Iterator[list[
 
 
 def _cells(row: AuditViewJson) -> list[object]:
+    """Returns an entry of the audit log as the cells of a CSV row."""
     cells = {**row, "at": time_cell(row["at"]), "proven": "yes" if row["proven"] else "no"}
     return [cells[name] for name in _CSV_COLUMNS]

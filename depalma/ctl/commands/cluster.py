@@ -80,7 +80,7 @@ def init(session: CliSession, file: Path, renew: bool, new_ca: bool, drop_old_ca
     elif renew:
         steps = secret_files.renew(directory, wanted.cluster, ids, addresses)
     else:
-        # Between machines the API speaks TLS from the first day on, unless the file says otherwise.
+        # A cluster that spans machines uses TLS on its API from the start, unless the cluster file says otherwise.
         networked = not all(_is_loopback(address) for address in addresses.values())
         steps = secret_files.prepare(directory, wanted.cluster, ids, addresses=addresses, api_tls=networked)
     secret_files.sync(directory)
@@ -94,6 +94,7 @@ def _is_loopback(address: str) -> bool:
 
 
 def _tell(session: CliSession, directory: Path, steps: list[FileChange]) -> None:
+    """Prints what was done with each file of secrets, and warns of those that have a problem."""
     session.narrate(f"{directory}:")
     rows: list[dict[str, Any]] = [
         {"file": step.file, "action": step.action, "expires_at": step.expires_at} for step in steps
@@ -105,6 +106,7 @@ def _tell(session: CliSession, directory: Path, steps: list[FileChange]) -> None
 
 
 def _advise(session: CliSession, file: Path, *, made: bool, new_ca: bool, speaks_tls: bool) -> None:
+    """Prints the remaining steps of replacing the CA, or else which of the new files each machine needs."""
     if new_ca:
         session.narrate("Next, when every master has the new ca.crt:")
         session.narrate(f"  depalmactl cluster init -f {file} --renew")

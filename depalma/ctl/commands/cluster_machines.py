@@ -156,7 +156,7 @@ def status(session: CliSession, file: Path, ssh_config: Path | None) -> None:
 
 @contextmanager
 def deployment_of(session: CliSession, file: Path, ssh_config: Path | None, **settings: Any) -> Iterator[Deployment]:
-    """Yields the machines of a cluster file; `settings` are fields of `Options`."""
+    """Yields the `Deployment` of a cluster file, and closes its ssh connections. `settings` are fields of `Options`."""
     from depalma.deploy.cluster import Deployment, Options
 
     words = ("-F", str(ssh_config.absolute())) if ssh_config else ()
@@ -165,11 +165,12 @@ def deployment_of(session: CliSession, file: Path, ssh_config: Path | None, **se
 
 
 def show_machines(session: CliSession, outcomes: list[MachineOutcome], *, install: str = "installed") -> None:
-    """Prints a row for each machine."""
+    """Prints a row for each machine. `install` is the word for a machine on which the release is newly installed."""
     show_rows(session, [_row(outcome, install) for outcome in outcomes], _COLUMNS, key="machine")
 
 
 def _row(outcome: MachineOutcome, install: str) -> dict[str, Any]:
+    """Returns a machine's outcome as the row that the table shows and `-o json` prints."""
     daemons = [
         {
             "role": report.role,
@@ -197,6 +198,7 @@ def _row(outcome: MachineOutcome, install: str) -> dict[str, Any]:
 
 
 def _daemons(row: Row) -> str:
+    """Returns the DAEMONS cell of a machine's row, such as `installed, m1 started, h1 running`."""
     parts = [row["release"]] if row["release"] else []
     for daemon in row["daemons"]:
         word = daemon["action"] or ("running" if daemon["running"] else "stopped")
@@ -208,6 +210,7 @@ def _daemons(row: Row) -> str:
 
 
 def _sum_up(session: CliSession, outcomes: list[MachineOutcome], what: str) -> None:
+    """Prints one line with the number of machines, those that failed, and `what` was done."""
     failed = [outcome.machine for outcome in outcomes if outcome.failed]
     count = f"{len(outcomes)} machine{'' if len(outcomes) == 1 else 's'}"
     parts = [count, f"{len(failed)} failed: {', '.join(failed)}" if failed else "none failed", what]
@@ -215,5 +218,6 @@ def _sum_up(session: CliSession, outcomes: list[MachineOutcome], what: str) -> N
 
 
 def _end(outcomes: list[MachineOutcome], problem: bool = False) -> None:
+    """Exits with code 1 if a machine has failed, or if the cluster as a whole has a `problem`."""
     if problem or any(outcome.failed for outcome in outcomes):
         raise click.exceptions.Exit(FAILED)

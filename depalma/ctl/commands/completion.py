@@ -1,4 +1,4 @@
-"""`completion`: Tab in the shell, for commands, options and job ids."""
+"""`completion`: Tab completion in the shell, for subcommands, options and job ids."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def completion(ctx: click.Context, shell: str) -> None:
     assert session is not None
     assert made is not None
     script = made(ctx.find_root().command, {}, "depalmactl", "_DEPALMACTL_COMPLETE")
-    # bash's generator runs bash to learn its version; its text alone is what is wanted here.
+    # Click's `source()` would run bash to check its version, so the template is filled in directly.
     source = script.source_template % script.source_vars()
     if session.structured:
         show_value(session, {"shell": shell, "script": source}, [], key="shell")

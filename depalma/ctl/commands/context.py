@@ -108,6 +108,7 @@ def context_ls(session: CliSession) -> None:
 
 
 def _rows() -> list[dict[str, Any]]:
+    """Returns a row for each saved context, sorted by name."""
     from depalma.client import context_file
 
     known = context_file.load()
@@ -124,6 +125,7 @@ def _rows() -> list[dict[str, Any]]:
 
 
 def _show_changed(session: CliSession, name: str, text: str) -> None:
+    """Reports a changed or removed context: its row for programs, or `text` for humans."""
     if session.structured:
         row = next((row for row in _rows() if row["name"] == name), {"name": name, "removed": True})
         show_value(session, row, [], key="name")

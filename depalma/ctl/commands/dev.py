@@ -25,7 +25,8 @@ from depalma.errors import ConfigError
 if TYPE_CHECKING:
     from depalma.local import LocalCluster
 
-#: In the cluster's directory: the context that was current before `--detach`, to be current again after `--stop`.
+#: A file in the cluster's directory. It names the context that was current before `--detach`, which `--stop` makes
+#: current again.
 _PREVIOUS = "previous-context"
 
 
@@ -101,7 +102,7 @@ def dev(
 
 
 def _adopt_earlier_hosts(session: CliSession, cluster: LocalCluster, slots: int | None) -> None:
-    """Applies --slots to the hosts of an earlier start, and names those that are left out this time.
+    """Applies --slots to the hosts of an earlier start, and names those hosts that are not started this time.
 
     The masters read a host from the cluster file only once, so a new number in that file would have no effect.
     """
@@ -127,9 +128,10 @@ def context_name(directory: Path) -> str:
 
 
 def _directory_of_context(session: CliSession) -> Path | None:
-    """Returns the directory of the cluster that other commands would use, if `dev` has started it.
+    """Returns the directory of the selected context's cluster if `dev` has started that cluster, and otherwise None.
 
-    Without --context, a cluster in the default directory comes first: released scripts stop that one.
+    Without --context, it also returns None if the default cluster has a context, because existing scripts expect a
+    plain `dev --stop` to stop that one.
     """
     from depalma.client import context_file
 
@@ -160,7 +162,7 @@ def _stop(session: CliSession, directory: Path) -> None:
 
 
 def _attend(session: CliSession, cluster: LocalCluster) -> None:
-    """Stays until somebody ends it."""
+    """Blocks until the user ends the cluster. A terminal shows the live view of `top` meanwhile."""
     if session.structured or not sys.stdout.isatty():
         with suppress(KeyboardInterrupt), plain_ctrl_c():
             threading.Event().wait()
@@ -174,6 +176,7 @@ def _attend(session: CliSession, cluster: LocalCluster) -> None:
 
 
 def _tell(session: CliSession, cluster: LocalCluster, directory: Path, name: str, *, detached: bool) -> None:
+    """Prints how to reach the new cluster, and which subcommands to try next."""
     hosts = [entry.id for entry in cluster.processes if entry.role == "agent"]
     value: dict[str, Any] = {
         "dir": str(directory),
@@ -203,7 +206,7 @@ def _tell(session: CliSession, cluster: LocalCluster, directory: Path, name: str
 
 @contextmanager
 def _orderly_termination() -> Iterator[None]:
-    """SIGTERM is Ctrl-C: the cluster is stopped before this process ends."""
+    """Turns SIGTERM into KeyboardInterrupt, so that the cluster is stopped before this process exits."""
 
     def interrupt(_number: int, _frame: FrameType | None) -> None:
         raise KeyboardInterrupt
@@ -219,6 +222,7 @@ def _orderly_termination() -> Iterator[None]:
 
 
 def _add_context(name: str, cluster: LocalCluster, directory: Path, *, use: bool) -> None:
+    """Saves the cluster as a context. If it replaces the current one, that is noted for `_remove_context`."""
     from depalma.client import context_file
 
     known = context_file.load()
@@ -229,7 +233,7 @@ def _add_context(name: str, cluster: LocalCluster, directory: Path, *, use: bool
 
 
 def _remove_context(name: str, directory: Path) -> None:
-    """Removes it if it is still this cluster's, and makes the one before it current again."""
+    """Removes the context if it still points to this cluster, and makes the previous context current again."""
     from depalma.client import context_file
 
     previous = directory / _PREVIOUS
@@ -242,6 +246,6 @@ def _remove_context(name: str, directory: Path) -> None:
     was_current = known.current == name
     known = known.removing(name)
     if was_current and before:
-        with suppress(ConfigError):  # it was removed meanwhile
+        with suppress(ConfigError):  # The previous context may have been removed meanwhile.
             known = known.using(before)
     context_file.save(known)

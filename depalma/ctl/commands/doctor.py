@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from depalma.security.trust import Trust
 
 _PROBE_S = 2.0
-#: Dates in answers have a resolution of one second.
+#: A larger clock skew is reported. The `Date` header has a resolution of only one second.
 _SKEW_S = 3.0
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")
 _OWN_ACCOUNT = (
@@ -69,6 +69,7 @@ def doctor(session: CliSession) -> None:
 
 
 def _findings(session: CliSession) -> Iterator[Finding]:
+    """Runs all checks in order. It stops early if no cluster is configured, or if no master answers."""
     try:
         connection = session.connection
     except DepalmaError as error:
@@ -93,6 +94,7 @@ def _findings(session: CliSession) -> Iterator[Finding]:
 
 
 def _guarded(check: str, probe: Callable[[CliSession], Iterator[Finding]], session: CliSession) -> Iterator[Finding]:
+    """Yields the findings of one check, and turns its error into a failed finding, so that the other checks run."""
     try:
         yield from probe(session)
     except DepalmaError as error:
@@ -100,7 +102,7 @@ def _guarded(check: str, probe: Callable[[CliSession], Iterator[Finding]], sessi
 
 
 def _master(url: str, trust: Trust | None) -> Finding:
-    """Asks one master alone whether it answers, and whether it is ready."""
+    """Checks that one master answers, is ready, and has the same time as this machine. It does not fail over."""
     from depalma.client.http.connections import HttpConnection
 
     connection = HttpConnection.to(url, trust, timeout_s=_PROBE_S)
@@ -121,12 +123,14 @@ def _master(url: str, trust: Trust | None) -> Finding:
 
 
 def _skew(date: str | None) -> float | None:
+    """Returns by how many seconds the `Date` header of an answer is ahead of this machine's clock."""
     if not date:
         return None
     return parsedate_to_datetime(date).timestamp() - time.time()
 
 
 def _detail(body: bytes) -> str:
+    """Returns why a master is not ready, given its answer, or the start of that answer if it is not JSON."""
     try:
         return str(json.loads(body).get("detail", ""))
     except (ValueError, AttributeError):
@@ -134,6 +138,7 @@ def _detail(body: bytes) -> str:
 
 
 def _leader(session: CliSession) -> Iterator[Finding]:
+    """Yields who leads, how many more masters may fail without losing the majority, and the state of the backups."""
     masters = session.run(master_routes.masters())["masters"]
     leaders = [master["id"] for master in masters if master["role"] == "leader"]
     yield Finding(
@@ -147,6 +152,7 @@ def _leader(session: CliSession) -> Iterator[Finding]:
 
 
 def _versions(session: CliSession) -> Iterator[Finding]:
+    """Yields whether all masters and agents run this program's release, with its features switched on."""
     releases = fetch_releases(session)
     if {*releases.masters, *releases.agents} != {__version__}:
         who = f"masters {in_words(releases.masters)}; agents {in_words(releases.agents)}; this program {__version__}"
@@ -158,10 +164,12 @@ def _versions(session: CliSession) -> Iterator[Finding]:
 
 
 def _hosts(session: CliSession) -> Iterator[Finding]:
+    """Yields how many hosts are up, their health problems, and whether they can run images and isolate users."""
     from depalma.model.health import failed_check
 
     hosts = session.run(host_routes.hosts())
-    # After a restart of all masters, the state calls hosts up that no leader has heard since.
+    # After a restart of all masters, the replicated state still lists hosts as up that the leader has not heard from
+    # yet.
     unheard = [host["name"] for host in hosts if host["state"] == "up" and host.get("last_seen_s") is None]
     up = [host for host in hosts if host["state"] == "up" and host.get("last_seen_s") is not None]
     if not hosts:
@@ -196,8 +204,11 @@ def _has_users(session: CliSession) -> bool:
 
 
 def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local: bool) -> Iterator[Finding]:
-    """Judges the accounts of agents, and their sandboxes. As long as all hold the one token, there is nobody to keep
-    apart, and nothing fails; `is_local`: the whole cluster is on this machine."""
+    """Yields findings about the accounts under which agents run, and about how their sandboxes isolate users.
+
+    Without personal users (`has_people`), everybody shares one token and nobody has to be isolated, so problems are
+    only warnings. If the whole cluster is also on this machine (`is_local`), nothing is reported.
+    """
     from depalma.model.isolation import Isolation
 
     if is_local and not has_people:
@@ -226,6 +237,7 @@ def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local:
 
 
 def _code(session: CliSession) -> Iterator[Finding]:
+    """Yields the index of the code log, and the hosts that lag behind it."""
     status = session.run(code_routes.status())
     lagging = [row["host"] for row in status["hosts"] if row["lag"]]
     detail = f"the log is at {status['index']}"

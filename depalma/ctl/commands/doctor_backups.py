@@ -10,7 +10,7 @@ from depalma.ctl.render.text_format import duration, listed
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import MasterViewJson
 
-#: A backup is late when it has missed two turns, and this much time for saving it.
+#: A backup is late when it is older than two intervals plus this allowance for saving it.
 _SPARE_S = 600.0
 
 
@@ -23,7 +23,10 @@ class _Place(NamedTuple):
 
 
 def backup_findings(masters: list[MasterViewJson]) -> Iterator[tuple[str, str, str]]:
-    """Yields status, check and detail; nothing of masters that are unreachable or too old to save backups."""
+    """Yields status, check and detail for the masters' backups and for their copies.
+
+    Masters that are unreachable, or too old to save backups, are left out.
+    """
     known = {master["id"]: backup for master in masters if (backup := master.get("backup"))}
     if off := [name for name, backup in known.items() if not backup["every_s"]]:
         yield "warn", "backup", f"{listed(off)}: no snapshots are saved; set settings.backup_every_s"
@@ -39,6 +42,7 @@ def backup_findings(masters: list[MasterViewJson]) -> Iterator[tuple[str, str, s
 
 
 def _of_place(check: str, backups: dict[str, _Place], remark: str) -> Iterator[tuple[str, str, str]]:
+    """Yields the age of the newest backup that any master has in one place, and each problem with that place."""
     ages = [(age_s, name) for name, backup in backups.items() if (age_s := backup.age_s) is not None]
     problems: dict[str, list[str]] = {}
     for name, backup in backups.items():

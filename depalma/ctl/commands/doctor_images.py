@@ -12,7 +12,8 @@ from depalma.model.isolation import Isolation
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson
 
-#: The settings of Ubuntu, of Debian and of all kernels. `sysctl -e` skips those that a kernel lacks.
+#: The sysctl settings that allow user namespaces on Ubuntu, on Debian and on any kernel. `sysctl -e` skips those that a
+#: kernel lacks.
 _SETTINGS = (
     "kernel.apparmor_restrict_unprivileged_userns=0 kernel.unprivileged_userns_clone=1 user.max_user_namespaces=65536"
 )
@@ -20,7 +21,7 @@ _STEP = f"printf '%s\\n' {_SETTINGS} | sudo tee /etc/sysctl.d/99-depalma.conf | 
 
 
 def image_findings(hosts: list[HostViewJson]) -> Iterator[Finding]:
-    """Names the hosts that deny user namespaces, and the step that allows them."""
+    """Yields a warning that names the hosts which deny user namespaces, with the shell line that allows them."""
     names = [host["name"] for host in hosts if Isolation.of(host["limits"] or "").denies_namespaces]
     if names:
         problem = f"{listed(names, limit=10)}: user namespaces are denied, so jobs with --image do not run there"

@@ -1,4 +1,4 @@
-"""What `doctor` says about large data."""
+"""What `doctor` says about the store: its room, its quotas, and the copies of blobs."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 _MOST_NAMED = 10
 _MOST_USERS = 3
-#: A budget is nearly full, or full, when less than this part of it is left.
+#: A budget is nearly full, or full, when less than this fraction of it is free.
 _NEARLY_FULL, _FULL = 0.2, 0.05
-#: The masters are late if they have not caught up for this long.
+#: `doctor` warns if the masters have been fetching their backlog of blobs from hosts for this long.
 _LATE_S = 600.0
 
 
@@ -54,7 +54,14 @@ def room_findings(storage: StorageViewJson) -> Iterator[Finding]:
 
 
 def _only_on_hosts(storage: StorageViewJson) -> Iterator[Finding]:
+    """Yields findings about the blobs that no master has, and that are therefore in no automatic backup.
+
+    Some of them stay on hosts for good. The others are the backlog that the masters are still fetching, which is worth
+    a warning only when it is old.
+    """
+
     def described(number: int, *, awaits_masters: bool) -> str:
+        """Returns a count of blobs, with the data sets and jobs that own the largest ones."""
         largest = [
             blob for blob in storage.get("only_on_hosts", ()) if blob.get("awaits_masters", False) == awaits_masters
         ]
@@ -78,6 +85,11 @@ def _only_on_hosts(storage: StorageViewJson) -> Iterator[Finding]:
 
 
 def _of_budgets(storage: StorageViewJson) -> Finding:
+    """Returns how full the disk budgets of the masters and hosts are.
+
+    The store is full when the masters are full and too few hosts have room for the copies of a blob. That is a failure
+    only if no old results can be evicted.
+    """
     used_bytes, budget_bytes = storage["master_bytes"], storage["master_budget_bytes"]
     room_bytes = storage.get("master_room_bytes")
     if room_bytes is None:  # Masters before 0.5 do not report it.
@@ -85,7 +97,7 @@ def _of_budgets(storage: StorageViewJson) -> Finding:
     detail = f"the masters use {size(used_bytes)} of {size(budget_bytes)}"
     if room_bytes < budget_bytes - used_bytes:
         detail += f", and the leader's disk has room for {size(room_bytes)}"
-    # A host's free part of its budget. Agents before 0.5 do not report their budget.
+    # The free fraction of each host's budget. Agents before 0.5 do not report their budget.
     free = {
         host["name"]: host["room_bytes"] / max(1, host.get("budget_bytes") or host["kept_bytes"] + host["room_bytes"])
         for host in storage["hosts"]
@@ -109,6 +121,7 @@ def _of_budgets(storage: StorageViewJson) -> Finding:
 
 
 def _too_few_copies(blob: HostedBlobJson, wanted: int) -> Finding:
+    """Returns the finding for a blob with fewer than `wanted` copies. It fails if no host has a durable copy."""
     owners = [f"data set {name}" for name in blob["data_sets"]] + [f"job {job}" for job in blob["jobs"]]
     what = f"blob {blob['id']} of {listed(owners, limit=3) or 'the code log or a schedule'}"
     if not blob["hosts"]:

@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import MasterCertificateJson, TrustViewJson
 
 _DAY_S = 86_400.0
-#: A master renews with eleven months left: one that has less than this could not.
+#: A master renews its certificate when eleven months are left. If less than this is left, the renewal has failed.
 _OVERDUE_S = 300 * _DAY_S
 _ROTATE = "depalmactl cluster rotate -f FILE"
 
 
 def trust_findings(session: CliSession) -> Iterator[Finding]:
-    """Asks the leader; one of an older release has nothing to say."""
+    """Yields the findings about certificates and identities, or none if the leader is too old to report them."""
     try:
         yield from findings_of(session.run(trust_routes.trust()), time.time())
     except Rejected as error:
@@ -53,6 +53,7 @@ def findings_of(view: TrustViewJson, now: float) -> Iterator[Finding]:
 
 
 def _certificates(masters: list[MasterCertificateJson], now: float) -> Iterator[Finding]:
+    """Yields a finding for each master whose certificate is not renewed, and one if an old CA is still trusted."""
     found = []
     for master in masters:
         left_s = master["expires_at"] - now

@@ -60,7 +60,10 @@ def first_gpus(session: CliSession, consistency: str | None = None) -> GpuPageJs
 
 
 def gpu_findings(session: CliSession) -> Iterator[Finding]:
-    """Yields whether GPUs are hidden from tasks that did not ask for them, if the cluster has any."""
+    """Yields whether GPUs are hidden from tasks that ask for none, and which hosts have a slow GPU driver.
+
+    A cluster without GPUs yields nothing.
+    """
     page = session.run(gpu_routes.first_page())
     if not page or not page["total"]:
         return

@@ -26,11 +26,12 @@ __all__ = ["group", "host", "host_invite", "pause", "unpause"]
 
 host.add_command(host_revoke)
 
-#: One blocking read; waiting goes on with another one.
+#: The length of one long poll. A longer wait is made of several.
 _SLICE_S = 5.0
 
 
 def _labels(_ctx: click.Context, _parameter: click.Parameter, entries: Sequence[str]) -> dict[str, str]:
+    """Parses the `KEY=VALUE` entries of --label. Errors: click.BadParameter."""
     labels = {}
     for entry in entries:
         key, equals, value = entry.partition("=")
@@ -266,7 +267,10 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
 
 
 def _drained(session: CliSession, name: str, view: HostViewJson) -> HostViewJson:
-    """Waits until the host is drained. Errors: Failure if the drain was taken back, or may have left data behind."""
+    """Waits until the host is drained, and returns its last view.
+
+    Errors: Failure if somebody has cancelled the drain, or if the host has data that no other machine has.
+    """
     from depalma.model.health import DATA_LEFT
 
     told = ""
@@ -275,7 +279,7 @@ def _drained(session: CliSession, name: str, view: HostViewJson) -> HostViewJson
         if view["state"] == "up":
             raise failures.Failure(f"host {name} is up again: somebody has ended the drain", code="undrained")
         if view["state"] == "draining" and not view["running"] and view["reason"] != told:
-            told = view["reason"]  # its data is being copied to other hosts
+            told = view["reason"]  # No task is left, but the host's data is still being copied to others.
             session.narrate(clean(f"host {name}: {told}"))
     for problem in view.get("problems", ()):
         if problem["check"] == DATA_LEFT:
@@ -315,6 +319,7 @@ _GROUP = click.argument("name", metavar="GROUP")
 
 
 def _show_group(session: CliSession, name: str, answer: GroupChangedJson) -> None:
+    """Prints the changed group for programs, and one line with its hosts for humans."""
     if session.structured or session.output == "name":
         show_value(session, {"name": name, **answer}, [], key="name")
     session.narrate(f"group {clean(name)}: {clean(listed(answer['hosts'], limit=20)) or 'no host'}")

@@ -28,7 +28,7 @@ _BOOLEANS = {"yes": True, "true": True, "no": False, "false": False}
 
 
 def owner_fields(_ctx: click.Context, _parameter: click.Parameter, entries: Sequence[str]) -> dict[str, Any]:
-    """Returns the fields of `FIELD=VALUE` entries; the cluster checks names and values."""
+    """Parses the `FIELD=VALUE` entries of --owner. The master checks the names and the ranges of the values."""
     fields: dict[str, Any] = {}
     for entry in entries:
         name, equals, value = entry.partition("=")
@@ -42,6 +42,7 @@ def owner_fields(_ctx: click.Context, _parameter: click.Parameter, entries: Sequ
 
 
 def _value(name: str, text: str) -> object:
+    """Parses the value of an owner policy's field, whose name tells its type. Errors: ValueError."""
     if name.endswith("_s"):
         return None if text == "never" else parse_duration(text)
     if name.endswith("_percent"):
@@ -68,7 +69,7 @@ _HERE = click.argument("name", metavar="[HOST]", required=False)
 
 
 def _agents(name: str | None, directory: Path | None) -> list[LocalAgent]:
-    """Returns the directories of the agents. Errors: Failure when there is none."""
+    """Returns the agents on this machine that match the host's name and --dir. Errors: Failure if there is none."""
     from depalma.files import pause_file
 
     found = [pause_file.agent_of(directory.absolute())] if directory is not None else pause_file.local_agents()
@@ -81,7 +82,10 @@ def _agents(name: str | None, directory: Path | None) -> list[LocalAgent]:
 
 
 def _remote_host(session: CliSession, name: str | None, directory: Path | None, remote: bool) -> str | None:
-    """Returns the host for which the masters are asked: one whose agent's directory is not ours to write."""
+    """Returns the host's name if the pause has to go through the masters, or None if a local file will do.
+
+    The masters are asked with --remote, and for a named host that has no agent here with a directory that we can write.
+    """
     from depalma.files import pause_file
 
     if remote and (name is None or directory is not None):
@@ -92,11 +96,12 @@ def _remote_host(session: CliSession, name: str | None, directory: Path | None, 
         return None
     try:
         return name if session.connection.masters else None
-    except failures.Failure:  # no cluster is set, so an agent here was meant
+    except failures.Failure:  # No cluster is configured, so the user must mean an agent on this machine.
         return None
 
 
 def _show_remote(session: CliSession, name: str, view: HostViewJson) -> None:
+    """Prints whether a host is paused, from the masters' answer, in the same form as for a local agent."""
     until, state = (view["pause"]["until"], "paused") if view["pause"] else (None, "not paused")
     if session.structured or session.output == "name":
         row = {"host": name, "dir": "", "runs": view["state"] not in ("down", "lost"), "until": until, "state": state}
@@ -105,6 +110,7 @@ def _show_remote(session: CliSession, name: str, view: HostViewJson) -> None:
 
 
 def _show(session: CliSession, agents: Sequence[LocalAgent], until: float | None, state: str) -> None:
+    """Prints that local agents are paused or not. `until` is the end of the pause, if it has one."""
     rows = [
         {"host": agent.host, "dir": str(agent.directory), "runs": agent.runs, "until": until, "state": state}
         for agent in agents
@@ -183,6 +189,7 @@ def unpause(session: CliSession, name: str | None, directory: Path | None, remot
 
 
 def _denied(agent: LocalAgent, error: OSError) -> failures.Failure:
+    """Returns the error for an agent's directory in which the pause file cannot be changed."""
     return failures.Failure(
         f"{agent.directory}: {error.strerror}; run this as the user of the agent, or give a HOST", code="denied"
     )

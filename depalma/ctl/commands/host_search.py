@@ -1,4 +1,4 @@
-"""`host search`: some of many hosts."""
+"""`host search`: finds hosts by words and filters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`host tasks`: who computes what on a host."""
+"""`host tasks`: the tasks on one host, and their users."""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ def host_ls(session: CliSession) -> None:
     hosts = session.run(host_routes.hosts())
     show_rows(session, hosts, _HOST_COLUMNS, key="name")
     for problem in (each for host in hosts for each in host.get("problems", ())):
-        if problem["check"] == AGENT_WAITS:  # The column of reasons would cut off the advice.
+        if problem["check"] == AGENT_WAITS:  # The column REASON would truncate the advice.
             session.warn(clean(problem["text"]))
 
 
@@ -137,7 +137,7 @@ def host_show(session: CliSession, name: str) -> None:
 
 
 def _owner_rules(view: HostViewJson) -> str:
-    """Returns the owner policy; nothing if there is none."""
+    """Returns the host's owner policy in words, or "" if it has none."""
     import msgspec
 
     from depalma.model.owner_policy import OwnerPolicy, described
@@ -186,7 +186,7 @@ def ps(session: CliSession, job: str | None) -> None:
     """
     number = None if job is None else ids.job_id(session, job)
     if number is not None:
-        session.run(job_routes.job(number))  # an unknown job is an error, not an empty list
+        session.run(job_routes.job(number))  # This makes an unknown job an error, and not an empty list.
     answer = session.run(load_routes.processes(number))
     has_gpus = any(row.get("gpu_memory_bytes") or row.get("gpu_percent") for row in answer["processes"])
     columns = (*_PROCESS_COLUMNS[:-1], *(_GPU_COLUMNS if has_gpus else ()), _PROCESS_COLUMNS[-1])

@@ -27,16 +27,16 @@ Figure = Literal[
 
 _BARS = "▁▂▃▄▅▆▇█"
 _GAP = " "
-_WIDTH = 60  # of a line over time, at most
+_WIDTH = 60  # the most characters of a sparkline
 
 
 def percent(value: float) -> str:
-    """Returns `37%`."""
+    """Formats a percentage, such as `37%`."""
     return f"{value:.0f}%"
 
 
 def rate(bytes_per_s: float) -> str:
-    """Returns `1.5 MiB/s`."""
+    """Formats a data rate, such as `1.5 MiB/s`."""
     return f"{size(bytes_per_s)}/s"
 
 
@@ -87,7 +87,7 @@ _COLUMNS: Sequence[Column[HostLoadJson]] = (
     Column("RECEIVED", lambda row: rate(row["load"].get("network_received_bytes_per_s", 0)), right=True, wide=True),
     Column("SENT", lambda row: rate(row["load"].get("network_sent_bytes_per_s", 0)), right=True, wide=True),
 )
-#: What is shown over time: field, heading, how a value is said, what fills the whole height (0: the highest mean).
+#: The rows of --history: the figure, its heading, its formatter, and the value of a full bar (0: the highest mean).
 _OVER_TIME: Sequence[tuple[Figure, str, Callable[[float], str], float]] = (
     ("load1", "load", _plain, 0.0),
     ("cpu_percent", "CPU", percent, 100.0),
@@ -149,7 +149,10 @@ def load(session: CliSession, name: str | None, last_s: float | None) -> None:
 
 
 def over_time(rows: Sequence[HostLoadJson]) -> Iterator[Row]:
-    """Yields a line a host and figure, of the hosts that told their history; what was never above zero is left out."""
+    """Yields a table row with a sparkline for each figure of each host that has reported its history.
+
+    Figures that were always zero are left out, except for the CPU and the load.
+    """
     for row in rows:
         history = row.get("history") or {}
         points = history.get("points", [])
@@ -170,7 +173,10 @@ def over_time(rows: Sequence[HostLoadJson]) -> Iterator[Row]:
 
 
 def sparkline(points: Sequence[LoadPointJson], field: Figure, step_s: float, full: float) -> str:
-    """Returns one character a step, the newest at the end; steps without a point are empty."""
+    """Returns a bar chart of a figure with one character for each `step_s`, and blanks where no point exists.
+
+    The newest point is last. `full` is the value of the highest bar, and 0 scales the chart to the highest mean.
+    """
     newest = points[-1]["at"]
     full = full or max(point["mean"][field] for point in points) or 1.0
     cells = [_GAP] * (round((newest - points[0]["at"]) / step_s) + 1)
@@ -181,6 +187,7 @@ def sparkline(points: Sequence[LoadPointJson], field: Figure, step_s: float, ful
 
 
 def _warn_of_gap(session: CliSession, row: HostLoadJson, last_s: float) -> None:
+    """Warns if a host's history is shorter than the `last_s` asked for, because its agent started later."""
     history = row.get("history")
     if history and history["began_at"] > time.time() - last_s:
         age = duration(time.time() - history["began_at"])

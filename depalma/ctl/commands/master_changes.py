@@ -106,6 +106,7 @@ def transfer(session: CliSession, master_id: str) -> None:
 
 
 def _do(session: CliSession, call: ApiCall[object]) -> None:
+    """Runs a change of the masters, prints the resulting members, and advises against an even number of them."""
     session.run(call)
     ids = [master["id"] for master in session.run(master_routes.masters())["masters"]]
     show_value(session, {"masters": ids}, [("Masters", listed(ids))], key="masters")

@@ -112,6 +112,7 @@ def recover_command(session: CliSession, file: Path, master_id: str, force: bool
 
 
 def _fields(done: RecoverResult) -> dict[str, Any]:
+    """Returns the result of `master recover` as plain values for `-o json`."""
     from msgspec import to_builtins
 
     value: dict[str, Any] = to_builtins(done)
@@ -119,6 +120,7 @@ def _fields(done: RecoverResult) -> dict[str, Any]:
 
 
 def _lines(done: RecoverResult) -> list[tuple[str, object]]:
+    """Returns the lines that tell a human which log commands `master recover` keeps, and which may be lost."""
     unsure = f"; those after {done.committed_to} were perhaps never acknowledged"
     lines: list[tuple[str, object]] = [
         ("Master", f"{done.id} in {done.directory}"),
@@ -138,6 +140,7 @@ def _lines(done: RecoverResult) -> list[tuple[str, object]]:
 
 
 def _advise(session: CliSession, wanted: ClusterConfig, file: Path, done: RecoverResult) -> None:
+    """Prints the next step after a recovery: the other masters must be restored from the same saved state."""
     others = [known.id for known in wanted.masters if known.id != done.id]
     if not others:
         session.narrate(f"start {done.id}, then the agents")

@@ -58,6 +58,7 @@ _USERS_AT_TERMINAL: Sequence[Column[UserRow]] = (
 
 
 def _listed(amounts: dict[str, float]) -> str:
+    """Formats the amounts of a quota, such as `slots=20, memory=64 GiB`."""
     parts = (
         f"{what.removesuffix('_bytes')}={size(number)}" if what in _SIZES.values() else f"{what}={number:g}"
         for what, number in amounts.items()
@@ -178,13 +179,15 @@ def order_quota(session: CliSession, kind: str, name: str, amounts: tuple[str, .
 
 
 def _is_size(session: CliSession, what: str, text: str) -> bool:
-    if what == "storage" and not text[-1:].isalpha():  # Hosts may offer a resource of this name.
+    """Returns whether the value of `what` in a quota is a size in bytes, and not a plain number."""
+    # Without a unit, `storage` may also mean a countable resource of that name which hosts offer.
+    if what == "storage" and not text[-1:].isalpha():
         return not any(what in host.get("resources", ()) for host in session.run(host_routes.hosts()))
     return what in _SIZES
 
 
 def _amounts(session: CliSession, entries: tuple[str, ...]) -> dict[str, float]:
-    """Returns what the entries say. Errors: click.BadParameter."""
+    """Parses the `WHAT=N` entries of a quota into amounts under their names in the API. Errors: click.BadParameter."""
     most: dict[str, float] = {}
     for entry in entries:
         what, _, text = entry.partition("=")

@@ -101,6 +101,7 @@ def restore(
     context.invoke(up, file=file, no_autostart=no_autostart, **rest)
 
 
+# Both subcommands install and start daemons, so they take these options of `cluster up` too.
 for _option in up.params:
     if _option.name in ("wheelhouse", "offline", "python", "wait_s", "no_autostart"):
         replace.params.append(_option)

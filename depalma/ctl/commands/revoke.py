@@ -49,6 +49,7 @@ def host_revoke(session: CliSession, name: str, force: bool) -> None:
 
 
 def _revoke_host(session: CliSession, name: str, *, force: bool = False) -> HostRevokedJson:
+    """Revokes a host, and warns of other hosts that are locked out by it or have recently changed machines."""
     answer = session.run(trust_routes.revoke_host(name, force=force))
     session.narrate(f"host {clean(name)}: revoked" + "; the agents' token is replaced" * answer["token_replaced"])
     _warn_left_behind(session, answer["left_behind"])
@@ -127,6 +128,7 @@ def rotate(session: CliSession, file: Path, all_secrets: bool, force: bool) -> N
 
 
 def _load(file: Path) -> tuple[ClusterConfig, Path]:
+    """Returns the cluster file and its directory of secrets. Errors: ConfigError if the API has no TLS."""
     from depalma.config import load, secrets_folder
 
     config = load(file)
@@ -138,7 +140,10 @@ def _load(file: Path) -> tuple[ClusterConfig, Path]:
 def _connect(
     session: CliSession, config: ClusterConfig, directory: Path, without: str = ""
 ) -> tuple[dict[str, str], list[str]]:
-    """Makes the session use the file's cluster. Returns the URLs of its masters, and the hosts with old agents."""
+    """Connects the session to the cluster of the file, avoiding the master `without`.
+
+    Returns the URL of each member by its id, and the hosts whose agents are too old to fetch new credentials.
+    """
     from depalma.client.contexts import resolve
     from depalma.deploy.secret_upkeep import read_secret
     from depalma.security.certificates import CA_FILE
@@ -158,16 +163,20 @@ def _connect(
 
 
 def _hosts_at(session: CliSession, config: ClusterConfig, master_id: str, address: str) -> list[str]:
-    """Returns the hosts on a master's machine: their keys would fetch the new token."""
+    """Returns the hosts that share the machine of a stolen master.
+
+    They must be revoked too, because the thief could fetch the new agents' token with their keys.
+    """
     places = _addresses(address) | {m.ssh.rpartition("@")[2] for m in config.masters if m.id == master_id and m.ssh}
     if any(master.host == address for master in config.masters if master.id != master_id):
-        return []  # a cluster on one machine, which is still here
+        return []  # Another master has the same address, so the machine itself is not stolen.
     by_ssh = {host.name for host in config.hosts if host.ssh.rpartition("@")[2] in places}
     hosts = session.run(host_routes.hosts())
     return [host["name"] for host in hosts if host["name"] in by_ssh or _addresses(host["address"]) & places]
 
 
 def _addresses(name: str) -> set[str]:
+    """Returns a host name together with all IP addresses that it resolves to."""
 
     try:
         return {name, *(str(found[4][0]) for found in socket.getaddrinfo(name, None))} if name else set()
@@ -176,6 +185,7 @@ def _addresses(name: str) -> set[str]:
 
 
 def _report(session: CliSession, directory: Path, files: list[str], left_behind: list[str]) -> None:
+    """Prints which files of secrets were replaced, and which masters and hosts did not get them."""
     session.narrate(f"replaced on the masters and in {directory}: the masters' certificates, {', '.join(files)}")
     if "token" in files:
         session.narrate(f"Users of the shared token need the new one: {directory / 'token'}")

@@ -85,7 +85,8 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
     from depalma.backup.secrets_removal import remove_secrets
     from depalma.backup.snapshot_inspection import inspect
 
-    session.run(code_routes.status())  # says at once if there is no leader; the next request may take its time
+    # This quick request fails early if there is no leader. The download has a long timeout.
+    session.run(code_routes.status())
     unknown: list[str] = []
     with _replacing(file) as temporary:
         with temporary.open("r+b") as opened:
@@ -109,7 +110,7 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
 
 @contextmanager
 def _replacing(file: Path) -> Iterator[Path]:
-    """Gives a file beside the wanted one, mode 0600, that takes its place durably if all goes well."""
+    """Yields a temporary file of mode 0600, which replaces `file` atomically and durably if the block succeeds."""
     descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}-")
     os.close(descriptor)
     temporary = Path(name)
@@ -123,7 +124,10 @@ def _replacing(file: Path) -> Iterator[Path]:
 
 
 def _download(session: CliSession, request: Request, into: BinaryIO) -> int:
-    """Appends the answer's body to a file; returns its length. Errors: Rejected, Failure when it breaks off."""
+    """Streams the body of an answer into a file, and returns its length.
+
+    Errors: Rejected, and Failure if the body is shorter than announced.
+    """
     stream = session.connections.open_stream(request, deadline_s=session.timeout_s)
     try:
         stream.read_timeout(_READ_S)
@@ -141,7 +145,10 @@ def _download(session: CliSession, request: Request, into: BinaryIO) -> int:
 
 
 def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> None:
-    """Puts blobs, and the attachments that they name, behind the snapshot, from masters or hosts."""
+    """Downloads blobs, and the attachments that they refer to, and appends them to a snapshot file.
+
+    A blob that the cluster does not have is skipped.
+    """
     from depalma.blobs.attached import table_in_file
     from depalma.blobs.backup import BlobWriter
     from depalma.client import blobs
@@ -152,6 +159,7 @@ def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> No
     wanted, seen = list(digests), set(digests)
     with file.open("ab") as snapshot_file:
         writer = BlobWriter(snapshot_file)
+        # `wanted` grows during the loop, as attachments are found.
         for digest in wanted:
             with tempfile.TemporaryFile(dir=file.parent) as blob:
                 try:
@@ -226,6 +234,7 @@ def list_command(session: CliSession, folder: Path) -> None:
 
 
 def _fields(found: Inspection | RestoreResult) -> dict[str, Any]:
+    """Returns a result as plain values for `-o json`."""
     from msgspec import to_builtins
 
     value: dict[str, Any] = to_builtins(found)
@@ -233,6 +242,7 @@ def _fields(found: Inspection | RestoreResult) -> dict[str, Any]:
 
 
 def _lines(value: dict[str, Any]) -> list[tuple[str, object]]:
+    """Returns the lines that describe a snapshot to a human, given the fields of its `Inspection`."""
     blobs = f"{value['blobs_named']} named, {value['blobs_included']} included ({size(value['blob_bytes'])})"
     if value["only_on_hosts"]:
         blobs += f"; only on hosts: {listed(value['only_on_hosts'], limit=10)}"
@@ -252,11 +262,13 @@ def _lines(value: dict[str, Any]) -> list[tuple[str, object]]:
 
 
 def _counts(counts: dict[str, int]) -> str:
+    """Formats counts by state with their total, such as `5: 2 queued, 3 running`."""
     total = sum(counts.values())
     return f"{total}: " + ", ".join(f"{number} {word}" for word, number in counts.items()) if total else "0"
 
 
 def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
+    """Tells the user if the saved state refers to blobs that the file does not contain."""
     missing = len(value["blobs_missing"])
     if missing:
         session.narrate(
@@ -346,7 +358,7 @@ def _chosen(config: ClusterConfig, ids: Sequence[str]) -> tuple[list[str], list[
 
 
 def is_here(host: str) -> bool:
-    """Returns whether the address is one of this machine's."""
+    """Returns whether a name or address belongs to this machine, which is so if a socket can be bound to it."""
     try:
         family, kind, protocol, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind, protocol) as probe:
@@ -357,6 +369,7 @@ def is_here(host: str) -> bool:
 
 
 def _advise(session: CliSession, done: RestoreResult, file: Path, cluster_file: Path, elsewhere: list[str]) -> None:
+    """Prints the result of a restore, which data it lacks, and what the user has to do next."""
     session.narrate(
         f"restored to entry {done.index} of term {done.term}; {count(done.requeued, 'task')} that ran will run again; "
         f"new jobs begin with {done.next_job}"

@@ -20,8 +20,10 @@ if TYPE_CHECKING:
         """A user's share of the hosts, and what the user stores."""
 
 
-#: The scheduler forgets users who have run nothing for long, but their data stays.
+#: The share of a user who only stores data. The scheduler forgets users who have been idle for long, but their data
+#: stays.
 _IDLE: UserRow = {"weight": 1.0, "usage_s": 0.0, "slots": 0.0, "tasks": 0, "waiting": 0}
+# Merging this into a share adds no key, but lets mypy accept the share as a `UserRow`.
 _NOTHING_STORED: UserStorageJson = {}
 STORAGE_COLUMNS: Sequence[Column[UserRow]] = (
     Column("STORED", lambda row: size(row.get("stored_bytes")), right=True),
@@ -30,7 +32,7 @@ STORAGE_COLUMNS: Sequence[Column[UserRow]] = (
 
 
 def with_storage(session: CliSession, shares: Sequence[ShareViewJson]) -> list[UserRow]:
-    """Returns the rows of the users' shares together with what they store, if the masters can say that."""
+    """Merges the users' shares with what each user stores, sorted by name. Older masters report no storage."""
     rows: dict[str, UserRow] = {share["user"]: {**share, **_NOTHING_STORED} for share in shares}
     for stored in _storage(session).get("users", ()):
         rows[stored["user"]] = {**rows.get(stored["user"], _IDLE), **stored}
@@ -38,7 +40,7 @@ def with_storage(session: CliSession, shares: Sequence[ShareViewJson]) -> list[U
 
 
 def tell_largest(session: CliSession, rows: Sequence[UserRow]) -> None:
-    """Names the largest things of each user, with the commands that free them."""
+    """Prints how much each user stores, and the user's largest items with the subcommands that free them."""
     if session.structured:
         return
     for row in sorted((row for row in rows if "largest" in row), key=lambda row: -row["stored_bytes"]):
@@ -63,7 +65,7 @@ def tell_next_to_go(session: CliSession) -> None:
 
 
 def next_to_go_text(jobs: Sequence[OldJobJson]) -> str:
-    """Returns a sentence that names old jobs, and how to save them."""
+    """Returns a sentence that names the jobs whose results are evicted next, and says how to keep one."""
     named = [f"job {job['id']} ({', '.join(filter(None, [job['name'], size(job['size_bytes'])]))})" for job in jobs]
     return clean(
         f"next to be deleted when room is needed: {', '.join(named)}; save one with: depalmactl set JOB --keep"

@@ -71,12 +71,12 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
 
 
 def open_in_browser(url: str) -> bool:
-    """Returns whether a browser was started."""
+    """Opens the URL in a graphical browser, and returns whether one was started."""
     # Without a display a text browser would be started, which cannot show the web UI.
     if sys.platform == "linux" and not any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY"))):
         return False
     opened: list[bool] = []
-    # A program named in BROWSER is waited for until it ends.
+    # `webbrowser` waits for a program named in BROWSER to exit. One that still runs after 2 s counts as started.
     thread = threading.Thread(target=lambda: opened.append(webbrowser.open(url)), daemon=True)
     thread.start()
     thread.join(2.0)

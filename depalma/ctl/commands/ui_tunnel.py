@@ -1,4 +1,4 @@
-"""Passes a browser's connections on to the masters, from a port of 127.0.0.1. It adds TLS, and no token."""
+"""Forwards a browser's connections from a port of 127.0.0.1 to the masters. It adds TLS, but no token."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 def serve(masters: list[str], trust: Trust | None, port: int, on_ready: Callable[[str], None]) -> None:
-    """Serves until interrupted; `on_ready` gets the base URL. Errors: Failure."""
+    """Forwards each connection to a local port to a master, until interrupted.
+
+    `on_ready` gets the local base URL. Errors: Failure.
+    """
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # Python 3.11 logs a traceback for each connection that ends as cancelled.
@@ -36,7 +39,10 @@ def serve(masters: list[str], trust: Trust | None, port: int, on_ready: Callable
 
 
 async def _connect(masters: list[str], trust: Trust | None) -> Stream | None:
-    """Returns a connection to the first master that takes one; those that do not go to the end of the list."""
+    """Returns a connection to the first master that accepts one, or None.
+
+    A master that does not is moved to the end of `masters`, so that later connections do not wait for it.
+    """
     for url in list(masters):
         parts = urlsplit(url)
         tls = verifying(trust) if parts.scheme == "https" else None
@@ -49,6 +55,7 @@ async def _connect(masters: list[str], trust: Trust | None) -> Stream | None:
 
 
 async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
+    """Copies one direction of a connection until it ends or breaks, and then closes the target."""
     with contextlib.closing(target), contextlib.suppress(OSError):
         while data := await source.read(256 * 1024):
             target.write(data)

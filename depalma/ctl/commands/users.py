@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 
 def _names(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> list[str] | None:
+    """Parses the comma-separated names of --for. None means that the option was not given."""
     return None if text is None else [name.strip() for name in text.split(",") if name.strip()]
 
 
@@ -34,6 +35,7 @@ def _not_empty(_ctx: click.Context, _parameter: click.Parameter, name: str) -> s
 
 
 def _end(expires_at: float | None) -> str:
+    """Formats the expiry of a token, and marks one that has passed."""
     return moment(expires_at) + (" (expired)" if expires_at is not None and expires_at <= time.time() else "")
 
 
@@ -68,6 +70,7 @@ _COLUMNS: Sequence[Column[TokenRow]] = (
 
 
 def _show_token(session: CliSession, made: NewTokenJson) -> None:
+    """Prints a new token on stdout and its details on stderr. If stdout is a file, it is made private first."""
     protect_stdout(session.warn)
     if session.structured:
         print_document(session, made)

@@ -28,13 +28,14 @@ def _state(webhook: WebhookViewJson) -> str:
 
 
 def _of(webhook: WebhookViewJson) -> str:
-    """Returns, in words, whose events it gets."""
+    """Describes a webhook's filters by job, tag and user, such as `tag nightly; user ann`, or `all` without any."""
     filters = (("job", webhook["jobs"]), ("tag", webhook["tags"]), ("user", webhook["users"]))
     parts = [f"{noun} {listed(values)}" for noun, values in filters if values]
     return "; ".join(parts) or "all"
 
 
 def _missing(webhook: WebhookViewJson) -> str:
+    """Returns the cell for a webhook's number of missing events, which the master may not know."""
     missing = webhook["missing"]
     return "unknown" if missing is None else str(missing)
 
@@ -112,11 +113,12 @@ def _filters(function: F) -> F:
 
 
 def _given(**values: Any) -> dict[str, Any]:
+    """Returns the options that the user has given. Click passes None or an empty tuple for the others."""
     return {key: value for key, value in values.items() if value not in (None, ())}
 
 
 def _show_saved(session: CliSession, answer: WebhookSavedJson, message: str) -> None:
-    """Prints the webhook for programs; for humans a line, and the secret if it is new."""
+    """Prints an added or changed webhook for programs. Humans get one line, and the secret if it is new."""
     name, secret = answer["webhook"]["name"], answer["secret"]
     if secret:
         protect_stdout(session.warn)

@@ -1,1 +1,1 @@
-"""`selftest`: shows on a cluster in use that its promises hold."""
+"""`selftest`: checks with real jobs that a cluster in use keeps its guarantees."""

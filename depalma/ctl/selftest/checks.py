@@ -1,4 +1,4 @@
-"""The checks that harm nothing."""
+"""The checks of `selftest` that kill no daemon."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SINGLES, _ARRAY = 5, 100
 
 
 def masters(test: Selftest) -> Result:
-    """Every master answers and is up to date."""
+    """Checks that every master answers and has applied the whole log."""
     views = test.client.masters()
     if away := [master.id for master in views if master.role == "unreachable"]:
         raise Failed(f"no answer from {', '.join(away)}; see: depalmactl doctor")
@@ -28,7 +28,10 @@ def masters(test: Selftest) -> Result:
 
 
 def hosts(test: Selftest) -> Result:
-    """A task runs on each host that has room, and its output comes back."""
+    """Checks that a task runs on each host with a free slot, and that its output comes back.
+
+    The hosts that pass are added to `test.working_hosts` for the later checks.
+    """
     views = test.client.hosts()
     free = [host.name for host in views if host.state == "up" and host.running < host.slots]
     left_out = {host.name: "busy" if host.state == "up" else host.state for host in views if host.name not in free}
@@ -56,7 +59,7 @@ def hosts(test: Selftest) -> Result:
 
 
 def repeated_request(test: Selftest, session: CliSession) -> Result:
-    """A request that is sent again, as after a lost answer, takes effect once."""
+    """Checks idempotency: a submission that is sent three times with one key must create one job."""
     options = test.options("once")
 
     def make_body(_is_repeat: bool) -> ApiCall[Body]:
@@ -70,7 +73,7 @@ def repeated_request(test: Selftest, session: CliSession) -> Result:
 
 
 def tasks(test: Selftest) -> Result:
-    """Each task of an array has one result; how long tasks take."""
+    """Checks that each task of an array has exactly one result, and measures latency and throughput."""
     busy = Result("skip", "no host has a free slot")
     if not any(map(test.has_room, test.working_hosts)):
         return busy
@@ -93,5 +96,6 @@ def tasks(test: Selftest) -> Result:
 
 
 def _waits_for_others(test: Selftest, job: JobHandle) -> bool:
+    """Returns whether a job is late only because other jobs occupy the hosts, which is no fault of the cluster."""
     only_waits = {task.state for task in job.tasks()} <= {"queued", "succeeded"}
     return only_waits and all(test.client.host(name).running for name in test.working_hosts)

@@ -65,7 +65,8 @@ def selftest(
     from depalma.ctl.selftest.context import Selftest
 
     config = _connect_by(session, file) if file else None
-    session.run(host_routes.hosts())  # a cluster that does not answer is reported as by every command
+    # An unreachable cluster fails here, with the same error as in any other subcommand.
+    session.run(host_routes.hosts())
     connection = session.connection
     ca = connection.trust.authority if connection.trust else None
     with signals_raise(), contextlib.ExitStack() as stack:
@@ -87,7 +88,10 @@ def selftest(
 
 
 def _connect_by(session: CliSession, file: Path) -> ClusterConfig:
-    """Uses the file's cluster whatever the context: the one that is watched must be the one that is hit."""
+    """Connects the session to the cluster of the file, whatever the current context is.
+
+    Daemons are killed on the file's machines, so the checks must observe that same cluster.
+    """
     from depalma import config as cluster_file
     from depalma.client.contexts import resolve
     from depalma.security.certificates import CA_FILE
@@ -103,6 +107,7 @@ def _connect_by(session: CliSession, file: Path) -> ClusterConfig:
 
 
 def _run(session: CliSession, test: Selftest, daemons: Daemons | None, leader: bool, agent: str | None) -> list[Row]:
+    """Runs all checks in order, and returns a row for each result. A failed check does not stop the others."""
     from depalma.ctl.selftest import checks, faults, gpus
     from depalma.ctl.selftest.context import Result
 
@@ -135,6 +140,7 @@ def _run(session: CliSession, test: Selftest, daemons: Daemons | None, leader: b
 
 
 def _clear(session: CliSession, test: Selftest) -> None:
+    """Cancels the jobs of the selftest, and only warns if that fails."""
     try:
         test.clear()
     except (DepalmaError, TimeoutError) as error:

@@ -1,4 +1,4 @@
-"""What all checks of one selftest share: its marked jobs, waiting, and the form of a result."""
+"""What all checks of one selftest share: its tagged jobs, polling, and the form of a result."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from depalma.model import TaskView
 T = TypeVar("T")
 TAG = "selftest"
 _LOWEST_PRIORITY = -1_000_000
-#: In times of `wait_s`: jobs outlast every check, but end by themselves if this program is killed.
+#: The time limit of jobs, as a multiple of `wait_s`. They outlast every check, but end by themselves if this program is
+#: killed.
 _JOB_LIFE = 5
 
 
@@ -32,7 +33,7 @@ class Failed(DepalmaError):
 
 
 class Selftest:
-    """Submits marked jobs, and cancels no others."""
+    """One run of `selftest`. It tags its jobs with a random `mark`, so that it never cancels anybody else's."""
 
     def __init__(self, client: Client, wait_s: float) -> None:
         self.client = client
@@ -41,17 +42,20 @@ class Selftest:
         self.working_hosts: list[str] = []
 
     def options(self, check: str) -> dict[str, Any]:
-        """Returns the options of its jobs."""
+        """Returns the options for a job of this check: the tags, the lowest priority, and time limits."""
         life_s = _JOB_LIFE * self.wait_s
         marks = {"name": f"{TAG}-{check}", "tags": [TAG, self.mark], "env": {"SELFTEST": self.mark}}
         return {**marks, "priority": _LOWEST_PRIORITY, "timeout_s": life_s, "start_within_s": life_s}
 
     def submit(self, check: str, script: str, **options: Any) -> JobHandle:
-        """Submits shell commands."""
+        """Submits a shell script as a job of this check."""
         return self.client.command(["sh", "-c", script], **self.options(check), **options)
 
     def clear(self) -> None:
-        """Cancels its jobs, also one whose submission was interrupted, and waits for their end."""
+        """Cancels the unfinished jobs of this selftest, and waits for their end.
+
+        They are found by their tag, which includes a job whose submission was interrupted.
+        """
         left = [job.id for job in self.client.jobs(tag=self.mark) if job.finished_at is None]
         if left:
             self.client.cancel(*left)
@@ -59,7 +63,10 @@ class Selftest:
             self.client.job(job).wait(self.wait_s)
 
     def wait_for(self, what: str, look: Callable[[], T | None]) -> T:
-        """Returns the first true value. Errors: Failed."""
+        """Polls `look` for up to `wait_s`, and returns its first true value.
+
+        `what` is for the error message. Errors: Failed.
+        """
         deadline = time.monotonic() + self.wait_s
         while not (seen := look()):
             if time.monotonic() > deadline:
@@ -73,7 +80,10 @@ class Selftest:
         return view.state == "up" and view.running < view.slots
 
     def leader_of_all(self) -> str:
-        """Returns the leader, once every master has all that was acknowledged before this call. Errors: Failed."""
+        """Waits until all masters have applied what was committed before this call, and returns the one leader's id.
+
+        Errors: Failed.
+        """
         reached = max(master.commit_index for master in self.client.masters())
 
         def look() -> str | None:

@@ -1,4 +1,4 @@
-"""Kills one daemon so that it is started again. The API has no way to do that: it takes a login on the machine."""
+"""Kills a daemon in such a way that it is restarted. The API cannot do that, so it needs a login on the machine."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ class Daemons(Protocol):
     """The masters and agents of a cluster."""
 
     def check(self, role: str, name: str) -> None:
-        """Errors: Failed, if the daemon cannot be reached, or would not be started again."""
+        """Checks that the daemon can be reached and would be restarted after a crash. Errors: Failed."""
 
     def crash(self, role: str, name: str) -> None:
-        """Sends it SIGKILL; does not wait for it to work again. Errors: Failed."""
+        """Sends the daemon SIGKILL, and does not wait for it to work again. Errors: Failed."""
 
 
 class SupervisedDaemons:
-    """Those of `cluster up`: their supervisors start them again, whatever becomes of this program."""
+    """The daemons that `cluster up` has started. Their supervisors restart them, even if this program dies."""
 
     def __init__(self, config: ClusterConfig, sockets: Path, options: tuple[str, ...]) -> None:
         self._cluster = config.cluster
@@ -41,19 +41,20 @@ class SupervisedDaemons:
         self._used: set[Ssh] = set()
 
     def check(self, role: str, name: str) -> None:
-        """See Daemons."""
+        """Checks over ssh that the daemon has a service which would restart it. Errors: Failed."""
         self._ask(role, name, "status")
 
     def crash(self, role: str, name: str) -> None:
-        """See Daemons."""
+        """Kills the daemon over ssh, through its service script. Errors: Failed."""
         self._ask(role, name, "crash")
 
     def close(self) -> None:
-        """Ends the connections."""
+        """Closes the ssh connections that were used."""
         for ssh in self._used:
             ssh.close()
 
     def _ask(self, role: str, name: str, verb: str) -> None:
+        """Runs the daemon's service script with `verb` on its machine. Errors: Failed."""
         if (ssh := self._ssh.get(f"{role}-{name}")) is None:
             raise Failed(f"the cluster file has no address of {name}")
         self._used.add(ssh)
@@ -67,18 +68,18 @@ class SupervisedDaemons:
 
 
 class LocalDaemons:
-    """Those of `depalmactl dev`, which this program starts again."""
+    """The daemons of `depalmactl dev`. They have no supervisor, so this program restarts them itself."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
 
     def check(self, role: str, name: str) -> None:
-        """See Daemons."""
+        """Checks that the daemon runs in the local cluster. Errors: Failed."""
         if not any((entry.role, entry.id) == (role, name) and entry.pid for entry in self._cluster.processes):
             raise Failed(f"{name} is not a running {role} of {self._cluster.directory}")
 
     def crash(self, role: str, name: str) -> None:
-        """See Daemons."""
+        """Kills the daemon and starts it again, detached so that it outlives this program."""
         try:
             self._cluster.kill(name)
         finally:
@@ -95,8 +96,11 @@ def over_ssh(config: ClusterConfig, ssh_config: Path | None) -> Iterator[Daemons
 
 
 def on_this_machine(session: CliSession, file: Path | None) -> Daemons | None:
-    """Returns the daemons of the local cluster that the session talks to, if it is one: its files tell its
-    directory."""
+    """Returns the daemons of the session's cluster if that is a local cluster, and otherwise None.
+
+    A local cluster keeps its cluster file and its token in its directory, so the directories above each known such file
+    are tried.
+    """
     files = [file, session.token_file, os.environ.get("DEPALMA_TOKEN_FILE")]
     files += [context.token_file for context in context_file.load().contexts.values()]
     for directory in (parent for one in files if one for parent in Path(one).absolute().parents[:2]):

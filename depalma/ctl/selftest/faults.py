@@ -1,4 +1,4 @@
-"""The checks that kill a daemon. Each first makes sure that the cluster can bear it, and that the daemon comes back."""
+"""The checks that kill a daemon. Each first verifies that the cluster can survive that, and would restart it."""
 
 from __future__ import annotations
 
@@ -16,14 +16,18 @@ from depalma.model.features import LEVEL_0_1, Capability, level_of_release
 
 _STAY = "exec sleep 86400"
 BESIDE_FIRST = 42
-#: The first attempt stays, and does not make way at once for a job that preempts it. The next one looks for it.
+#: A script that detects two attempts at once. The first attempt sleeps, and ignores SIGTERM so that a preempting job
+#: does not end it at once. The next attempt exits with BESIDE_FIRST if it finds the first one still running.
 TWO_ATTEMPTS = f"""\
 if [ "$DEPALMA_ATTEMPT" = 1 ]; then trap "" TERM; export FIRST_OF="$SELFTEST"; {_STAY}; fi
 if grep -qs "FIRST_OF=$SELFTEST" /proc/[0-9]*/environ; then exit {BESIDE_FIRST}; fi"""
 
 
 def end_leader(test: Selftest, daemons: Daemons) -> Result:
-    """Acknowledged writes and a running task outlive the leader."""
+    """Kills the leader during a stream of writes, and checks that no acknowledged write is lost or duplicated.
+
+    If a host has a free slot, it also checks that a task there keeps running.
+    """
     free = next(filter(test.has_room, test.working_hosts), None)
     try:
         if (size := len(test.client.masters())) < 3:
@@ -63,7 +67,10 @@ def end_leader(test: Selftest, daemons: Daemons) -> Result:
 
 
 def _write(ledger: JobHandle, enough: threading.Event) -> tuple[list[int], float]:
-    """Adds tasks one by one, the last after `enough`; returns their indexes, and how long the slowest took."""
+    """Adds tasks to an open job one by one until `enough` is set, and then one more.
+
+    Returns their indexes, and the duration of the slowest write.
+    """
     indexes, longest_s, is_last = [], 0.0, False
     while not is_last:
         is_last = enough.wait(0.01)
@@ -74,7 +81,7 @@ def _write(ledger: JobHandle, enough: threading.Event) -> tuple[list[int], float
 
 
 def end_agent(test: Selftest, daemons: Daemons, host: str) -> Result:
-    """The task of a killed agent runs again, and not beside its first attempt."""
+    """Kills a host's agent, and checks that its task runs again, but never at the same time as its first attempt."""
     try:
         daemons.check("agent", host)
         slots = _require_only(test, host, own=0)
@@ -97,13 +104,21 @@ def end_agent(test: Selftest, daemons: Daemons, host: str) -> Result:
 
 
 def _ends_with_agent(test: Selftest, host: str) -> dict[str, float]:
-    """Returns the option that keeps the next agent from taking a command over; releases before 0.4 need none."""
+    """Returns the job option that makes a command end with its agent, so that the next agent does not adopt it.
+
+    Before 0.4 every command ends with its agent, and the option is unknown.
+    """
     cluster_level = test.client._run(master_routes.masters()).get("feature_level", LEVEL_0_1)
     agent_level = level_of_release(test.client.host(host).version)
     return {"survive_s": 0.0} if min(cluster_level, agent_level) >= Capability.ATTEMPT_LEASES else {}
 
 
 def _second_attempt(test: Selftest, job: JobHandle, host: str) -> str:
+    """Waits for the job's second attempt, and returns words for the report.
+
+    Errors: Failed if the attempts overlapped.
+    """
+
     def is_decided() -> bool:
         view, task = test.client.host(host), only_task(job)
         return job.view().finished_at is not None or (task.state == "queued" and view.running > 0)
@@ -120,7 +135,7 @@ def _second_attempt(test: Selftest, job: JobHandle, host: str) -> str:
 
 
 def _require_only(test: Selftest, host: str, *, own: int) -> int:
-    """Returns the host's slots. Errors: Failed, unless it is up and runs only so many tasks."""
+    """Returns the host's number of slots. Errors: Failed, unless the host is up and runs exactly `own` tasks."""
     view = test.client.host(host)
     if view.state != "up" or view.running != own:
         how = "runs other work" if view.state == "up" else f"is in the state {view.state}"
@@ -129,5 +144,6 @@ def _require_only(test: Selftest, host: str, *, own: int) -> int:
 
 
 def _running(test: Selftest, job: JobHandle) -> JobHandle:
+    """Waits until the job's only task runs, and returns the job."""
     test.wait_for(f"job {job.id} to start", lambda: only_task(job).state == "running")
     return job

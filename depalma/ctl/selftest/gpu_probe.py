@@ -38,7 +38,7 @@ _SQUARES_PTX = b"""
 
 
 class _Driver:
-    """What the interfaces of CUDA and HIP have in common: the same functions behind another prefix."""
+    """Calls CUDA or HIP through ctypes. Both have the same functions under different prefixes."""
 
     def __init__(self, library: str, prefix: str) -> None:
         self._library = ctypes.CDLL(library)
@@ -49,17 +49,20 @@ class _Driver:
             raise RuntimeError(f"{self._prefix}{name} returned the error {code}")
 
     def number(self, name: str, *arguments: object) -> int:
+        """Calls a function that returns an int through its first parameter."""
         result = c_int()
         self.call(name, byref(result), *arguments)
         return result.value
 
     def pointer(self, name: str, *arguments: object) -> c_void_p:
+        """Calls a function that returns a pointer through its first parameter."""
         result = c_void_p()
         self.call(name, byref(result), *arguments)
         return result
 
 
 def _try_nvidia(driver: _Driver, device: int) -> dict[str, Any]:
+    """Runs a kernel that squares numbers on an NVIDIA GPU. Returns the GPU's UUID, and whether the result is right."""
     identity, numbers = ctypes.create_string_buffer(16), (c_uint32 * _NUMBERS)()
     size = c_size_t(ctypes.sizeof(numbers))
     driver.call("DeviceGetUuid_v2", identity, device)  # unlike the first version, this tells MIG instances apart
@@ -74,7 +77,10 @@ def _try_nvidia(driver: _Driver, device: int) -> dict[str, Any]:
 
 
 def _try_amd(driver: _Driver, device: int) -> dict[str, Any]:
-    """AMD has no portable code like PTX, so this runs the kernel with which the runtime itself fills memory."""
+    """Fills memory on an AMD GPU. Returns the GPU's UUID, and whether the memory reads back right.
+
+    AMD has no portable code like PTX, so this uses the runtime's own fill kernel.
+    """
     identity, numbers = ctypes.create_string_buffer(16), (c_uint32 * _NUMBERS)()
     size = c_size_t(ctypes.sizeof(numbers))
     driver.call("DeviceGetUuid", identity, device)  # 16 hexadecimal digits, as text
@@ -86,7 +92,7 @@ def _try_amd(driver: _Driver, device: int) -> dict[str, Any]:
 
 
 def _hip() -> _Driver | None:
-    """Returns None without a ROCm of the system. That is no fault, since the wheels of PyTorch bring their own."""
+    """Loads the system's HIP library, or returns None. Its absence is no fault, since PyTorch bundles its own."""
     places = (*glob.glob("/opt/rocm/lib/libamdhip64.so.?"), *glob.glob("/usr/lib/*/libamdhip64.so.?"))
     for library in ("libamdhip64.so", *places):
         try:
@@ -97,6 +103,7 @@ def _hip() -> _Driver | None:
 
 
 def _try_cards(report: dict[str, Any]) -> None:
+    """Computes on each GPU that this process sees, and adds the results to the report."""
     is_amd = bool(os.environ.get("ROCR_VISIBLE_DEVICES"))
     driver = _hip() if is_amd else _Driver("libcuda.so.1", "cu")
     if driver is None:
@@ -109,7 +116,7 @@ def _try_cards(report: dict[str, Any]) -> None:
 
 
 def main() -> None:
-    """Prints the report, also if the driver fails."""
+    """Prints the report as one line of JSON, even if the driver fails."""
     report = {
         "number": int(os.environ["DEPALMA_GPUS"]),
         "variables": " ".join(f"{name}={os.environ[name]}" for name in _VARIABLES if name in os.environ),

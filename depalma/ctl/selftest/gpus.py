@@ -38,7 +38,10 @@ def each_card(test: Selftest) -> Iterator[tuple[str, Result]]:
 
 
 def _submit(test: Selftest, host: HostView, cards: list[GpuView]) -> JobHandle | None:
-    """A job cannot ask for a certain card, but the members of a gang run at once, and so each gets another one."""
+    """Submits one probe for each free GPU of a host, as far as it has free slots. Returns None if there is none.
+
+    A job cannot ask for a particular GPU, but the members of a gang run at once, so each gets a different one.
+    """
     size = min(sum(card.state == "free" for card in cards), host.slots - host.running)
     if size <= 0:
         return None
@@ -48,7 +51,7 @@ def _submit(test: Selftest, host: HostView, cards: list[GpuView]) -> JobHandle |
 
 
 def _reports(job: JobHandle, deadline: float) -> tuple[dict[int, dict[str, Any]], str]:
-    """Returns the reports by the numbers of their cards, and why a task that has started gave none."""
+    """Waits for the probes. Returns their reports by GPU number, and a message if a started task gave no report."""
     with contextlib.suppress(TimeoutError):
         job.wait(max(0.1, deadline - time.monotonic()))
     reports, failure = {}, ""
@@ -63,6 +66,7 @@ def _reports(job: JobHandle, deadline: float) -> tuple[dict[int, dict[str, Any]]
 
 
 def _judged(card: GpuView, report: dict[str, Any]) -> Result:
+    """Returns the result of the check for one GPU, given the report of the probe that ran on it."""
     if "untested" in report:
         return Result("skip", report["untested"])
     problem = report.get("error") or _mismatch(card, report["seen"])
@@ -71,6 +75,7 @@ def _judged(card: GpuView, report: dict[str, Any]) -> Result:
 
 
 def _mismatch(card: GpuView, seen: list[dict[str, Any]]) -> str:
+    """Returns what is wrong with the GPUs that a probe saw, or "" if it saw only its own and computed correctly."""
     if len(seen) != 1:
         return f"the task was given one card, but saw {len(seen)}"
     has_uuid = not card.uuid.isdecimal()  # some of AMD's cards have only an index
