@@ -1,4 +1,8 @@
-"""Who may use the cluster. A change of it is saved at once, and a restore never takes one back. [pure]"""
+"""Who may use the cluster. [pure]
+
+A change of access triggers a backup at once, and a restore applies the newest known access, so that it does not bring
+back a revoked token or host.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,10 @@ class Access(Struct, frozen=True):
 
 
 def access_of(state: ClusterState) -> Access:
-    """Returns a copy, without when tokens were last used."""
+    """Returns a copy of who has access in a state.
+
+    The tokens' times of last use are left out, so that using a token does not count as a change of access.
+    """
     users = tuple(
         replace(user, tokens={name: replace(token, used_at=None) for name, token in user.tokens.items()})
         for user in state.users.by_name.values()
@@ -30,17 +37,21 @@ def access_of(state: ClusterState) -> Access:
 
 
 def without_tokens(access: Access) -> Access:
-    """Returns it with all personal tokens revoked."""
+    """Returns a copy of `access` in which all personal tokens are revoked."""
     return replace(access, people=tuple(replace(user, tokens={}) for user in access.people))
 
 
 def impose(access: Access, state: ClusterState) -> None:
-    """Gives a state in which nothing runs these users and revocations, and removes the hosts that are not named."""
+    """Applies newer access to a restored state: its users and revocations, and the removal of hosts.
+
+    No task may be running in the state.
+    """
     if access.people != access_of(state).people:
         state.users = Users()
         for user in access.people:
             state.users.put(user)
-    revoked_since = access.revocations.hosts[len(state.revocations.hosts) :]  # another machine may have the name now
+    # These hosts are removed even if `access` lists them, because another machine may have the name by now.
+    revoked_since = access.revocations.hosts[len(state.revocations.hosts) :]
     state.revocations = access.revocations
     at = state.events.records[-1].at
     for host in list(state.hosts.values()):

@@ -1,4 +1,15 @@
-"""Finds what to restore in a copy: a backup, a directory with backups of any masters, or a file of `snapshot save`."""
+"""Finds what to restore in a copy: a backup, a directory with backups of any masters, or a file of `snapshot save`.
+
+A copy may hold backups of several masters, some of them damaged. It may even hold those of two clusters with one name,
+because masters that start empty found a new cluster. And an older backup still has the tokens that were revoked later.
+
+So the choice is the newest backup whose snapshot is sound, and each of its files may come from any master's directory,
+since files are named by their digest. Access and secrets always come from the newest backups of the same cluster, even
+if an older snapshot is restored.
+
+"Newest" means the highest version of the state, and not the latest time. Clocks may be wrong, and a cluster that
+started empty by mistake has the latest backups.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +34,7 @@ class Choice:
 
     path: Path
     snapshot: Path
-    access: Access  #: the newest that is known
+    access: Access  #: from the newest backup of this cluster, even if an older one is restored
     manifest: Manifest | None = None  #: None: a file of `snapshot save`
     files: dict[str, Path] = field(default_factory=dict)  #: by digest; damaged ones are left out
     secrets: dict[str, Path] = field(default_factory=dict)  #: by name; the newest that are known
@@ -32,7 +43,7 @@ class Choice:
 
     @property
     def cluster_file(self) -> Path | None:
-        """The cluster file of the master that saved it."""
+        """The cluster file of the master that saved the backup, if it is sound."""
         return self.files.get(self.manifest.cluster_file or "") if self.manifest else None
 
     @property
@@ -59,8 +70,10 @@ def is_backup(source: Path) -> bool:
 
 
 def backups_in(source: Path, warn: Tell) -> list[tuple[Path, Manifest]]:
-    """Returns the backups in a directory, a master's directory, or the directories in it, newest first. Errors:
-    DepalmaError."""
+    """Returns the backups in a directory and in its subdirectories, newest first.
+
+    Unreadable ones get a warning. Errors: DepalmaError.
+    """
     found = []
     for below in ("", "*/", f"*/{DIRECTORY}/"):
         for path in sorted(source.glob(f"{below}*{ENDING}")):
@@ -76,9 +89,10 @@ def backups_in(source: Path, warn: Tell) -> list[tuple[Path, Manifest]]:
 
 
 def choose(source: Path, cluster: str, warn: Tell) -> Choice:
-    """Returns the backup that is named, or the newest sound one; `cluster` decides between several clusters.
+    """Returns the backup that `source` names, or the newest sound backup in it if it is a directory.
 
-    Errors: Damaged, DepalmaError, OSError.
+    `cluster` is the name of the wanted cluster, in case the directory has backups of several. Errors: Damaged,
+    DepalmaError, OSError.
     """
     if not is_backup(source):
         return Choice(source, source, access_of(load_whole(source).machine.state))
@@ -113,11 +127,13 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
 
 
 def _secrets(backups: list[tuple[Path, Manifest]]) -> Iterator[tuple[str, str]]:
+    """Yields the name and digest of each saved secret, oldest backup first, so that the newest wins in a dict."""
     for _, manifest in reversed(backups):
         yield from manifest.secrets.items()
 
 
 def _alternative(foreign: dict[Path, Manifest], chosen: Manifest) -> str:
+    """Returns a hint on how to restore the other cluster of the same name, if `foreign` has backups of one."""
     if not foreign:
         return ""
     path, newest = next(iter(foreign.items()))
@@ -126,6 +142,7 @@ def _alternative(foreign: dict[Path, Manifest], chosen: Manifest) -> str:
 
 
 def _of_cluster(backups: list[tuple[Path, Manifest]], cluster: str, source: Path) -> list[tuple[Path, Manifest]]:
+    """Returns the backups of `cluster`, or all if they are of a single cluster of any name. Errors: DepalmaError."""
     clusters = sorted({manifest.cluster for _, manifest in backups})
     if len(clusters) == 1:
         return backups

@@ -1,4 +1,13 @@
-"""The steps of `cluster restore`, from a checked backup to masters that have a leader."""
+"""The steps of `cluster restore`, from a checked backup to masters that have a leader.
+
+The danger is that tasks run twice. The restored state calls all hosts lost and has not seen their tasks end, while
+agents or even masters of the old cluster may still be running.
+
+So the restore refuses to begin while a master has a state or a former master still listens, unless it is forced. It
+stops every daemon that it can reach, and starts the new masters only when the leases of unreachable agents have
+expired. It does not wait for long tasks, which may outlive a lease, and tells the user to switch their hosts off
+instead.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +24,7 @@ from depalma.errors import ConfigError, DepalmaError, Rejected
 
 
 def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force: bool) -> RestoreResult:
-    """Stops what is left of the cluster, and starts the masters of the file with the backup.
+    """Stops what is left of the cluster, and starts the masters of the cluster file with the backup's state.
 
     Errors: Rejected (nothing was changed), DepalmaError, OSError.
     """
@@ -49,6 +58,7 @@ def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force
         time.sleep(left_s)
     deployment.start_masters(ids, joining=False)
     with deployment.client() as client:
+        # This request returns only when the restored masters have elected a leader.
         client.hosts()
     if elsewhere:
         tell(f"never start the former {_named(elsewhere)} again: a majority of them would be a second cluster")
@@ -60,7 +70,7 @@ def restore_cluster(deployment: Deployment, choice: Choice, tell: Tell, *, force
 
 
 def _former(choice: Choice, config: ClusterConfig) -> ClusterConfig:
-    """Returns the cluster file of the backup; today's if it has none that this release reads."""
+    """Returns the cluster file of the backup, or the current `config` if the backup has none that can be read."""
     try:
         return cluster_file.parse(choice.cluster_file.read_text()) if choice.cluster_file else config
     except ConfigError:
@@ -68,6 +78,7 @@ def _former(choice: Choice, config: ClusterConfig) -> ClusterConfig:
 
 
 def _refuse_survivors(deployment: Deployment, elsewhere: list[MasterConfig]) -> None:
+    """Raises Rejected if a master still has a state, or if a former master at another address still listens."""
     reports = order_all(deployment, "look", [master.id for master in deployment.config.masters])
     if left := [name for name, report in reports.items() if report.had_state]:
         is_majority = 2 * len(left) > len(reports)

@@ -1,4 +1,4 @@
-"""Copies a backup to the second place, `settings.backup_dir`. Everything blocks, perhaps for ever."""
+"""Copies a backup to the second place, `settings.backup_dir`. Any call may block for ever on a dead file server."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from depalma.errors import DepalmaError
 
 
 def mount_point(place: Path, last_mount: str, fstab: Path = Path("/etc/fstab")) -> str:
-    """Returns where the disk of a directory is mounted; `last_mount`: where it was when a copy last got there.
+    """Returns the mount point of the disk that holds `place`. `last_mount` is that of the last successful copy.
 
-    Errors: DepalmaError if the directory or its disk is missing. Copies in a bare mount point would look safe, and be
-    on the master's own disk.
+    Errors: DepalmaError if the directory is missing, or if a disk that fstab or `last_mount` expects is not mounted. A
+    copy into a bare mount point would look safe, but be on the master's own disk.
     """
     if not os.path.isdir(f"{place}/."):  # the dot wakes an automounter
         raise DepalmaError("there is no such directory; mount or create it")
@@ -32,6 +32,7 @@ def mount_point(place: Path, last_mount: str, fstab: Path = Path("/etc/fstab")) 
 
 
 def _mount_points(table: Path) -> set[str]:
+    """Returns the mount points in a table of fstab's format, with their octal escapes decoded."""
     try:
         rows = [line.split() for line in os.fsdecode(table.read_bytes()).splitlines()]
     except (FileNotFoundError, PermissionError):
@@ -41,7 +42,10 @@ def _mount_points(table: Path) -> set[str]:
 
 
 def copy(manifest: Manifest, source: BackupDirectory, target: BackupDirectory) -> Manifest:
-    """Copies what the target lacks of a backup, and returns that. Errors: DepalmaError, OSError."""
+    """Copies the files of a backup that the target lacks, commits the backup there, and returns its manifest.
+
+    Errors: DepalmaError, OSError.
+    """
     if manifest.secrets and target.root.stat().st_mode & 0o077:
         raise DepalmaError(f"others may look into {target.root}; run chmod 700 on it, or set backup_secrets: false")
     for digest, size_bytes in manifest.sizes.items():
@@ -50,7 +54,7 @@ def copy(manifest: Manifest, source: BackupDirectory, target: BackupDirectory) -
                 with source.path(digest).open("rb") as file:
                     target.add(file, digest)
             except Damaged:
-                source.path(digest).unlink()  # the next backup saves it anew
+                source.path(digest).unlink()  # The source is damaged. Without it, the next backup saves it anew.
                 raise
     target.commit(manifest)
     return manifest

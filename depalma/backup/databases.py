@@ -1,6 +1,7 @@
-"""The archive and the history as bytes for backups, and back. Everything blocks.
+"""Exports the job archive and the history as bytes for backups, and imports them again. All calls block.
 
-The archive comes in blocks of ids, whose names change with their contents: a backup reads only those that it lacks.
+The archive is exported in blocks of job ids. A block's name changes with its contents, so a backup reads only the
+blocks that it lacks.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ class DatabaseFailed(DepalmaError):
 
 
 def export_archive(directory: Path, known: Container[str]) -> Iterator[tuple[str, bytes | None]]:
-    """Yields the name of each block, with its bytes unless it is `known`. Errors: DatabaseFailed."""
+    """Yields the name and the bytes of each block of the archive.
+
+    The bytes are None if the name is `known`. Errors: DatabaseFailed.
+    """
     yield from _export_curves(directory / CurveDatabase.FILE, known)
     path = directory / Database.FILE
     if not _has_tables(path):
@@ -43,17 +47,18 @@ def export_archive(directory: Path, known: Container[str]) -> Iterator[tuple[str
 
 
 def _export_curves(path: Path, known: Container[str]) -> Iterator[tuple[str, bytes | None]]:
+    """Yields the blocks of the database of curves, in the same form as `export_archive`."""
     if not _has_tables(path):
         return
     with _errors_of(path), closing(CurveDatabase(path, read_only=True)) as database:
         for number, stamps in database.blocks():
             name = f"curves-{number}-{stamps}"
-            # They are encoded twice, so that their type tells them from a list of records.
+            # A block of curves is encoded twice, so that the import can tell it from a list of records by its type.
             yield name, None if name in known else _packed(msgspec.msgpack.encode(database.block(number)))
 
 
 def _has_tables(path: Path) -> bool:
-    """A new master makes the file of a database a moment before its tables."""
+    """Returns whether a database exists and has tables. A new master creates the file a moment before its tables."""
     if not path.exists():
         return False
     with _errors_of(path), closing(sqlite3.connect(path, timeout=10.0)) as database:
@@ -80,7 +85,10 @@ def import_archive(directory: Path, blocks: Iterable[bytes]) -> None:
 
 
 def export_history(directory: Path) -> bytes | None:
-    """Returns the history as of one moment; None if there is none. Errors: DatabaseFailed."""
+    """Returns a consistent, compressed copy of the history database, or None if there is none.
+
+    Errors: DatabaseFailed.
+    """
     path = directory / HistoryDatabase.FILE
     if not path.exists():
         return None
@@ -90,7 +98,10 @@ def export_history(directory: Path) -> bytes | None:
 
 
 def import_history(directory: Path, data: bytes) -> None:
-    """Gives a master that does not run this history, unless it has one. Errors: OSError."""
+    """Writes an exported history into the directory of a stopped master, unless that has a history already.
+
+    Errors: OSError.
+    """
     path = directory / HistoryDatabase.FILE
     if not path.exists():
         path.write_bytes(zlib.decompress(data))
@@ -102,6 +113,7 @@ def _packed(value: list[Record] | Dropped | bytes) -> bytes:
 
 @contextmanager
 def _errors_of(path: Path) -> Iterator[None]:
+    """Turns errors of SQLite into DatabaseFailed, with the name of the file."""
     try:
         yield
     except sqlite3.Error as error:

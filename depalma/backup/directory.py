@@ -42,7 +42,7 @@ def copy_name(cluster: str, master_id: str) -> str:
 
 
 def read_manifest(path: Path) -> Manifest:
-    """Errors: Damaged, OSError."""
+    """Reads the manifest of a backup from its `.backup` file. Errors: Damaged, OSError."""
     try:
         return msgspec.json.decode(gzip.decompress(path.read_bytes()), type=Manifest)
     except (gzip.BadGzipFile, EOFError, zlib.error, msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -50,7 +50,11 @@ def read_manifest(path: Path) -> Manifest:
 
 
 class BackupDirectory:
-    """`progress` is called whenever the disk has done something. Errors of all methods: OSError."""
+    """The backups of one master, whose files are stored under their SHA-256.
+
+    `progress` is called after each disk operation, so that a hanging disk can be told from a slow one. Errors of all
+    methods: OSError.
+    """
 
     def __init__(
         self, root: Path, progress: Callable[[], None] = lambda: None, *, reserve_bytes: int = 2 * BALLAST_BYTES
@@ -61,7 +65,7 @@ class BackupDirectory:
         self._reserve_bytes = reserve_bytes
 
     def create(self) -> None:
-        """Creates the directory, but none above it: that one may be a disk that is not mounted."""
+        """Creates the directory, but not its parent, which may be missing because a disk is not mounted."""
         for directory in (self.root, self._files):
             directory.mkdir(mode=0o700, exist_ok=True)
 
@@ -90,7 +94,10 @@ class BackupDirectory:
         return self._matches(self.path(digest), digest)
 
     def add(self, source: IO[bytes], expected: str = "") -> str:
-        """Stores a file, reads it back, and returns its digest. Errors: also Damaged, if that is not `expected`."""
+        """Stores a file, verifies it by reading it back, and returns its digest.
+
+        Errors: also Damaged, if `expected` is given and the digest differs.
+        """
         new = self._files / f"new-{os.getpid()}"
         try:
             digest = self._write(new, iter(lambda: source.read(_CHUNK_BYTES), b""))
@@ -107,7 +114,7 @@ class BackupDirectory:
         return digest if self.is_sound(digest) else self.add(io.BytesIO(data))
 
     def link(self, source: Path, digest: str) -> bool:
-        """Adds a file that never changes, without a second copy if possible; returns False if it is gone or damaged."""
+        """Adds an immutable file by a hard link, or else by a copy. Returns False if it is missing or damaged."""
         if self.size(digest) is not None:
             return True
         if not self._matches(source, digest):
@@ -116,7 +123,7 @@ class BackupDirectory:
         return True
 
     def link_new(self, source: Path) -> str:
-        """Does the same for a file whose SHA-256 is not known, and returns that; empty if the file is gone."""
+        """Adds an immutable file as `link` does, and returns its SHA-256, or "" if the file is missing."""
         digest = self._sha256(source)
         if digest and self.size(digest) is None:
             self._link(source, digest)
@@ -130,7 +137,7 @@ class BackupDirectory:
                 self.add(file, digest)
 
     def commit(self, manifest: Manifest) -> None:
-        """Makes a backup of files that are here."""
+        """Writes the manifest of a backup whose files are stored, which makes the backup appear atomically."""
         new = self._files / f"new-{os.getpid()}"
         self._write(new, [gzip.compress(msgspec.json.encode(manifest), 1)])
         _sync_if_supported(self._files)
@@ -138,7 +145,7 @@ class BackupDirectory:
         _sync_if_supported(self.root)
 
     def keep_only(self, manifests: Iterable[Manifest]) -> None:
-        """Deletes all other backups, and the files that these do not name."""
+        """Deletes all backups except these, and then the files that none of these refers to."""
         by_name = {manifest.name: manifest for manifest in manifests}
         for path in self._manifest_files():
             if path.stem not in by_name:
@@ -150,13 +157,13 @@ class BackupDirectory:
                 self.progress()
 
     def scrub(self, part: int, parts: int) -> None:
-        """Reads one of `parts` parts of the files, and deletes the damaged ones, so that they are saved again."""
+        """Verifies one of `parts` slices of the files, and deletes the damaged ones so that they are saved again."""
         for name in os.listdir(self._files):
             if zlib.crc32(os.fsencode(name)) % parts == part and len(name) == 64 and not self.is_sound(name):
                 self.path(name).unlink(missing_ok=True)
 
     def check_room(self) -> None:
-        """Returns if the disk has more room than is left to the log and the archive, which may be on it too."""
+        """Raises ENOSPC if free space is below the reserve for the log and the archive, which may share the disk."""
         if (free_bytes := shutil.disk_usage(self.root).free) < self._reserve_bytes:
             words = f"{free_bytes >> 20} MiB are free, and backups leave {self._reserve_bytes >> 20} MiB"
             raise OSError(errno.ENOSPC, f"the disk is full: {words}; make room")
@@ -165,6 +172,7 @@ class BackupDirectory:
         return [path for path in self.root.iterdir() if path.suffix == ENDING]
 
     def _write(self, path: Path, chunks: Iterable[bytes]) -> str:
+        """Writes and syncs a private file, verifies it by reading it back, and returns its SHA-256."""
         found = hashlib.sha256()
         with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
             for number, chunk in enumerate(chunks, 1):
@@ -176,7 +184,8 @@ class BackupDirectory:
                 self.progress()
             file.flush()
             os.fsync(file.fileno())
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)  # it is read back from the disk itself
+            # Drop the page cache, so that the check below reads the disk itself.
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         if not self._matches(path, found.hexdigest()):
             raise OSError(errno.EIO, "the disk does not return what was written; check it")
         return found.hexdigest()
@@ -185,6 +194,7 @@ class BackupDirectory:
         return self._sha256(path) == digest
 
     def _sha256(self, path: Path) -> str:
+        """Returns the SHA-256 of a file, or "" if it is missing or the disk cannot read it."""
         found = hashlib.sha256()
         try:
             with path.open("rb") as file:

@@ -9,11 +9,11 @@ from msgspec import Meta, Struct
 
 from depalma.backup.access import Access
 
-#: So many of the newest backups are kept besides one of each day.
+#: This many of the newest backups are kept, besides one for each day.
 KEEP_NEWEST = 3
 _DAY_S = 86_400
 
-#: Both become parts of paths.
+#: Values of both types become parts of paths, so their patterns exclude slashes and `..`.
 Digest = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 FileName = Annotated[str, Meta(pattern=r"\A\w[\w.-]*\Z")]
 
@@ -37,7 +37,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     access: Access = Access()
     blobs: tuple[Digest, ...] = ()
     chunked_blobs: dict[Digest, ChunkedBlob] = {}
-    blobs_on_hosts: tuple[Digest, ...] = ()  #: those that it does not hold, as the master did not have them
+    blobs_on_hosts: tuple[Digest, ...] = ()  #: blobs that the backup lacks, because only hosts had them
     archive: dict[str, Digest] = {}  #: blocks of finished jobs
     audit: dict[FileName, Digest] = {}
     history: Digest | None = None
@@ -47,27 +47,35 @@ class Manifest(Struct, frozen=True, kw_only=True):
     founded_at: float = 0.0  #: of the cluster; 0 if not known
 
     def precedes(self, other: Manifest) -> bool:
-        """Returns whether the masters have begun empty between this backup and the other."""
-        has_begun = self.version > 0  # A backup from before the first command cannot know its own founding.
+        """Returns whether this backup is of an earlier cluster than `other`: the masters began empty in between."""
+        # A backup from before the first log command cannot know when its cluster was founded.
+        has_begun = self.version > 0
         return has_begun and (self.founded_at or self.saved_at) < other.founded_at
 
     @property
     def order(self) -> tuple[int, float]:
-        """Is larger for a newer backup. The state decides: clocks may be wrong, and a cluster that was started
-        empty by mistake must not displace the backups of the lost one."""
+        """The sort key, which is larger for a newer backup.
+
+        The version of the state comes before the time, because clocks may be wrong, and because a cluster that was
+        started empty by mistake must not displace the backups of the lost one.
+        """
         return self.version, self.saved_at
 
 
 def indispensable(ordered: Sequence[Manifest]) -> list[Manifest]:
-    """Returns the first of these backups, which is the newest, and the newest one of a cluster before it."""
+    """Returns the backups that are never deleted: the newest, and the newest of an earlier cluster.
+
+    `ordered` has the newest backup first.
+    """
     former = [backup for backup in ordered if backup.precedes(ordered[0])]
     return [*ordered[:1], *former[:1]]
 
 
 def kept(backups: Sequence[Manifest], current: Manifest, days: int, limit_bytes: int) -> list[Manifest]:
-    """Returns the newest backups, and the last one of each of the last `days` days that have any.
+    """Returns the backups to keep: the newest few, and the last one of each of the last `days` days that have any.
 
-    The `indispensable` ones and `current` always stay; the others as far as they add at most `limit_bytes`.
+    The `indispensable` ones and `current` always stay. The others stay as long as their files add at most `limit_bytes`
+    in total.
     """
     ordered = sorted(backups, key=lambda backup: backup.order, reverse=True)
     daily: dict[float, Manifest] = {}

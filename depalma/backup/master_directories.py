@@ -76,7 +76,7 @@ class Additions(Struct, frozen=True):
     """What a backup has besides its snapshot."""
 
     blobs: dict[str, BlobFile] = {}
-    newest_version: int = 0  #: that the cluster is known to have reached, perhaps after other restores
+    newest_version: int = 0  #: the highest version of the state in any backup, which may be from after other restores
     amend: Callable[[ClusterState], None] | None = None  #: called when nothing runs in the state any more
     blobs_on_hosts: tuple[str, ...] = ()
 
@@ -85,7 +85,10 @@ _NO_ADDITIONS = Additions()
 
 
 def load_whole(file: Path) -> Loaded:
-    """Returns a saved file that can be restored. Errors: Damaged, DepalmaError, OSError."""
+    """Loads a snapshot file, and refuses one whose secrets were removed, since that cannot be restored.
+
+    Errors: Damaged, DepalmaError, OSError.
+    """
     loaded = load(file)
     if loaded.machine.state_hash == NO_STATE_HASH:
         raise DepalmaError(f"{file} was saved --for-others, without commands and secrets; restore a whole snapshot")
@@ -113,7 +116,10 @@ def has_state(config: ClusterConfig, master_id: str) -> bool:
 
 
 def set_aside(config: ClusterConfig, master_id: str) -> str:
-    """Moves a master's log away, if there is one, and returns where to. Errors: DirectoryOccupied, OSError."""
+    """Moves a master's Raft directory aside, and returns its new path, or "" if there was none.
+
+    Errors: DirectoryOccupied, OSError.
+    """
     directory = _raft_directory(config, master_id)
     if not directory.exists():
         return ""
@@ -143,7 +149,7 @@ def recover(config: ClusterConfig, master_id: str) -> RecoverResult:
 
 
 def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path:
-    """Saves the state, with the blobs that are here, for the other masters."""
+    """Writes the recovered state and its blobs to a snapshot file, from which the other masters are restored."""
     saved = directory / f"recovered-{_stamp()}.snap"
     recovery.write_file(saved, header, machine.snapshot())
     store = BlobStore(directory / _BLOBS)
@@ -164,6 +170,7 @@ def _save(directory: Path, machine: ClusterStateMachine, header: Header) -> Path
 
 
 def _named(machine: ClusterStateMachine, store: BlobStore) -> set[str]:
+    """Returns the digests of the durable blobs that the state refers to, and of their attachments."""
     return durable_blobs_of(machine.state) | attachments_of(machine.state, lambda digest: table_at(store.path(digest)))
 
 
@@ -174,6 +181,7 @@ def _read(path: Path) -> Iterator[bytes]:
 
 
 def _examine(config: ClusterConfig, master_id: str) -> tuple[RecoverResult, ClusterStateMachine, Header]:
+    """Replays a stopped master's log. Returns what a recovery would keep, the resulting state, and its header."""
     directory = _raft_directory(config, master_id)
     if not recovery.has_state(directory):
         raise DepalmaError(
@@ -204,10 +212,13 @@ def _found(
     blobs: Sequence[BlobFile],
     additions: Additions = _NO_ADDITIONS,
 ) -> RestoreResult:
-    """Creates the masters' directories. The result depends on the state only, so masters that are restored on different
-    machines match."""
+    """Turns a saved state into the first state of a new cluster, and creates the masters' directories with it.
+
+    The result is deterministic, so masters that are restored on different machines get the same state.
+    """
     requeued, founding = 0, header
-    # Once more for each restore since the state was saved: that cluster's terms and job ids are used up too.
+    # Each restore makes the version jump by NUMBERS_JUMP. The jump is repeated for each restore since this state was
+    # saved, because those clusters have used up their terms and job ids too.
     for _ in range(1 + max(0, round((additions.newest_version - machine.state.version) / NUMBERS_JUMP))):
         requeued += machine.begin_anew("the cluster began anew with a saved state")
         founding = recovery.new_cluster_header(founding, cluster=config.cluster, sequence=machine.state.version)
@@ -233,6 +244,7 @@ def _raft_directory(config: ClusterConfig, master_id: str) -> Path:
 
 
 def _check_free(directory: Path, force: bool) -> None:
+    """Raises DirectoryOccupied if a master runs in the directory, or has a state there and `force` is not set."""
     if not directory.exists():
         return
     with _held(directory):
@@ -245,6 +257,7 @@ def _check_free(directory: Path, force: bool) -> None:
 
 @contextmanager
 def _held(directory: Path) -> Iterator[FileDisk]:
+    """Locks a Raft directory for the block. Errors: DirectoryOccupied if a master runs in it."""
     with converted_errors(), recovery.locked(directory) as disk:
         yield disk
 
@@ -258,7 +271,7 @@ def _prepare(
     blobs: Iterable[BlobFile],
     on_hosts: Iterable[str],
 ) -> PreparedDirectory:
-    """Creates one master's directory. Blobs first, so that the state never references missing ones."""
+    """Creates one master's directory. The blobs are stored first, so that the state never refers to missing ones."""
     directory = config.master(master_id).directory
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     missing = asyncio.run(_store(directory / _BLOBS, blobs, machine)).difference(on_hosts)
@@ -300,6 +313,7 @@ async def _stream(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
 
 
 def _read_chunk(descriptor: int, blob_offset: int, chunk: Chunk) -> bytes:
+    """Reads one chunk of the blob that begins at `blob_offset` in an open file."""
     return os.pread(descriptor, chunk.size_bytes, blob_offset + chunk.offset)
 
 

@@ -1,4 +1,4 @@
-"""The steps of `master replace`. Wherever it is interrupted, the same command continues."""
+"""The steps of `master replace`. After an interruption at any step, the same subcommand continues the work."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _LEADER_S = 15.0
 
 
 class Replacement(NamedTuple):
-    """Ids of masters."""
+    """The ids of the masters that a replacement renews, removes and adds."""
 
     renewed: list[str]  #: stay members, and begin with an empty log
     removed: list[str]
@@ -34,7 +34,11 @@ class Replacement(NamedTuple):
 
 
 def plan(lost: Sequence[str], config: ClusterConfig, members: Sequence[MasterView]) -> Replacement:
-    """Returns what makes the members those of the cluster file. Errors: Rejected."""
+    """Returns the changes that turn the current members into the masters of the cluster file.
+
+    Only masters that the user has named as `lost` are removed or renewed, and only unreachable ones are renewed.
+    Errors: Rejected.
+    """
     known, wanted = {member.id: member for member in members}, {master.id: master for master in config.masters}
     removed, added = [name for name in known if name not in wanted], [name for name in wanted if name not in known]
     if (unknown := [name for name in lost if name not in known]) and not added:
@@ -66,7 +70,10 @@ def issue_certificates(file: Path) -> None:
 
 
 def replace_masters(deployment: Deployment, lost: Sequence[str], wait_s: float, tell: Tell) -> list[str]:
-    """Returns the members, once the new ones have caught up. Errors: Rejected, NoLeader, DepalmaError."""
+    """Replaces the lost masters over ssh, waits until the new ones have caught up, and returns the members' ids.
+
+    Errors: Rejected, NoLeader, DepalmaError.
+    """
     with deployment.client(min(wait_s, _LEADER_S)) as client:
         _require_majority(client)
         renewed, removed, added = plan(lost, deployment.config, client.masters())
@@ -75,9 +82,10 @@ def replace_masters(deployment: Deployment, lost: Sequence[str], wait_s: float, 
             tell(f"{', '.join(lost)} answers, and is left alone; for another machine, change the cluster file first")
         install_for(deployment, fresh)
         deployment.stop_masters(renewed)
-        _require_majority(client)  # without these: only then does nothing depend on their logs
+        # The logs of the stopped masters may be discarded only if a majority works without them.
+        _require_majority(client)
         for name in removed:
-            tell(f"removing {name}")  # first: a dead member would count against every majority
+            tell(f"removing {name}")  # Removals come first, because a dead member would count against every majority.
             client.remove_master(name)
         deployment.stop_masters(added)
         for name, report in order_all(deployment, "set aside", fresh).items():
@@ -94,6 +102,7 @@ def replace_masters(deployment: Deployment, lost: Sequence[str], wait_s: float, 
 
 
 def _require_majority(client: Client) -> None:
+    """Raises DepalmaError unless the masters have a leader, which proves that a majority of them works."""
     try:
         client.hosts()
     except NoLeader as error:
@@ -102,6 +111,7 @@ def _require_majority(client: Client) -> None:
 
 
 def _await_ready(deployment: Deployment, url: str, wait_s: float) -> None:
+    """Waits until the master at `url` has caught up and is ready. Errors: DepalmaError after `wait_s`."""
     trust = Trust(deployment.secrets / CA_FILE) if url.startswith("https:") else None
     deadline_s = time.monotonic() + wait_s
     while not _is_ready(url, trust):

@@ -1,7 +1,7 @@
-"""What `cluster restore` and `master replace` do in a master's directory, over ssh: `python -m
-depalma.backup.on_machine`.
+"""What `cluster restore` and `master replace` run over ssh in a master's directory.
 
-Stdin has an order as a line of JSON, then the files that it lists. The report is a line of stdout.
+`python -m depalma.backup.on_machine` reads an order from stdin as a line of JSON, followed by the files that the order
+lists. It prints its report as one line.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from depalma.config import ClusterConfig
 from depalma.errors import DepalmaError
 
 Action = Literal["look", "set aside", "restore"]
-#: Before the report, as login scripts may print too.
+#: Marks the line with the report, because login scripts may print other lines.
 MARK = b"\ndepalma-report "
 _SNAPSHOT = "snapshot"
 
@@ -48,7 +48,7 @@ class Report(Struct):
 
 
 def send(order: Order, choice: Choice | None, stream: IO[bytes]) -> None:
-    """Writes an order, with what is to be restored. Errors: OSError."""
+    """Writes an order to the stream, followed by the files of `choice` if there is one. Errors: OSError."""
     files = {}
     if choice is not None:
         files = {name: path for name, path in choice.files.items() if path != choice.snapshot}
@@ -64,7 +64,7 @@ def send(order: Order, choice: Choice | None, stream: IO[bytes]) -> None:
 
 
 def carry_out(stream: IO[bytes]) -> Report:
-    """Does what the order in a stream says."""
+    """Reads an order from the stream and carries it out. An error becomes the `problem` of the report."""
     order, report = msgspec.json.decode(stream.readline(), type=Order), Report()
     try:
         report.had_state = has_state(order.config, order.master)
@@ -79,6 +79,7 @@ def carry_out(stream: IO[bytes]) -> Report:
 
 
 def _restore(order: Order, stream: IO[bytes], warnings: list[str]) -> RestoreResult:
+    """Receives the backup's files into a temporary directory, and restores the master's directory from them."""
     incoming = order.config.master(order.master).directory / "restoring"
     incoming.mkdir(parents=True, exist_ok=True)
     try:
@@ -91,6 +92,7 @@ def _restore(order: Order, stream: IO[bytes], warnings: list[str]) -> RestoreRes
 
 
 def _receive(stream: IO[bytes], left_bytes: int, path: Path) -> Path:
+    """Copies the next `left_bytes` of the stream to `path`. Errors: DepalmaError if the stream ends early."""
     with path.open("wb") as file:
         while left_bytes:
             if not (data := stream.read(min(left_bytes, 1 << 20))):

@@ -22,7 +22,10 @@ _RESTORE_TIMEOUT_S = 86_400.0
 
 
 def install_for(deployment: Deployment, ids: Sequence[str]) -> None:
-    """Prepares the machines of these masters, unless one was stolen. Errors: Rejected, HostFailed."""
+    """Installs this release on the machines of these masters, and refuses a master that was revoked.
+
+    Errors: Rejected, HostFailed.
+    """
     revoked = secret_upkeep.revoked(deployment.config, deployment.secrets)
     if names := ", ".join(name for name in ids if ("master", name) in revoked):
         raise Rejected(f"{names} was revoked; put another master in its place in the cluster file", code="conflict")
@@ -32,17 +35,25 @@ def install_for(deployment: Deployment, ids: Sequence[str]) -> None:
 def order_all(
     deployment: Deployment, action: Action, ids: Sequence[str], choice: Choice | None = None
 ) -> dict[str, Report]:
-    """Returns the report of each master. Errors: DepalmaError, OSError."""
+    """Has on_machine.py carry out an action for each of these masters in parallel.
+
+    Returns the reports by id. Errors: DepalmaError, OSError.
+    """
     with ThreadPoolExecutor() as pool:
         reports = pool.map(lambda name: _order(deployment, Order(action, deployment.config, name), choice), ids)
         return dict(zip(ids, reports, strict=True))
 
 
 def _order(deployment: Deployment, order: Order, choice: Choice | None) -> Report:
+    """Runs on_machine.py on one master's machine, and returns its report.
+
+    A thread streams the order and the backup through a pipe, so that the backup need not fit into memory.
+    """
     reading, writing = os.pipe()
 
     def send() -> None:
-        with contextlib.suppress(BrokenPipeError), os.fdopen(writing, "wb") as stream:  # the other side says why
+        # If the pipe breaks, the remote side reports the reason.
+        with contextlib.suppress(BrokenPipeError), os.fdopen(writing, "wb") as stream:
             on_machine.send(order, choice, stream)
 
     with ThreadPoolExecutor(1) as pool, os.fdopen(reading, "rb") as stdin:

@@ -23,7 +23,10 @@ from depalma.security.certificates import CA_FILE, CA_KEY_FILE
 def restore_masters(
     choice: Choice, config: ClusterConfig, ids: Sequence[str], warn: Tell, *, force: bool
 ) -> RestoreResult:
-    """Creates the directories of these masters. Errors: as `offline.restore.restore`."""
+    """Creates the directories of these masters from a backup. Errors: as `master_directories.restore`.
+
+    A failure to restore the archive, the history or the audit log is only a warning.
+    """
     manifest, files = choice.manifest, choice.files
     additions = Additions(
         choice.blobs, choice.newest_version, lambda state: impose(choice.access, state), choice.blobs_on_hosts
@@ -39,6 +42,7 @@ def restore_masters(
 
 
 def _restore_records(manifest: Manifest, files: dict[str, Path], directory: Path) -> None:
+    """Restores what a master keeps outside the replicated state: the audit log, the history and the job archive."""
     (directory / "audit").mkdir(mode=0o700, exist_ok=True)
     for name, digest in manifest.audit.items():
         if digest in files:
@@ -50,7 +54,10 @@ def _restore_records(manifest: Manifest, files: dict[str, Path], directory: Path
 
 
 def restore_cluster_file(choice: Choice, file: Path, tell: Tell) -> None:
-    """Writes the cluster file of the backup. Errors: ConfigError if it has none or an outdated one, OSError."""
+    """Writes the cluster file of the backup to `file`.
+
+    Errors: ConfigError if the backup has none, or if it lists a master that had left the cluster; OSError.
+    """
     saved = choice.cluster_file
     if saved is None:
         raise ConfigError(f"{file}: there is no such file, and {choice.path} holds no cluster file; write one")
@@ -63,9 +70,9 @@ def restore_cluster_file(choice: Choice, file: Path, tell: Tell) -> None:
 
 
 def restore_secrets(choice: Choice, file: Path, tell: Tell) -> None:
-    """Completes the secrets of a cluster file from the backup, and makes the rest. Those that are there stay.
+    """Takes the missing secrets of a cluster file from the backup, and generates those that the backup lacks too.
 
-    Errors: ConfigError, OSError.
+    Existing files are kept. Errors: ConfigError, OSError.
     """
     config = cluster_file.load(file)
     directory = cluster_file.secrets_folder(file, config)
@@ -87,6 +94,8 @@ def restore_secrets(choice: Choice, file: Path, tell: Tell) -> None:
     try:
         new = prepare()
     except ConfigError:
+        # No backup has the CA's key, without which no certificate can be issued. Only that case is mended here, with a
+        # new CA.
         if (directory / CA_KEY_FILE).exists() or directory.stat().st_mode & 0o077:
             raise
         secret_files.add_new_ca(directory, config.cluster, endorsed=True)
@@ -100,6 +109,7 @@ def restore_secrets(choice: Choice, file: Path, tell: Tell) -> None:
 
 
 def _create(file: Path, data: bytes) -> None:
+    """Writes a file atomically, with mode 0600."""
     descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}-")
     with os.fdopen(descriptor, "wb") as opened:
         opened.write(data)

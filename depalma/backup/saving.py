@@ -28,7 +28,7 @@ from depalma.state.cluster_state import ClusterState
 
 
 class NewBackup:
-    """Collects one backup. What cannot be read, but for the snapshot, is left out and named in `lacks`."""
+    """Collects one backup. Anything but the snapshot that cannot be read is left out, and named in `lacks`."""
 
     def __init__(self, directory: BackupDirectory, config: ClusterConfig, master_id: str, secrets: Path) -> None:
         self.lacks: list[str] = []
@@ -42,7 +42,10 @@ class NewBackup:
         self._previous = next(iter(directory.manifests()), None)
 
     def save(self, snapshot: IO[bytes], at: float) -> Manifest:
-        """Saves it, if a state can be restored from the snapshot. Errors: Damaged, OSError."""
+        """Saves a backup of the snapshot and of the master's other files, and returns its manifest.
+
+        The stored snapshot is loaded first, which proves that it can be restored. Errors: Damaged, OSError.
+        """
         directory = self._backups
         snapshot.seek(0)
         digest = directory.add(snapshot)
@@ -74,7 +77,7 @@ class NewBackup:
         return made
 
     def _blobs(self, state: ClusterState) -> tuple[str, ...]:
-        """Adds the blobs of both kinds, and returns the plain ones."""
+        """Adds the blobs that the state refers to, and their attachments. Returns the digests of the unchunked ones."""
 
         def table(digest: str) -> Table:
             return table_at(self._backups.path(self._chunked[digest].data if digest in self._chunked else digest))
@@ -88,6 +91,11 @@ class NewBackup:
         return tuple(sorted(found - self._chunked.keys()))
 
     def _add_blob(self, digest: str) -> bool:
+        """Adds one blob to the backup, and returns whether that succeeded.
+
+        A chunked blob is reused from the previous backup if possible. One that this master does not have is noted as
+        being only on hosts.
+        """
         backups, path = self._backups, blob_path(self._directory / "blobs", digest)
         if not is_chunked(digest):
             return backups.link(path, digest)
@@ -105,9 +113,14 @@ class NewBackup:
         return digest in self._chunked
 
     def _still_here(self, files: dict[str, str]) -> dict[str, str]:
+        """Returns those files of an earlier backup, as names with digests, that are still stored."""
         return {name: digest for name, digest in files.items() if self._backups.size(digest) is not None}
 
     def _archive(self) -> dict[str, str]:
+        """Adds the changed blocks of the job archive, and returns the digests of all blocks by name.
+
+        If the archive cannot be read, the blocks of the previous backup are used.
+        """
         known = self._still_here(self._previous.archive if self._previous else {})
         try:
             blocks = export_archive(self._directory, known)
@@ -117,14 +130,17 @@ class NewBackup:
             return known
 
     def _audit(self) -> dict[str, str]:
+        """Adds the new files of the audit log, and returns the digests of all by name."""
         known, source = self._still_here(self._previous.audit if self._previous else {}), self._directory / "audit"
         found = {}
         for name in file_names(source):
-            with contextlib.suppress(FileNotFoundError):  # it just got more entries; the latest are in the snapshot too
+            # The file has just got more entries. The latest ones are in the snapshot too.
+            with contextlib.suppress(FileNotFoundError):
                 found[name] = known.get(name) or self._backups.add_bytes((source / name).read_bytes())
         return found
 
     def _history(self) -> str | None:
+        """Adds the history database, and returns its digest, or None if it is missing or unreadable."""
         try:
             data = export_history(self._directory)
         except DatabaseFailed as error:
@@ -133,6 +149,7 @@ class NewBackup:
         return None if data is None else self._backups.add_bytes(data)
 
     def _secret_files(self) -> dict[str, str]:
+        """Adds this master's secrets, unless `backup_secrets` is off, and returns their digests by name."""
         if not self._config.settings.backup_secrets:
             return {}
         names = (*TOKEN_FILES, CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, member_file(self._master_id))
@@ -140,6 +157,7 @@ class NewBackup:
         return {path.name: self._backups.add_bytes(path.read_bytes()) for path in paths if path.exists()}
 
     def _cluster_file(self, state: ClusterState) -> bytes:
+        """Returns the cluster file for the backup, without the hosts that have been removed from the cluster."""
         hosts = tuple(host for host in self._config.hosts if host.name not in state.removed)
         raw = msgspec.to_builtins(replace(self._config, hosts=hosts, secrets="./secrets"))
         raw["settings"] = self._config.settings.stated()

@@ -26,12 +26,12 @@ log = logging.getLogger(__name__)
 
 #: The first backup after a start, and the first retry; further ones wait twice as long each.
 FIRST_S = 60.0
-#: How often a change of who has access is looked for.
+#: The interval at which the master checks whether access has changed.
 LOOK_S = 5.0
 
 
 class _Place(Struct):
-    """What is known of the master's own directory, or of the second place."""
+    """The state of the backups in one place: the master's own directory, or `settings.backup_dir`."""
 
     folder: str
     newest: Outcome = Outcome()
@@ -39,6 +39,7 @@ class _Place(Struct):
     problem: str = ""
 
     def tell(self, problem: str) -> None:
+        """Records the current problem of this place, or "" for none, and logs it if it has changed."""
         if problem and problem != self.problem:
             log.warning("backups in %s: %s; nothing else is affected", self.folder, problem)
         elif self.problem and not problem:
@@ -47,9 +48,10 @@ class _Place(Struct):
 
     @contextlib.contextmanager
     def guarded(self) -> Iterator[None]:
+        """Records any exception of the block as this place's problem, so that it cannot stop the master."""
         try:
             yield
-        except Exception as error:  # all masters do the same at the same time: a defect here would stop them all
+        except Exception as error:  # All masters save backups at the same time, so a bug here would stop them all.
             log.exception("a backup failed unexpectedly")
             self.tell(f"{type(error).__name__}: {error}; please report this")
 
@@ -99,7 +101,7 @@ class BackupSchedule:
         )
 
     async def run(self) -> None:
-        """Saves and copies until cancelled; neither waits for the other."""
+        """Saves and copies backups until cancelled. These are separate tasks, so a hanging copy delays no backup."""
         if not self._every_s:
             return
         async with asyncio.TaskGroup() as group:
@@ -108,7 +110,7 @@ class BackupSchedule:
                 group.create_task(self._keep_copying())
 
     async def save(self) -> None:
-        """Saves a backup now. One call at a time."""
+        """Saves a backup now, in a worker process. Calls must not overlap."""
         own, at = self._own, time.time()
         try:
             descriptor = os.open(await self._snapshot(), os.O_RDONLY)
@@ -119,21 +121,24 @@ class BackupSchedule:
             request = SaveRequest(self._config, self._master_id, own.runs, descriptor, str(self._secrets), at)
             outcome = await run_worker(request, own.tell)
         finally:
-            await asyncio.to_thread(os.close, descriptor)  # frees the file if it was replaced, which takes time
+            # If the file was replaced meanwhile, closing it frees its blocks, which is slow.
+            await asyncio.to_thread(os.close, descriptor)
         await self._note(own, outcome)
         if outcome.name:
             self._saved.set()
 
     async def copy(self) -> None:
-        """Copies the newest backup to the second place now. One call at a time."""
+        """Copies the newest backup to `settings.backup_dir` now, in a worker process. Calls must not overlap."""
         second = self._second
         request = CopyRequest(self._config, self._master_id, second.runs, self._own.newest.name, second.newest.mount)
         await self._note(second, await run_worker(request, second.tell))
 
     async def _keep_saving(self) -> None:
+        """Saves a backup at each interval, and sooner after a failure or a change of access."""
         await asyncio.sleep(self._first_s)
         retry_s = 0.0
         while True:
+            # Access is read before the backup, so that a change during the backup triggers the next one.
             access = await self._access()
             with self._own.guarded(), self._holding_blobs():
                 await self.save()
@@ -148,7 +153,10 @@ class BackupSchedule:
         return access_of(self._state()), changed_at
 
     async def _wait(self, for_s: float, access: tuple[Access, float]) -> None:
-        """Returns after the time, or when access has changed: a restore must not bring a revoked token back."""
+        """Sleeps for `for_s` seconds, but returns early when access differs from `access`.
+
+        The caller then saves a backup at once, because a restore must not bring back a revoked token.
+        """
         due_s = time.clock_gettime(time.CLOCK_BOOTTIME) + for_s
         while (left_s := due_s - time.clock_gettime(time.CLOCK_BOOTTIME)) > 0:
             await asyncio.sleep(min(LOOK_S, left_s))
@@ -156,6 +164,7 @@ class BackupSchedule:
                 return
 
     async def _keep_copying(self) -> None:
+        """Copies each new backup to `settings.backup_dir`, and retries a failed copy with back-off."""
         retry_s = 0.0
         while True:
             with contextlib.suppress(TimeoutError):
@@ -167,15 +176,18 @@ class BackupSchedule:
             retry_s = self._next_retry_s(retry_s, self._second)
 
     def _next_retry_s(self, last_s: float, place: _Place) -> float:
+        """Returns the pause before a retry, which doubles up to the backup interval, or 0 if nothing has failed."""
         return min(self._every_s, 2 * last_s or self._first_s) if place.problem else 0.0
 
     def _remembered(self) -> dict[str, _Place]:
+        """Returns the state of each place as it was saved before the master's restart, by directory."""
         try:
             return {place.folder: place for place in msgspec.json.decode(self._file.read_bytes(), type=list[_Place])}
         except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
             return {}
 
     async def _note(self, place: _Place, outcome: Outcome) -> None:
+        """Records the outcome of a worker for its place, and saves the state of both places to disk."""
         place.runs += 1
         place.newest = outcome if outcome.name else place.newest
         place.tell(outcome.problem)
@@ -183,6 +195,7 @@ class BackupSchedule:
             await asyncio.to_thread(self._remember, msgspec.json.encode([self._own, self._second]))
 
     def _remember(self, data: bytes) -> None:
+        """Replaces the status file atomically, and ignores errors."""
         with contextlib.suppress(OSError):  # a disk that refuses this has failed the backup too, which was reported
             new = self._file.with_suffix(".new")
             new.write_bytes(data)

@@ -1,4 +1,4 @@
-"""Makes a saved snapshot fit to be given to others: the shape of the cluster stays, what may be secret goes."""
+"""Removes all that may be secret from a snapshot file, so that it can be given to others. Its structure stays."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from depalma.model.working_directory import DirectoryReport
 from depalma.state.cluster_state import ClusterState
 from depalma.state.snapshot import codec
 
-#: The state hash of such a file, by which `restore` knows it.
+#: The state hash of a snapshot without secrets, by which `restore` recognises and refuses it.
 NO_STATE_HASH = "0" * 32
 #: Fields and details of events whose text is a secret, a command line or output, or may quote one.
 _TEXTS = frozenset(
@@ -40,14 +40,16 @@ _TEXTS = frozenset(
 
 
 def remove_secrets(path: Path) -> None:
-    """Rewrites a saved snapshot. Errors: Damaged, OSError."""
+    """Rewrites a snapshot file in place, without anything that may be secret. Errors: Damaged, OSError."""
     loaded = load(path)
     path.unlink()
     recovery.write_file(path, loaded.saved.header, _pieces(loaded.machine.state))
 
 
 def _pieces(state: ClusterState) -> Iterator[bytes]:
-    state.dedup.younger, state.dedup.older = {}, {}  # whoever knows a request's key can have its answer again
+    """Yields the encoded pieces of a snapshot of the state, with secrets cleared. It modifies `state`."""
+    # Whoever knows an idempotency key could fetch that request's answer again.
+    state.dedup.younger, state.dedup.older = {}, {}
     state.audit.clear()
     pieces, decoder = codec.encode(state, NO_STATE_HASH), msgspec.msgpack.Decoder(codec.AnyPiece)
     yield next(pieces)
@@ -56,6 +58,10 @@ def _pieces(state: ClusterState) -> Iterator[bytes]:
 
 
 def _cleared(name: object, value: Any) -> Any:
+    """Returns a copy of a part of the state, with payloads, output and possibly secret texts cleared recursively.
+
+    `name` is the field or key that holds the value, which decides whether a text is secret.
+    """
     match value:
         case Payload():
             return Payload(size_bytes=value.size_bytes)
@@ -81,7 +87,10 @@ def _cleared(name: object, value: Any) -> Any:
 
 
 def _cleared_spec(value: Any, *, is_public: bool = True) -> Any:
-    """Clears what viewers may not see of a specification. Its parts stay, as the rest of the state refers to them."""
+    """Returns a copy of a job's spec in which the fields that viewers may not see are cleared.
+
+    Nested structs and tuples keep their shape, because the rest of the state refers to them.
+    """
     match value:
         case Payload():
             return Payload(size_bytes=value.size_bytes)

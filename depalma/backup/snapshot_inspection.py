@@ -70,7 +70,11 @@ def load(path: Path) -> Loaded:
 def inspect(
     path: Path, beside: Mapping[str, BlobFile] = MappingProxyType({}), on_hosts: Collection[str] = ()
 ) -> Inspection:
-    """Returns the summary of a saved snapshot; `beside`: blobs in files of their own. Errors: Damaged, OSError."""
+    """Checks a snapshot file, and returns its summary.
+
+    `beside` are the blobs that a backup keeps in separate files, and `on_hosts` those that only hosts had. Errors:
+    Damaged, OSError.
+    """
     loaded = load(path)
     saved, state = loaded.saved, loaded.machine.state
     tasks: Counter[str] = Counter()
@@ -127,10 +131,12 @@ def owners_of(state: ClusterState, digests: Collection[str]) -> tuple[str, ...]:
 
 
 def _sorted(counts: Counter[str]) -> dict[str, int]:
+    """Returns the counts sorted by name, without zeros."""
     return {word: counts[word] for word in sorted(counts) if counts[word]}
 
 
 def _checked(file: BinaryIO, offset: int) -> Iterator[StoredBlob]:
+    """Yields the blobs that follow the snapshot at `offset` in the file, each after verifying it."""
     for blob in read_blobs(file, offset):
         check(file, blob)
         yield blob
@@ -138,6 +144,7 @@ def _checked(file: BinaryIO, offset: int) -> Iterator[StoredBlob]:
 
 @contextmanager
 def _damage_of(path: Path) -> Iterator[None]:
+    """Turns the errors of reading a snapshot file into messages that name the file and say what to do."""
     try:
         yield
     except SnapshotTooNew as error:

@@ -25,13 +25,13 @@ from depalma.backup.saving import NewBackup
 from depalma.backup.worker_process import CopyRequest, Outcome, Request, SaveRequest
 from depalma.errors import DepalmaError
 
-#: Each run reads one of so many parts of the older files again: all of them in a day, by default.
+#: Each run verifies one of this many slices of the stored files, so by default all are verified once a day.
 SCRUB_PARTS = 24
 _PR_SET_PDEATHSIG = 1
 
 
 def carry_out(request: SaveRequest | CopyRequest, progress: Callable[[], None]) -> Outcome:
-    """Does what a request says; what goes wrong is in the outcome."""
+    """Saves or copies one backup. An error becomes the `problem` of the outcome."""
     own = BackupDirectory(request.config.master(request.master).directory / DIRECTORY, progress)
     try:
         return _save(request, own) if isinstance(request, SaveRequest) else _copy(request, own)
@@ -42,6 +42,7 @@ def carry_out(request: SaveRequest | CopyRequest, progress: Callable[[], None]) 
 
 
 def _save(request: SaveRequest, own: BackupDirectory) -> Outcome:
+    """Saves a backup in the master's own directory. The outcome's `problem` names any parts that are left out."""
     own.create()
     backup = NewBackup(own, request.config, request.master, Path(request.secrets))
     with os.fdopen(request.snapshot, "rb", closefd=False) as snapshot:
@@ -51,9 +52,11 @@ def _save(request: SaveRequest, own: BackupDirectory) -> Outcome:
 
 
 def _copy(request: CopyRequest, own: BackupDirectory) -> Outcome:
+    """Copies a backup to `settings.backup_dir`, and reports it if that place has a newer state than this cluster."""
     place = Path(request.config.settings.backup_dir).expanduser()
     mount = mount_point(place, request.last_mount)
     root = place / copy_name(request.config.cluster, request.master)
+    # Space is reserved for the master's log only if the copy shares its disk.
     is_own_disk = place.stat().st_dev == own.root.stat().st_dev
     target = (
         BackupDirectory(root, own.progress) if is_own_disk else BackupDirectory(root, own.progress, reserve_bytes=0)
@@ -68,7 +71,10 @@ def _copy(request: CopyRequest, own: BackupDirectory) -> Outcome:
 
 
 def _add(request: Request, directory: BackupDirectory, make: Callable[[], Manifest]) -> Manifest:
-    """Adds a backup, and deletes old ones. On a full disk all but the newest make room."""
+    """Adds a backup by calling `make`, and deletes the backups that are no longer kept.
+
+    If the disk is full, it deletes all but the indispensable backups and tries once more.
+    """
     settings = request.config.settings
     directory.scrub(request.number % SCRUB_PARTS, SCRUB_PARTS)
     try:
@@ -80,14 +86,15 @@ def _add(request: Request, directory: BackupDirectory, make: Callable[[], Manife
             directory.keep_only(indispensable(directory.manifests()))
             made = make()
     except (OSError, DepalmaError):
-        directory.keep_only(directory.manifests())  # failed attempts must not add up
+        # Delete the files of this attempt, so that failures do not fill the disk.
+        directory.keep_only(directory.manifests())
         raise
     directory.keep_only(kept(directory.manifests(), made, settings.backup_days, settings.backup_bytes))
     return made
 
 
 def main() -> None:
-    """Carries out the request on stdin."""
+    """Carries out the request on stdin, at a low priority. The process is killed if the master dies."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     os.nice(10)
     with contextlib.suppress(OSError):  # if memory is short, this process is to die, not the master
@@ -101,6 +108,6 @@ def main() -> None:
             told_s = time.monotonic()
             os.write(1, b" ")
 
-    progress()  # fails if the master died before the first line
+    progress()  # This fails if the master died before PR_SET_PDEATHSIG was set.
     request = msgspec.msgpack.Decoder(SaveRequest | CopyRequest).decode(sys.stdin.buffer.read())
     sys.stdout.buffer.write(msgspec.json.encode(carry_out(request, progress)))

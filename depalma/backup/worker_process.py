@@ -17,7 +17,7 @@ from msgspec import Struct
 import depalma
 from depalma.config import ClusterConfig
 
-#: A worker that shows no progress is reported after the first time, and killed after the second.
+#: A worker without progress is reported after STALLED_S, and killed after GIVE_UP_S.
 STALLED_S, GIVE_UP_S = 60.0, 900.0
 _LOOK_S = 0.1
 #: The master may have found its package in a way that a new interpreter would not.
@@ -49,14 +49,19 @@ class Outcome(Struct, frozen=True):
 
 
 async def run_worker(request: SaveRequest | CopyRequest, on_stall: Callable[[str], None]) -> Outcome:
-    """Returns when the worker has ended, so that workers that cannot be killed do not pile up."""
+    """Runs a request in a worker process, and returns its outcome. `on_stall` is called while it makes no progress.
+
+    It returns only when the worker has exited. A worker that hangs in the kernel may survive SIGKILL, and such workers
+    must not pile up.
+    """
     try:
         process = _start(request)
     except OSError as error:
         return Outcome(problem=f"no process can be started: {error}")
     assert process.stdout is not None
     os.set_blocking(process.stdout.fileno(), False)
-    answer, silent_s = b"", 0.0  # looks are counted: a machine that was suspended has not waited
+    # Silence is counted in polls and not by the clock, so that a suspended machine does not look like a hang.
+    answer, silent_s = b"", 0.0
     stalled = "it hangs; check the disk, or its server"
     try:
         while process.poll() is None:
@@ -79,6 +84,7 @@ async def run_worker(request: SaveRequest | CopyRequest, on_stall: Callable[[str
 
 
 def _start(request: SaveRequest | CopyRequest) -> subprocess.Popen[bytes]:
+    """Starts the worker with the request on its stdin. It inherits the snapshot's file descriptor."""
     with tempfile.TemporaryFile() as stdin:  # not `os.memfd_create`, which the Pythons of conda lack
         stdin.write(msgspec.msgpack.encode(request))
         stdin.seek(0)

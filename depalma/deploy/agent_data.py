@@ -18,14 +18,16 @@ from depalma.files.durable import sync_to_disk
 _FOLDERS = ("cache", "commits")
 #: The files of a blob, by its digest (blob_files/chunked_files.py).
 _CONTENTS = ("cache/{}", "cache/{}.manifest")
-#: These say that it is durable (agent/blobs/blob_cache.py), or a checkpoint that a restore may need. They come last.
+#: The marker files which say that a blob is durable (agent/blobs/blob_cache.py), or is a checkpoint that a restore may
+#: need. They are linked after the contents.
 _CLAIMS = ("cache/{}.kept", "commits/{}")
 
 
 def take_over(former_directories: Iterable[Path], directory: Path) -> str:
-    """Moves their blobs to the directory of an agent that does not run. Returns a note on those that stay, if any.
+    """Moves the blobs of former directories into the directory of an agent that is not running.
 
-    Blobs on another disk stay there, since a copy could take hours.
+    Returns a note for the user if durable blobs had to stay behind, and otherwise "". Blobs on another disk stay there,
+    since copying them could take hours.
     """
     left = []
     for former in former_directories:
@@ -50,7 +52,11 @@ def take_over(former_directories: Iterable[Path], directory: Path) -> str:
 
 
 def _move_blobs(source: Path, target: Path) -> None:
-    """Links before it removes, so that each blob is whole in one of the two places after a power cut."""
+    """Moves the blobs that `target` needs from `source`, by hard links.
+
+    All links are synced before any file is removed, so each blob is complete in one of the two places after a power
+    cut. Contents are linked before their markers, so no marker names a missing blob.
+    """
     for folder in _FOLDERS:
         (target / folder).mkdir(mode=0o700, parents=True, exist_ok=True)
     # A link or a mount may lead from both directories to one folder.
@@ -59,7 +65,7 @@ def _move_blobs(source: Path, target: Path) -> None:
     def present(names: Iterable[str]) -> list[str]:
         return [name for name in names if os.path.dirname(name) in folders and (source / name).exists()]
 
-    # A blob with neither a manifest nor a note is a small one that is only cached.
+    # A blob with neither a manifest nor a commit note is small and only cached, so it is not moved.
     digests = {file.stem for file in (*source.glob("cache/*.manifest"), *source.glob("commits/*"))}
     digests = {digest for digest in digests if _is_needed(digest, source, target)}
     contents = present(name.format(digest) for digest in digests for name in _CONTENTS)
@@ -76,7 +82,11 @@ def _move_blobs(source: Path, target: Path) -> None:
 
 
 def _is_needed(digest: str, source: Path, target: Path) -> bool:
-    """Returns whether a blob is better than its copy, which may be missing, unclaimed, or cut short by a full disk."""
+    """Returns whether the blob in `source` should replace its copy in `target`.
+
+    That is so if the copy is missing, lacks a marker file, or was truncated by a full disk, and never if the copy's
+    contents are longer.
+    """
 
     def gains(names: Iterable[str]) -> list[int]:
         return [_size(source / name.format(digest)) - _size(target / name.format(digest)) for name in names]
@@ -86,14 +96,14 @@ def _is_needed(digest: str, source: Path, target: Path) -> bool:
 
 
 def _size(file: Path) -> int:
-    """Returns -1 if there is no such file."""
+    """Returns the size of a file, or -1 if it does not exist."""
     return file.stat().st_size if file.exists() else -1
 
 
 def _link_over(file: Path, name: Path) -> None:
-    """Replaces what has that name only when the link has been made."""
+    """Makes `name` a hard link to `file`. An existing file of that name is replaced atomically."""
     temporary = name.with_name("taken-over.part")
     temporary.unlink(missing_ok=True)
     os.link(file, temporary)
     temporary.replace(name)
-    temporary.unlink(missing_ok=True)  # It stays if both names were links to one file already.
+    temporary.unlink(missing_ok=True)  # A rename does nothing if both names already link to one file.

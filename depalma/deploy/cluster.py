@@ -31,7 +31,7 @@ from depalma.security.certificates import CA_FILE
 
 __all__ = ["Deployment", "MachineOutcome", "Options"]
 
-#: How long the masters may take over a question whose answer is not essential.
+#: The timeout for requests to the masters whose answer is not essential.
 BRIEFLY_S = 10.0
 _UPGRADE_THERE = "it is not reached over ssh, so it has to be upgraded there"
 
@@ -54,6 +54,7 @@ class Deployment:
         self._read_secrets()
 
     def _read_secrets(self) -> None:
+        """Plans the daemons and files of every machine from the cluster file and the current secrets."""
         fleet = self.fleet
         planned = plan.machines(self.config, self.secrets, self.release, autostart=fleet.options.autostart)
         self.machines = [fleet.add(machine) for machine in planned]
@@ -63,7 +64,10 @@ class Deployment:
         self._unlisted = Unlisted(fleet, self.config, self.secrets)
 
     def _refresh_secrets(self) -> None:
-        """Before any are sent: the cluster may have replaced a token or revoked a machine."""
+        """Updates the local secrets from the cluster, once.
+
+        This must happen before secrets are sent, because the cluster may have replaced a token or revoked a machine.
+        """
         if not self._refreshed:
             secret_upkeep.refresh(self.config, self.secrets)
             self._read_secrets()
@@ -99,7 +103,7 @@ class Deployment:
         return self._unlisted.outcomes("")
 
     def plan(self) -> list[MachineOutcome]:
-        """Returns in `did` what `up` would do; changes nothing."""
+        """Returns what `up` would do, in the field `did` of each daemon's report. It changes nothing."""
         fleet = self.fleet
         fleet.prepare(self._survey(fleet.look), dry_run=True)
         for machine in fleet.healthy():
@@ -114,7 +118,10 @@ class Deployment:
         return self._unlisted.outcomes(_UPGRADE_THERE)
 
     def up(self) -> list[MachineOutcome]:
-        """Installs and starts what the cluster file says, and waits until it works. What runs already is left alone."""
+        """Installs and starts what the cluster file says, and waits until it works.
+
+        Daemons that are up to date are left alone. An upgrade that fails is rolled back.
+        """
         fleet = self.fleet
         self._refresh_secrets()
         fleet.prepare(self._survey(fleet.look))
@@ -146,7 +153,8 @@ class Deployment:
         others = self._other_machines()
         fleet.each(others, partial(stop, only="agent"))
         if bare := [machine for machine in fleet.healthy(others) if self.outcomes[machine.target].bare_python]:
-            fleet.prepare(bare)  # joined, from an installation of their own
+            # These agents joined from an installation of their own, so the remote helper is missing.
+            fleet.prepare(bare)
             fleet.each(fleet.healthy(bare), partial(stop, only="agent"))
         self._unlisted.remember()
         fleet.each(fleet.healthy(), partial(stop, only="master"))
@@ -163,15 +171,15 @@ class Deployment:
         _insist((target, self.outcomes[target].problem) for target in by_target)
 
     def stop_masters(self, master_ids: Iterable[str]) -> None:
-        """Stops these masters, if they run. After `install_for`. Errors: HostFailed."""
+        """Stops these masters, if they run. Call `install_for` first. Errors: HostFailed."""
         self._send("stop", [self._masters[name] for name in master_ids])
 
     def start_masters(self, master_ids: Iterable[str], joining: bool) -> None:
-        """Starts these masters, without waiting for a leader. After `install_for`. Errors: HostFailed."""
+        """Starts these masters, without waiting for a leader. Call `install_for` first. Errors: HostFailed."""
         self._send("start", _joining([self._masters[name] for name in master_ids], joining))
 
     def run_for(self, master_id: str, module: str, stdin: bytes | IO[bytes], timeout_s: float) -> SshResult:
-        """Runs a module of this release on a master's machine. After `install_for`. Errors: HostFailed."""
+        """Runs a module of this release on a master's machine. Call `install_for` first. Errors: HostFailed."""
         machine = self._masters[master_id].machine
         try:
             return self.fleet.run_module(machine, module, stdin, timeout_s)
@@ -179,18 +187,24 @@ class Deployment:
             raise HostFailed(f"{machine.target}: {error}") from None
 
     def _send(self, action: Action, daemons: Sequence[Placed]) -> None:
+        """Sends an action to these daemons. Errors: HostFailed if any of them has a problem afterwards."""
         self.fleet.send(action, daemons)
         _insist((placed.machine.target, self.fleet.problem(*placed)) for placed in daemons)
 
     # ------------------------------------------------------------ steps
 
     def _survey(self, look: Callable[[Machine], None]) -> list[Machine]:
-        """Looks at the machines of the file, then at the cluster's others; returns all."""
+        """Calls `look` for the machines of the cluster file, and then for the cluster's other machines. Returns all."""
         self.fleet.each(self.machines, look)
         self.fleet.each(self._other_machines(), look)
         return list(self.fleet.machines.values())
 
     def _other_machines(self) -> list[Machine]:
+        """Returns the machines outside the cluster file on which daemons of this cluster may run.
+
+        The masters are asked for their hosts only if a majority of them may be running, since no leader could answer
+        otherwise.
+        """
         stopped = [master for master in self.fleet.placed("master") if not self.fleet.report(*master).running]
         if self._a_master_runs() and 2 * len(stopped) < len(self._masters):
             try:
@@ -204,7 +218,10 @@ class Deployment:
         return any(r.running and r.role == "master" for outcome in self.outcomes.values() for r in outcome.reports)
 
     def _start_masters(self, upgrade: Upgrade) -> None:
-        """Starts masters all at once, but restarts them one at a time, each when the previous one serves again."""
+        """Starts the stopped masters all at once, and then restarts or upgrades the outdated ones.
+
+        Restarts go one at a time, each when the previous master serves again, so that a majority always runs.
+        """
         fleet = self.fleet
         masters = fleet.placed("master")
         restarts, outdated = self._those(masters, "restart"), self._those(masters, "upgrade")
@@ -215,33 +232,46 @@ class Deployment:
             if self._may_restart([master]):
                 self._start([master])
         if outdated:
-            if len(self._masters) > 1:  # those that stay have to serve while one is away
+            if len(self._masters) > 1:  # The other masters have to serve while one restarts.
                 fleet.send("verify", [m for m in masters if m not in outdated and not fleet.problem(*m)])
             if self._may_restart(outdated):
                 upgrade.masters(self._in_upgrade_order(outdated))
 
     def _may_restart(self, masters: Sequence[Placed]) -> bool:
+        """Returns whether masters may be restarted, which could cost the majority while any master has a problem.
+
+        If not, the reports of these masters say why.
+        """
         unwell = [name for name, master in self._masters.items() if self.fleet.problem(*master)]
         for master in masters if unwell else ():
             self.fleet.amend(*master, problem=f"was not restarted: another master does not work ({', '.join(unwell)})")
         return not unwell
 
     def _in_upgrade_order(self, masters: Sequence[Placed]) -> list[Placed]:
-        """Those first that the majority does not count on; the leader last, so that it changes only once."""
+        """Sorts masters for an upgrade: first those that are not part of the working majority, then the followers.
+
+        The leader comes last, so that the leadership changes only once. If the masters do not answer, the order of the
+        cluster file stays.
+        """
         ranks: dict[str, int] = {}
-        with contextlib.suppress(DepalmaError), self.client(BRIEFLY_S) as client:  # then in the order of the file
+        with contextlib.suppress(DepalmaError), self.client(BRIEFLY_S) as client:
             ranks = {master.id: {"follower": 1, "leader": 2}.get(master.role, 0) for master in client.masters()}
         return sorted(masters, key=lambda master: ranks.get(master.daemon.id, 0))
 
     def _start_agents(self, upgrade: Upgrade) -> None:
+        """Brings the agents in line with the cluster file.
+
+        It retires replaced agents, adds new hosts, starts the agents that are due, and then upgrades those of another
+        release. No agent is upgraded while a master has a problem.
+        """
         fleet, unlisted = self.fleet, self._unlisted
         due = self._those(fleet.placed("agent"), "start", "restart", "update")
         if not self._a_master_runs() and not due:
-            return  # nobody would answer
+            return  # No master runs that could answer.
         if due or unlisted.hosts is not None or any(outcome.changed for outcome in self.outcomes.values()):
             with self._asking() as client:
                 unlisted.hosts = client.hosts()
-                draining.undrain(client, unlisted.hosts)  # after a `cluster up` that was killed
+                draining.undrain(client, unlisted.hosts)  # A killed `cluster up` may have left hosts drained.
                 unlisted.retire(client)
                 self._add_hosts(client)
         starts = [agent for agent in due if not self._waits(agent)] + unlisted.stopped_by_down()
@@ -263,7 +293,10 @@ class Deployment:
             self._start(outdated)
 
     def _waits(self, agent: Placed) -> bool:
-        """Returns whether the agent that this one replaces still runs; if so, its report says so."""
+        """Returns whether an agent must not start yet, because the agent that it replaces still runs.
+
+        If so, the agent's report says that.
+        """
         for machine, daemon in self._unlisted.replaced() if self._due(agent) == "start" else ():
             if machine is agent.machine or daemon.id == agent.daemon.id:
                 self.fleet.amend(*agent, problem=f"not started while {daemon.id} runs on {machine.target}")
@@ -276,6 +309,7 @@ class Deployment:
         self.fleet.send("start", daemons)
 
     def _those(self, daemons: Iterable[Placed], *due: str) -> list[Placed]:
+        """Returns the daemons that need one of the actions in `due`, as `_due` names them."""
         return [placed for placed in daemons if self._due(placed) in due]
 
     def _due(self, placed: Placed) -> str:
@@ -296,6 +330,7 @@ class Deployment:
 
     @contextlib.contextmanager
     def _asking(self) -> Iterator[Client]:
+        """Yields a client. An error in the block is recorded as `cluster_problem`, and is not raised."""
         with self.client() as client:
             try:
                 yield client
@@ -303,7 +338,7 @@ class Deployment:
                 self.cluster_problem = self.cluster_problem or f"the cluster does not reply: {error}"
 
     def _add_hosts(self, client: Client) -> None:
-        """Adds hosts that are new in the cluster file."""
+        """Adds the hosts that are new in the cluster file, and names the masters that the user still has to add."""
         known = {host.name for host in client.hosts()}
         known.update(agent.daemon.id for agent in self.fleet.placed("agent") if self._waits(agent))
         for host in self.config.hosts:
@@ -316,16 +351,21 @@ class Deployment:
 
 
 def _joining(masters: Iterable[Placed], joining: bool) -> list[Placed]:
-    """Makes masters join a running cluster: one without a state must not found another cluster."""
+    """Returns the masters with their flag `join` set to `joining`.
+
+    While a cluster runs, a master without a state must join it, or it would found a second cluster.
+    """
     return [Placed(machine, replace(daemon, join=joining)) for machine, daemon in masters]
 
 
 def _insist(problems: Iterable[tuple[str, str]]) -> None:
+    """Raises HostFailed if any of these pairs of machine and problem has a problem."""
     if found := [f"{target}: {problem}" for target, problem in problems if problem]:
         raise HostFailed("; ".join(found))
 
 
 def _add(client: Client, host: HostConfig) -> None:
+    """Adds a host of the cluster file to the cluster, unless it exists already."""
     try:
         client.add_host(
             host.name,

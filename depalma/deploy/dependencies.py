@@ -22,7 +22,7 @@ _REPORT = re.compile(
     rf"{PYTHON_MARK}(?P<tag>\S+\d)(?P<abi_flags>[a-z]*) (?P<platform>\S+) (?P<python>.+)"
     r"(?:\nglibc (?P<glibc>\d+\.\d+))?"
 )
-#: Earlier ones choose wheels of the stable ABI for a free-threaded Python, which cannot load them.
+#: Earlier releases of pip choose wheels of the stable ABI for a free-threaded Python, which cannot load them.
 _FREE_THREADED_PIP = "pip>=24.1"
 _PYTHON_MARKER = re.compile(r"""python(?:_full)?_version\s*(<=|>=|==|!=|<|>)\s*["']3\.(\d+)""")
 _COMPARE = {
@@ -52,12 +52,12 @@ class RemotePython(Struct, frozen=True):
 
     @property
     def kind(self) -> tuple[str, str, str]:
-        """What decides which wheels suit it."""
+        """The properties that decide which wheels this Python can use."""
         return self.tag + self.abi_flags, self.platform, self.glibc
 
     @property
     def version(self) -> str:
-        """Such as 3.11."""
+        """The Python version, such as 3.11."""
         return f"3.{self.tag.rpartition('-')[2][1:]}"
 
     @property
@@ -66,14 +66,15 @@ class RemotePython(Struct, frozen=True):
 
     @property
     def abi(self) -> str:
-        """As in the names of wheels, such as cp314t."""
+        """The ABI tag in the names of wheels, such as cp314t."""
         return f"cp{self.version.replace('.', '')}{'t' if self.is_free_threaded else ''}"
 
 
 def gather(remote: RemotePython, directory: Path, wheelhouse: Path | None) -> list[Path]:
-    """Returns the wheels, which it puts below `directory`. Errors: CannotPack.
+    """Collects the wheels of all dependencies for a remote Python below `directory`, and returns their paths.
 
-    They are packed from this environment where that suits, else taken from the wheelhouse or this machine's index.
+    Wheels are packed from this environment where they suit the remote Python. The others come from the wheelhouse, or
+    from this machine's package index. Errors: CannotPack.
     """
     here, chosen = directory / "here", directory / "chosen"
     here.mkdir()
@@ -104,7 +105,8 @@ def gather(remote: RemotePython, directory: Path, wheelhouse: Path | None) -> li
     if remote.is_free_threaded:
         (pip,) = download(pip, [_FREE_THREADED_PIP])
     wanted: set[str] = set()
-    more = {str(wheels.pack_own(here)), "pip"}  # ours may be older than that Python
+    more = {str(wheels.pack_own(here)), "pip"}  # Our own pip may be too old for the remote Python.
+    # pip misses the dependencies that only the remote Python's version needs, so repeat until none is new.
     while more:
         wanted |= more
         found = download(pip, wanted)
@@ -122,7 +124,10 @@ def _needs_conda(wheel: Path) -> bool:
 
 
 def needed_by_python(found: Iterable[Path], version: str) -> Iterator[str]:
-    """Yields what these wheels require on that Python, but not on ours: pip judges markers by the one that runs it."""
+    """Yields the requirements that these wheels have on Python `version`, but not on the running Python.
+
+    `pip download` misses them, because it evaluates environment markers for the interpreter that runs it.
+    """
     for wheel in found:
         with zipfile.ZipFile(wheel) as archive:
             name = next(name for name in archive.namelist() if re.fullmatch(r"[^/]+\.dist-info/METADATA", name))
@@ -134,14 +139,17 @@ def needed_by_python(found: Iterable[Path], version: str) -> Iterator[str]:
 
 
 def _holds(marker: str, minor: int) -> bool:
+    """Returns whether all conditions on the Python version in an environment marker hold for Python 3.`minor`."""
     return all(_COMPARE[sign](minor, int(limit)) for sign, limit in _PYTHON_MARKER.findall(marker))
 
 
 def _project(wheel: Path) -> str:
+    """Returns the name of a wheel's project, in lower case."""
     return wheel.name.partition("-")[0].lower()
 
 
 def _platforms(remote: RemotePython) -> list[str]:
+    """Returns the platform tags of the wheels that the remote machine can load, newest first."""
     systems = ["musllinux_1_2", "musllinux_1_1"]
     if remote.glibc:
         systems = [f"manylinux_2_{minor}" for minor in range(int(remote.glibc[2:]), 4, -1)] + ["manylinux2014"]
@@ -149,6 +157,7 @@ def _platforms(remote: RemotePython) -> list[str]:
 
 
 def _no_wheels(remote: RemotePython, wheelhouse: Path | None, said: str) -> str:
+    """Returns the message for a failed `pip download`. `said` is pip's output."""
     why = (said.strip().splitlines() or ["pip failed"])[-1].removeprefix("ERROR: ")
     return (
         f"{wheelhouse or 'this machine'} lacks wheels for Python {remote.version}{remote.abi_flags} on "

@@ -11,7 +11,7 @@ from depalma.client.client import Client
 from depalma.errors import DepalmaError
 from depalma.model import HostView
 
-#: Tells our drains from those of administrators, which stay.
+#: The reason of our own drains. It tells them from those of administrators, which must not be undone.
 REASON = "cluster up replaces its agent"
 POLL_S = 0.2
 
@@ -23,11 +23,13 @@ def emptied(
     tell: Callable[[str], None],
     handing_over: Collection[str] = (),
 ) -> Generator[dict[str, int], None, None]:
-    """Yields each host once, in batches, with the number of its tasks: 0, unless `limit_s` has passed since its drain.
+    """Drains the named hosts, and yields them in batches as they become empty.
 
-    A host gets no tasks until the next batch is asked for or the generator is closed. At most a third of the cluster is
-    drained at a time, the least busy hosts first. On hosts that are `handing_over`, commands that outlive their agent
-    are not counted. Errors: those of the client.
+    A batch maps each host to its number of running tasks, which is 0 unless `limit_s` has passed since its drain. Each
+    host is yielded once, and stays drained until the next batch is asked for or the generator is closed.
+
+    At most a third of the cluster is drained at a time, the least busy hosts first. On the hosts in `handing_over`,
+    commands that outlive their agent are not counted. Errors: those of the client.
     """
     waiting = set(names)
     deadlines: dict[str, float] = {}
@@ -53,19 +55,19 @@ def emptied(
             time.sleep(POLL_S)
     finally:
         if deadlines:
-            with contextlib.suppress(DepalmaError):  # the next `cluster up` does it
+            with contextlib.suppress(DepalmaError):  # If this fails, the next `cluster up` undrains them.
                 undrain(client, client.hosts())
 
 
 def undrain(client: Client, hosts: Iterable[HostView]) -> None:
-    """Gives work again to those of these hosts that `emptied` has drained."""
+    """Undrains those of these hosts that `emptied` has drained, and leaves the drains of administrators alone."""
     for host in hosts:
         if REASON in host.reason:
             client.undrain_host(host.name)
 
 
 def is_connected(host: HostView) -> bool:
-    """Returns whether the leader hears the host's agent."""
+    """Returns whether the host's agent is connected to the leader. An unhealthy host is `suspect`, but connected."""
     return host.state not in ("down", "lost") and (host.state != "suspect" or host.reason.startswith("unhealthy"))
 
 
@@ -75,6 +77,6 @@ def count(tasks: int) -> str:
 
 
 def _is_drained(host: HostView) -> bool:
-    if host.state in ("down", "lost", "suspect"):  # then only the reason shows it
+    if host.state in ("down", "lost", "suspect"):  # These states hide a drain, which only the reason then shows.
         return "(by " in host.reason or host.reason.endswith("drained")
     return host.state in ("draining", "drained")

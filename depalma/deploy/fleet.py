@@ -47,7 +47,8 @@ class Options(Struct, frozen=True, kw_only=True):
     wait_s: float = 60.0  #: how long a daemon may take to come up
     patience_s: float = 30.0  #: how long a daemon may take to stop
     drain_s: float = 300.0  #: how long an upgrade waits for the tasks of a host
-    move_tasks: bool = False  #: after that time they are ended and run again; otherwise the host is left as it is
+    #: whether tasks that outlast `drain_s` are stopped and run again; otherwise their host is not upgraded
+    move_tasks: bool = False
     autostart: bool = True  #: daemons start when their machine boots
 
 
@@ -74,7 +75,10 @@ class MachineOutcome(Struct, kw_only=True):
         return self.installed or any(report.did for report in self.reports)
 
     def take(self, reports: Iterable[DaemonReport]) -> None:
-        """Replaces earlier reports on the same daemons, but keeps what was done."""
+        """Stores new reports in place of earlier ones on the same daemons.
+
+        An earlier `did` or `note` is kept if the new report has none.
+        """
         kept = {report.name: report for report in self.reports}
         for report in reports:
             earlier = kept.get(report.name, report)
@@ -90,7 +94,7 @@ class Placed(NamedTuple):
 
 
 class Fleet:
-    """Asks machines, in parallel. Use it as a context: all calls within share the ssh connections."""
+    """Sends requests to machines in parallel. Use it as a context, in which all calls share the ssh connections."""
 
     def __init__(self, config: ClusterConfig, release: str, options: Options, tell: Callable[[str], None]) -> None:
         self.release = release
@@ -98,7 +102,8 @@ class Fleet:
         self.tell = tell
         self.machines: dict[str, Machine] = {}  #: those that the cluster file does not name have no daemons
         self.outcomes: dict[str, MachineOutcome] = {}
-        self.revoked: dict[str, str] = {}  #: machines that are never contacted, and for which daemon
+        #: the machines that must not be contacted, each with the id of its revoked daemon
+        self.revoked: dict[str, str] = {}
         self._config = config
         self._connections: dict[str, Ssh] = {}
 
@@ -114,7 +119,7 @@ class Fleet:
         self._stack.close()
 
     def add(self, machine: Machine) -> Machine:
-        """Takes a machine in, and returns it."""
+        """Registers a machine with an empty outcome, and returns the machine."""
         self.machines[machine.target] = machine
         self.outcomes[machine.target] = MachineOutcome(machine=machine.target)
         return machine
@@ -122,7 +127,7 @@ class Fleet:
     # ------------------------------------------------------------ what is known
 
     def healthy(self, machines: Iterable[Machine] | None = None) -> list[Machine]:
-        """Returns those of these machines, or of all, that have not failed."""
+        """Returns the machines that have not failed, among `machines` or among all."""
         among = self.machines.values() if machines is None else machines
         return [machine for machine in among if not self.outcomes[machine.target].problem]
 
@@ -131,7 +136,7 @@ class Fleet:
         return [Placed(machine, daemon) for machine in self.healthy() for daemon in machine.only(role)]
 
     def report(self, machine: Machine, daemon: DaemonSpec) -> DaemonReport:
-        """Returns the last report on a daemon."""
+        """Returns the last report on a daemon. A daemon without a report counts as not running."""
         found = (report for report in self.outcomes[machine.target].reports if report.name == daemon.name)
         return next(found, DaemonReport(role=daemon.role, id=daemon.id, running=False))
 
@@ -146,7 +151,10 @@ class Fleet:
     # ------------------------------------------------------------ asking
 
     def each(self, machines: Iterable[Machine], work: Callable[[Machine], object]) -> None:
-        """Runs `work` for these machines in parallel; notes failures and continues with the others."""
+        """Runs `work` for these machines in parallel.
+
+        An error becomes that machine's problem, and the others continue.
+        """
 
         def guarded(machine: Machine) -> None:
             try:
@@ -157,7 +165,7 @@ class Fleet:
         list(self._pool.map(guarded, machines))
 
     def send(self, action: Action, daemons: Sequence[Placed]) -> None:
-        """Sends each machine one request about its daemons among these, and about no others."""
+        """Applies an action to exactly these daemons, with one request for each machine."""
         machines = {machine.target: machine for machine, _ in daemons}.values()
         self.each(machines, lambda m: self.ask(m, action, [d for at, d in daemons if at is m], named_only=True))
 
@@ -171,7 +179,12 @@ class Fleet:
         named_only: bool = False,
         any_release: bool = False,
     ) -> None:
-        """Sends a request about these daemons, or all, and notes the reply. Errors: HostFailed."""
+        """Sends a request to the remote helper on one machine, and stores the reply in the machine's outcome.
+
+        The request names `daemons`, by default all that the cluster file puts there. With `any_release`, the helper of
+        another installed release may answer. If no helper is installed, the outcome gets the machine's Python as
+        `bare_python`. Errors: HostFailed.
+        """
         outcome = self.outcomes[machine.target]
         daemons = machine.daemons if daemons is None else daemons
         if action != "start":  # secrets are sent only when they are needed
@@ -205,6 +218,7 @@ class Fleet:
         return self._ssh(machine).run('cd && exec "$1" -I -m "$2"', python, module, stdin=stdin, timeout_s=timeout_s)
 
     def _ssh(self, machine: Machine) -> Ssh:
+        """Returns the connection to a machine. Errors: HostFailed if it has a revoked daemon, and so may be stolen."""
         if name := self.revoked.get(machine.target):
             raise HostFailed(f"{name} is revoked, so this machine is not contacted: take it out of the cluster file")
         return self._connections.setdefault(machine.target, Ssh(machine.target, self._sockets, self.options.ssh))
@@ -212,14 +226,21 @@ class Fleet:
     # ------------------------------------------------------------ checking and installing
 
     def look(self, machine: Machine) -> None:
-        """Learns whether this release is on a machine and what runs there, if need be from another release."""
+        """Finds out whether this release is installed on a machine, and which daemons run there.
+
+        If this release is missing, the remote helper of any other release is asked.
+        """
         self.ask(machine)
         if self.outcomes[machine.target].bare_python:
-            with contextlib.suppress(HostFailed):  # the other release is gone or broken, which this one will mend
+            # The other release is gone or broken. Installing this one mends that.
+            with contextlib.suppress(HostFailed):
                 self.ask(machine, any_release=True)
 
     def prepare(self, machines: Sequence[Machine], *, dry_run: bool = False) -> None:
-        """Names all that these machines lack, and only then installs this release on the others. After `look`."""
+        """Checks these machines, and then installs this release on those that pass and lack it. Call `look` first.
+
+        All checks come before any installation, so that the user hears of every problem at once.
+        """
         with Uploads(self.options.wheelhouse, offline=self.options.offline) as uploads:
             self._check(self.healthy(machines), uploads)
             if dry_run:
@@ -232,6 +253,7 @@ class Fleet:
                 self.each(bare, lambda machine: self._install(machine, uploads))
 
     def _check(self, machines: Sequence[Machine], uploads: Uploads) -> None:
+        """Runs preflight.py on the machines, and records what each one lacks as its problem."""
         found: dict[str, Findings] = {}
 
         def check(machine: Machine) -> None:
@@ -252,6 +274,7 @@ class Fleet:
             self.outcomes[target].problem = "; ".join(missing)
 
     def _needs(self, machine: Machine) -> Needs:
+        """Returns what preflight.py has to check on a machine: its clock, names, directories and ports."""
         config, outcome = self._config, self.outcomes[machine.target]
         masters = [config.master(daemon.id) for daemon in machine.only("master")]
         hosts = [config.host(daemon.id) for daemon in machine.only("agent")]
@@ -266,6 +289,7 @@ class Fleet:
         )
 
     def _install(self, machine: Machine, uploads: Uploads) -> None:
+        """Installs this release on a machine, and checks that its remote helper runs. Errors: HostFailed."""
         outcome = self.outcomes[machine.target]
         assert outcome.bare_python is not None
         release_upload.install(self._ssh(machine), outcome.bare_python, self.release, uploads)
@@ -276,7 +300,7 @@ class Fleet:
 
 
 def with_shared_directories(found: dict[str, Findings]) -> dict[str, list[str]]:
-    """Returns what each machine lacks, including a directory of its own for each daemon."""
+    """Returns the problems of each machine, adding one where two daemons would share a directory on a file server."""
     users: dict[str, list[str]] = {}
     for findings in found.values():
         for daemon, place in findings.on_servers.items():

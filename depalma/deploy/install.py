@@ -24,7 +24,10 @@ SYSTEM = "(sys.implementation.cache_tag, platform.libc_ver())"
 
 
 def main() -> int:
-    """Returns the exit code; the last lines of stderr say what went wrong."""
+    """Installs the release under a lock, unless it is there already, and returns the exit code.
+
+    After a failure, the last lines of stderr say what went wrong.
+    """
     release, origin = sys.argv[1:]
     system = subprocess.check_output([sys.executable, "-I", "-c", f"import platform, sys; print({SYSTEM})"], text=True)
     kind = hashlib.sha256(f"{sys.executable} {system}".encode()).hexdigest()[:6]
@@ -42,9 +45,10 @@ def main() -> int:
                 unpack(Path(wheels))
                 code = install(target, Path(wheels), origin)
             if code == 0:
-                # It is a program, which fails on a machine that the environment does not suit.
+                # The file `complete` is a program, which fails on a machine that the environment does not suit.
                 (target / "almost").write_text(f"import platform, sys\nsys.exit({SYSTEM} != {system.strip()})\n")
-                ctypes.CDLL(None).syncfs(lock.fileno())  # or a power cut could leave it complete, with empty files
+                # Otherwise a power cut could leave `complete` beside empty files.
+                ctypes.CDLL(None).syncfs(lock.fileno())
                 os.rename(target / "almost", target / "complete")
             return code
         finally:
@@ -53,7 +57,7 @@ def main() -> int:
 
 
 def unpack(directory: Path) -> None:
-    """Unpacks the wheels, plain files only. They are trusted: the sender can run any program here anyway."""
+    """Unpacks the plain files of the tar on stdin. They are trusted, since the sender can run any program here."""
     with tarfile.open(fileobj=sys.stdin.buffer, mode="r|") as archive:
         for member in archive:
             source = archive.extractfile(member) if member.isfile() else None

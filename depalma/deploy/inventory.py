@@ -1,7 +1,7 @@
 """Remembers on which machine each daemon was seen, in a file among the secrets.
 
-The cluster file forgets a machine with its line, and the masters know neither the names for ssh nor anything while they
-are down.
+Nothing else has this record. A machine that is deleted from the cluster file may still run a daemon, and the masters do
+not know the names for ssh and cannot be asked while they are down.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ class Seen(Struct, frozen=True, order=True, omit_defaults=True):
     machine: str  #: the name for `ssh`
     role: Role
     id: str
-    joined: bool = False  #: with an invitation
+    joined: bool = False  #: whether the agent joined with an invitation
     config: str = ""  #: the cluster file of a joined agent that `down` has stopped, and that `up` starts again
-    python: str = ""  #: and its interpreter, if that is somebody's own installation
+    python: str = ""  #: the interpreter of that agent, if it runs from somebody's own installation
 
 
 def read(secrets: Path) -> list[Seen]:
-    """Returns what is remembered. Errors: ConfigError."""
+    """Returns the recorded daemons, or none if there is no inventory yet. Errors: ConfigError."""
     try:
         return msgspec.json.decode((secrets / FILE).read_bytes(), type=list[Seen])
     except FileNotFoundError:
@@ -41,5 +41,5 @@ def read(secrets: Path) -> list[Seen]:
 
 
 def write(secrets: Path, seen: Iterable[Seen]) -> None:
-    """Replaces the file as a whole. Errors: OSError."""
+    """Replaces the inventory atomically. Errors: OSError."""
     replace_file(secrets / FILE, msgspec.json.format(msgspec.json.encode(sorted(seen))) + b"\n")

@@ -1,4 +1,7 @@
-"""Finds the agents on this machine that joined with an invitation. One that was started by hand has no record."""
+"""Finds the agents on this machine that joined with an invitation.
+
+Such an agent may have been started by hand, and then has no record by which keeper.py could find it.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class JoinedAgent(NamedTuple):
-    """An agent that runs."""
+    """A running agent that joined with an invitation."""
 
     host: str
     config: Path
@@ -26,7 +29,7 @@ class JoinedAgent(NamedTuple):
     process: psutil.Process
 
     def stop(self, patience_s: float) -> None:
-        """Stops it, by force after the time; its monitor ends the tasks."""
+        """Sends the agent SIGTERM, and SIGKILL after `patience_s`. Its monitor ends the tasks."""
         import psutil
 
         with contextlib.suppress(psutil.NoSuchProcess):
@@ -43,10 +46,10 @@ def directory_name(cluster: str) -> str:
 
 
 def running(cluster: str) -> Iterator[JoinedAgent]:
-    """Yields the agents of a cluster that run here."""
+    """Yields the joined agents of a cluster that run on this machine, found by the pids in their lock files."""
     state = Path.home() / ".local/state/depalma"
     for file in sorted((state / "joined" / directory_name(cluster)).glob("*/cluster.yaml")):
-        # Most machines have none, and these imports would be a quarter of each order that they get.
+        # Most machines have no joined agent, and these imports would take a quarter of the time of each request.
         import psutil
 
         from depalma import config as cluster_file
@@ -60,11 +63,14 @@ def running(cluster: str) -> Iterator[JoinedAgent]:
             if config.cluster == cluster and any(opened.path == str(lock) for opened in process.open_files()):
                 yield JoinedAgent(host, file, _interpreter(process), process)
         except (OSError, ValueError, IndexError, ConfigError, psutil.Error):
-            continue  # it does not run here
+            continue  # This agent does not run on this machine.
 
 
 def _interpreter(process: psutil.Process) -> str:
-    """Returns it as it was called: behind its links, the virtual environment is unknown."""
+    """Returns the absolute path by which the process's Python was started.
+
+    Symbolic links are not resolved, because that would lead out of the virtual environment.
+    """
     called = process.cmdline()[0]
     if "/" not in called:
         called = shutil.which(called, path=process.environ().get("PATH")) or process.exe()

@@ -1,9 +1,17 @@
-"""Starts and stops the daemons of one machine: `python -m depalma.deploy.keeper`, a request on stdin, the reply on
-stdout.
+"""The remote helper, which starts and stops the daemons of one machine.
 
-Each daemon has its own directory, `~/.local/state/depalma/clusters/CLUSTER/ROLE-ID/`, with its cluster file, only the
-secrets that it needs, its log, the record of its process, and its service (depalma/service/). So machines can share a
-home directory. A process is signalled only if pid, start time and boot match the record.
+`python -m depalma.deploy.keeper` reads one request from stdin and prints the reply.
+
+The helper lives for one ssh call, so it has to find daemons that an earlier call started, and must never signal a
+stranger's process. Pids are reused, machines may share a home directory, and a task may outlive its daemon.
+
+Each daemon therefore has its own directory, `~/.local/state/depalma/clusters/CLUSTER/ROLE-ID/`, with its cluster file,
+only the secrets that it needs, its log, its service (depalma/service/), and the record of its process. The process
+writes that record itself before it becomes the daemon, so no daemon runs without one. A daemon is signalled only if
+pid, start time and boot id match the record. The processes that it leaves behind are found by a mark that they inherit.
+
+A plain pid file would not do, since its pid may be another process's after a reboot or on another machine. Neither
+would a search by name, which cannot tell whose a process is.
 """
 
 from __future__ import annotations
@@ -62,7 +70,7 @@ _Planned = tuple["RecordedDaemon", DaemonSpec]
 
 
 class RecordedDaemon:
-    """A daemon of this machine, by its directory and the record in it."""
+    """A daemon on this machine, known by its directory and by the record of its process in there."""
 
     def __init__(self, cluster: str, name: str) -> None:
         self.directory = clusters_directory() / cluster / name
@@ -71,6 +79,7 @@ class RecordedDaemon:
         self.record = self._read()
 
     def _read(self) -> DaemonRecord | None:
+        """Returns the record of the daemon's process, or None if there is none from this boot of this machine."""
         try:
             record = msgspec.json.decode(self._service.record_file.read_bytes(), type=DaemonRecord)
         except (OSError, msgspec.DecodeError):
@@ -84,7 +93,7 @@ class RecordedDaemon:
         return found if found and alive(found) else None
 
     def report(self, **fields: object) -> DaemonReport:
-        """Returns the daemon's state, with further fields of the report."""
+        """Returns a report on the daemon's current state. `fields` are further fields of `DaemonReport`."""
         who = self.identity
         about = {"role": self.role, "id": self.id, "running": who is not None, "pid": who.pid if who else 0}
         about["autostart"] = next((way for way, is_set_up in self._ways().items() if is_set_up), "")
@@ -92,7 +101,7 @@ class RecordedDaemon:
         return msgspec.convert({**about, **fields}, DaemonReport)
 
     def _ways(self) -> dict[str, bool]:
-        """Returns what should start the daemon at boot, and whether it will."""
+        """Returns the mechanisms that should start the daemon at boot, each with whether it is set up."""
         definition = self._service.definition()
         if definition and definition.autostart and definition.is_for_this_machine:
             return autostart.ways(definition.unit, self._service.script)
@@ -100,7 +109,7 @@ class RecordedDaemon:
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
-        """Locks the directory, so that no other remote helper starts or stops the daemon."""
+        """Locks the daemon's directory against other remote helpers, and rereads the record under that lock."""
         with self._service.locked():
             self.record = self._read()
             yield
@@ -132,6 +141,7 @@ class RecordedDaemon:
         return self.report(differs=self._differs(spec), note=note)
 
     def _differs(self, spec: DaemonSpec) -> str:
+        """Returns what the daemon needs to match `spec`: "restart", "files" (its files or its service), or ""."""
         if self.identity and self.record and self.record.fingerprint != spec.fingerprint:
             return "restart"
         definition = self._service.definition()
@@ -140,16 +150,16 @@ class RecordedDaemon:
         return "" if is_kept and has_files and all(self._ways().values()) else "files"
 
     def _note(self, text: str = "") -> str:
-        """Returns the text, and why the daemon does not start at boot."""
+        """Returns `text`, followed by the reason why the daemon will not start at boot, if there is one."""
         definition = self._service.definition()
         obstacle = definition.obstacle if definition else ""
         return "; ".join(filter(None, (text, obstacle))) if obstacle and not any(self._ways().values()) else text
 
     def start(self, spec: DaemonSpec, patience_s: float, others: Collection[_Planned] = ()) -> DaemonReport:
-        """Starts the daemon, or restarts it if it is out of date; otherwise leaves it alone.
+        """Starts the daemon, or restarts it if it is out of date. If only its files differ, it updates those.
 
-        An agent takes over the blobs of all directories that this machine no longer uses for the `others` or any agent
-        that runs.
+        Before an agent starts, it takes over the blobs in this machine's former agent directories, except those that
+        the `others` of the request or a running agent use.
         """
         with self.locked():
             differs = self._differs(spec)
@@ -166,7 +176,8 @@ class RecordedDaemon:
             restarted = self.identity is not None
             if self.role == "agent":
                 installation.remove_plain_unit(self.id, self._config(spec))
-            # Before the old process ends, which stays if the disk is full.
+            # The service is installed before the old process is stopped, so that a full disk leaves that process
+            # running.
             definition = installation.install(self._service, self._definition(spec))
             if spec.hand_over and self._service.supervisor_pid() and self._data_directory(spec) == former_data:
                 problem = self._hand_over(spec, patience_s)
@@ -179,6 +190,8 @@ class RecordedDaemon:
                 former = [one for one in used_directories.of_this_machine(self.directory.parent) if one not in in_use]
                 notes.append(agent_data.take_over(former, directory))
             control.start(self._service, definition)
+            # A restarted master must be ready before the next one restarts. A master that was down only has to be
+            # alive, since it may have no majority yet.
             problem = self._await_start(spec, "readyz" if restarted else "healthz")
             # A new master has made its directory by now.
             self._service.define(dataclasses.replace(definition, state=self._definition(spec).state))
@@ -191,9 +204,10 @@ class RecordedDaemon:
             return self.report(did=did, problem=problem, note=self._note("; ".join(filter(None, notes))))
 
     def _hand_over(self, spec: DaemonSpec, patience_s: float) -> str:
-        """Has the supervisor replace the agent; returns why that failed, or nothing.
+        """Replaces the agent without ending its commands. Returns why that failed, or "".
 
-        The service is not stopped, not even after a failure: that would end the commands that wait in it.
+        On SIGUSR1 the agent exits, and its supervisor starts the new one. The service is not stopped, not even after a
+        failure, because that would end the commands that run in it.
         """
 
         def has_started() -> bool:
@@ -213,11 +227,13 @@ class RecordedDaemon:
         return Path(spec.config) if spec.config else self.directory / "cluster.yaml"
 
     def _definition(self, spec: DaemonSpec) -> Definition:
+        """Returns the definition of the service that runs the daemon as `spec` says."""
         module, option = PROGRAMS[spec.role]
         # -P: do not import a directory named depalma in the home directory.
         argv = [spec.python or sys.executable, "-P", "-m", module, "--config", str(self._config(spec)), option, spec.id]
         data = self._data_directory(spec)
-        # A master on an empty directory would have forgotten its votes, or would found a new cluster.
+        # The service records the master's log directory, because a master that restarted without its log would have
+        # forgotten its votes, or would found a new cluster.
         journal = Path.home() / os.path.expanduser(data) / "raft"
         return Definition(
             argv=argv + (["--join"] if spec.join else []),
@@ -230,19 +246,24 @@ class RecordedDaemon:
         )
 
     def _data_directory(self, spec: DaemonSpec) -> str:
+        """Returns the daemon's `dir` as its cluster file states it, or "" if that file is unusable."""
         from depalma import config as cluster_file  # slow to import, and needed only for a start
 
         try:
             config = cluster_file.load(self._config(spec))
             return config.master(spec.id).dir if spec.role == "master" else config.host(spec.id).dir
-        except ConfigError:  # the daemon will say that itself
+        except ConfigError:  # The daemon reports the bad file when it starts.
             return ""
 
     def agent_directory(self, new_file: bytes | None = None) -> Path | None:
-        """Returns the directory that its cluster file on this machine gives an agent, or that a new one will give."""
+        """Returns the agent's data directory according to its current cluster file, or to `new_file` if that is given.
+
+        Returns None for a master, and if the directory is not known.
+        """
         from depalma import config as cluster_file
 
-        # It has not run here, has joined with a file of its own, or has a `dir` such as `~nobody/x`.
+        # These errors mean that the agent has not run here, has joined with a file of its own, or has a `dir` such as
+        # `~nobody/x`.
         with contextlib.suppress(ConfigError, RuntimeError):
             if self.role == "agent":
                 own_file = self.directory / "cluster.yaml"
@@ -251,21 +272,24 @@ class RecordedDaemon:
         return None
 
     def note_directory(self) -> None:
-        """Records that an agent's directory is this machine's."""
+        """Records that this machine uses the agent's data directory, so that a later agent can take over its blobs."""
         if directory := self.agent_directory():
             used_directories.note(self.directory.parent, directory)
 
     def note_earlier_directory(self) -> None:
-        """Does the same for a directory of a release before 0.6, which has kept no such records."""
+        """Records the agent's data directory as this machine's if it exists and no machine has recorded it.
+
+        Releases before 0.6 kept no such records.
+        """
         directory = self.agent_directory()
         if directory and os.path.isdir(directory) and not used_directories.is_noted(directory):
             self.note_directory()
 
     def _await_start(self, spec: DaemonSpec, page: str) -> str:
-        """Waits until a master answers, or an agent has survived its start; returns why it failed, or nothing.
+        """Waits until a master answers at `page`, or an agent has survived its start. Returns why it failed, or "".
 
-        A restarted master has to serve again before the next one is restarted. A daemon that fails while somebody
-        watches is not tried again.
+        A restarted master has to serve again before the next one is restarted. If the daemon exits during this wait,
+        the user is told, and its supervisor is stopped instead of retrying, except during a hand-over.
         """
         control.wait(lambda: self._service.daemon_pid() or self._service.ending(), MASTER_START_S)
         limit_s = MASTER_START_S if spec.role == "master" else AGENT_START_S
@@ -286,6 +310,7 @@ class RecordedDaemon:
         return problem
 
     def _answers(self, url: str, page: str) -> bool:
+        """Returns whether the master answers `GET /page` with status 200."""
         trust = Trust(self.directory / "secrets" / CA_FILE) if url.startswith("https:") else None
         connection = HttpConnection.to(url, trust, timeout_s=2.0)
         try:
@@ -297,7 +322,7 @@ class RecordedDaemon:
             connection.close()
 
     def stop(self, patience_s: float, *, did: str = "stopped") -> DaemonReport | None:
-        """Stops the daemon and everything that it started, by force after the time, and removes its start at boot.
+        """Stops the daemon and all that it started, with SIGKILL after `patience_s`, and disables its start at boot.
 
         Returns None if nothing ran.
         """
@@ -307,7 +332,7 @@ class RecordedDaemon:
             was_ours = installation.uninstall(self._service)
             if ran and self._lives():
                 return self.report(problem="cannot be stopped")
-            # or else it is another machine's, in a shared home directory
+            # Otherwise the record belongs to another machine that shares the home directory, and must stay.
             if was_ours or self._service.ran_since_boot():
                 self._service.record_file.unlink(missing_ok=True)
                 self.note_earlier_directory()
@@ -315,6 +340,7 @@ class RecordedDaemon:
             return self.report(did=did, note=note) if ran else None
 
     def _lives(self) -> bool:
+        """Returns whether the daemon, its supervisor, or any process that it started still runs."""
         return bool(self.identity or self._service.supervisor_pid() or self._survivors())
 
     def _end(self, patience_s: float) -> bool:
@@ -334,7 +360,11 @@ class RecordedDaemon:
         return forced
 
     def _survivors(self) -> set[ProcessIdentity]:
-        """Returns the living processes that have this directory in their environment, or its brand."""
+        """Returns the live processes that this daemon has started, even those that have left its process tree.
+
+        They inherit two marks: an environment variable, and the value of an unused resource limit (`launch.brand`),
+        which survives a cleared environment.
+        """
         brand = b" %d " % launch.brand(str(self.directory))
         mark = f"{MARK}={self.directory}".encode()
         found = set()
@@ -352,6 +382,7 @@ class RecordedDaemon:
 
 
 def _wait_for(gone: set[ProcessIdentity], timeout_s: float) -> None:
+    """Waits until these processes have exited, at most `timeout_s`."""
     deadline = time.monotonic() + timeout_s
     while any(map(alive, gone)) and time.monotonic() < deadline:
         time.sleep(0.02)
@@ -368,7 +399,8 @@ def handle(request: HelperRequest) -> HelperReply:
         names.sort(key=lambda name: not name.startswith("agent-"))  # agents first: they report the end of their tasks
     if request.action == "start":
         for name in here:
-            if name.removeprefix("agent-") not in request.hosts:  # or it may be another machine's
+            # A host that is still in the file may be another machine's.
+            if name.removeprefix("agent-") not in request.hosts:
                 RecordedDaemon(request.cluster, name).note_earlier_directory()
     for name in names:
         daemon = RecordedDaemon(request.cluster, name)

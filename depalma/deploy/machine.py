@@ -1,7 +1,7 @@
-"""What `depalmactl cluster` runs on a machine: a request on stdin, the reply on stdout.
+"""What `depalmactl cluster` runs on a machine. It reads a request from stdin, and prints the reply.
 
-The remote helper starts and stops daemons. This adds what upgrades need: which release each one runs, whether it stays
-up, agents without a record, and the removal of old releases.
+keeper.py starts and stops daemons. This module adds what upgrades need: which release each daemon runs, whether a
+master stays up, agents without a record, and the removal of old releases.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _PRINT_DIGEST = "from depalma.deploy.wheels import own_digest; print(own_digest(
 
 
 def handle(request: HelperRequest) -> HelperReply:
-    """Carries out a request."""
+    """Carries out a request, and marks each report with an id of this machine and account."""
     reports = []
     if request.action == "prune":
         old_releases.remove_unused(Path.home())
@@ -55,6 +55,10 @@ def handle(request: HelperRequest) -> HelperReply:
 
 
 def _keep(request: HelperRequest) -> list[DaemonReport]:
+    """Passes a request on to keeper.py, and also applies it to joined agents that keeper.py has no record of.
+
+    Returns the reports on both, with the release of each daemon.
+    """
     named = {daemon.name for daemon in request.daemons}
     stops = request.action in ("stop", "kill")
     by_hand = {}
@@ -69,7 +73,7 @@ def _keep(request: HelperRequest) -> list[DaemonReport]:
             if stops:
                 by_hand[name] = replace(_of_joined(agent), running=False, pid=0, did="stopped", differs="")
     directory = keeper.clusters_directory() / request.cluster
-    records = _records(directory)  # `stop` deletes them
+    records = _records(directory)  # The records are read first, because `stop` deletes them.
     reports = keeper.handle(request).reports
     records |= _records(directory)
     recorded = {report.name: _with_release(report, directory, records) for report in reports}
@@ -77,7 +81,7 @@ def _keep(request: HelperRequest) -> list[DaemonReport]:
 
 
 def _records(directory: Path) -> dict[str, tuple[list[str], str]]:
-    """Returns the command and the fingerprint with which each daemon was last started, also before a reboot."""
+    """Returns the argv and the fingerprint of each daemon's last start, even if that was before a reboot."""
     found = {}
     for file in directory.glob("*/process.json"):
         try:
@@ -89,6 +93,7 @@ def _records(directory: Path) -> dict[str, tuple[list[str], str]]:
 
 
 def _with_release(report: DaemonReport, directory: Path, records: dict[str, tuple[list[str], str]]) -> DaemonReport:
+    """Adds to a report how the daemon was last started, which is what a rollback needs to start it that way again."""
     if report.name not in records:
         return report
     argv, fingerprint = records[report.name]
@@ -106,6 +111,7 @@ def _with_release(report: DaemonReport, directory: Path, records: dict[str, tupl
 
 
 def _of_joined(agent: JoinedAgent) -> DaemonReport:
+    """Returns the report on a joined agent that was started by hand."""
     return DaemonReport(
         role="agent",
         id=agent.host,
@@ -119,6 +125,10 @@ def _of_joined(agent: JoinedAgent) -> DaemonReport:
 
 
 def _is_this_release(python: str) -> bool:
+    """Returns whether an interpreter has the same release of Depalma as this process.
+
+    Environments that `cluster up` has installed are compared by path, and others by the digest of their files.
+    """
     if Path(python).is_relative_to(Path(sys.prefix).parent):
         return Path(python).is_relative_to(sys.prefix)
     try:  # somebody's own installation
@@ -131,7 +141,10 @@ def _is_this_release(python: str) -> bool:
 
 
 def _verified(request: HelperRequest, master: DaemonSpec) -> DaemonReport:
-    """Waits until a master serves steadily; the report has a problem if it ends or the time is over."""
+    """Waits until a master has been ready for STEADY_S without a break, and returns its report.
+
+    The report has a problem if the master exits, or is still not ready after the request's `patience_s`.
+    """
     daemon = RecordedDaemon(request.cluster, master.name)
     since = time.monotonic()
     deadline, problem = since + request.patience_s, ""
@@ -148,6 +161,7 @@ def _verified(request: HelperRequest, master: DaemonSpec) -> DaemonReport:
 
 
 def _serves(directory: Path, url: str) -> bool:
+    """Returns whether the master at `url` says that it is ready."""
     trust = Trust(directory / "secrets" / CA_FILE) if url.startswith("https:") else None
     connection = HttpConnection.to(url, trust, timeout_s=5.0)
     try:
@@ -161,7 +175,7 @@ def _serves(directory: Path, url: str) -> bool:
 
 def main() -> None:
     """Reads the request from stdin and prints the reply."""
-    gc.freeze()  # or a sixth of this short life goes to collecting garbage at its end
+    gc.freeze()  # Otherwise the garbage collection at exit takes a sixth of this short run.
     os.umask(0o077)
     reply = replace(handle(decode_request(sys.stdin.buffer.read())), executable=sys.executable)
     sys.stdout.buffer.write(b"\n" + REPLY_MARK.encode() + encode(reply) + b"\n")

@@ -1,5 +1,4 @@
-"""The messages between `depalmactl cluster` and the remote helper on each machine (keeper.py): one request, one
-reply."""
+"""The request that `depalmactl cluster` sends to the remote helper on a machine (keeper.py), and the reply."""
 
 from __future__ import annotations
 
@@ -21,7 +20,7 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
 
     role: Role
     id: str
-    fingerprint: str  #: of everything that it reads only at its start: a change requires a restart
+    fingerprint: str  #: a hash of all that the daemon reads only at its start, so a change requires a restart
     files: dict[str, bytes] = {}  #: for its own directory, mode 0600; only sent with `start`. Empty: they stay
     files_digest: str = ""
     url: str = ""  #: base URL of a master
@@ -33,7 +32,7 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """Returns the name of its directory."""
+        """The name of the daemon's directory, such as `agent-h1`."""
         return f"{self.role}-{self.id}"
 
 
@@ -62,8 +61,9 @@ class DaemonReport(Struct, frozen=True, kw_only=True):
     problem: str = ""
     note: str = ""  #: information that is no failure
     python: str = ""  #: the interpreter, and so the release, with which it was last started
-    fingerprint: str = ""  #: with which it was last started
-    cluster_file: bytes = b""  #: of a daemon of another release, which might refuse today's keys after a rollback
+    fingerprint: str = ""  #: the fingerprint of its last start
+    #: the cluster file of a daemon of another release, kept for a rollback because that release may refuse newer keys
+    cluster_file: bytes = b""
     config: str = ""  #: as in DaemonSpec
     autostart: str = ""  #: what starts it at boot: systemd, cron, or nothing
     other_release: bool = False  #: `python` is not of the release that answers
@@ -72,7 +72,7 @@ class DaemonReport(Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """Returns the name of its directory."""
+        """The name of the daemon's directory, such as `agent-h1`."""
         return f"{self.role}-{self.id}"
 
 
@@ -89,9 +89,9 @@ class Needs(Struct, frozen=True, kw_only=True):
     """What preflight.py checks on a machine."""
 
     now: float
-    release: bool  #: room for one
-    masters: list[str]  #: their names or addresses
-    folders: dict[str, str]  #: by daemon
+    release: bool  #: whether the machine needs room to install a release
+    masters: list[str]  #: the masters' names or addresses, of which one must resolve
+    folders: dict[str, str]  #: the data directory of each daemon
     ports: list[tuple[str, int]]
     cluster_folders: list[str]  #: where daemons of this cluster have their files, below ~/.local/state/depalma
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 
 def remove_unused(home: Path) -> None:
-    """Deletes each release that no daemon's record and no unit names, and that no process was started from or by."""
+    """Deletes each installed release that no daemon's record, no systemd unit and no running process refers to."""
     releases = home / ".local/state/depalma/env"
     with (releases / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # that of install.py
+        fcntl.flock(lock, fcntl.LOCK_EX)  # install.py takes the same lock.
         uses = b"\n".join(_uses(home))
         for release in releases.iterdir():
             if release.is_dir() and os.fsencode(f"/{release.name}/") not in uses:
@@ -23,6 +23,7 @@ def remove_unused(home: Path) -> None:
 
 
 def _uses(home: Path) -> Iterator[bytes]:
+    """Yields every text that may contain the path of a release in use: records, units, argvs and DEPALMA_PYTHON."""
     state = home / ".local/state/depalma"
     records = state.glob("clusters/*/*/*.json")
     units = home.glob(".config/systemd/user/depalma-*.service")

@@ -34,7 +34,7 @@ class Machine(Struct, frozen=True):
     daemons: tuple[DaemonSpec, ...]
 
     def only(self, role: str) -> tuple[DaemonSpec, ...]:
-        """Returns its masters or its agents."""
+        """Returns the machine's daemons of one role."""
         return tuple(daemon for daemon in self.daemons if daemon.role == role)
 
 
@@ -50,7 +50,8 @@ def machines(config: ClusterConfig, secrets: Path, release: str, *, autostart: b
     for host in config.hosts:
         if host.ssh or host.host:
             found.setdefault(_target(host, f"hosts.{host.name}"), []).append(_agent(config, host, secrets, release))
-    autostart = autostart and any(is_remote(master.host) for master in config.masters)  # on loopback it is a trial
+    # A cluster on loopback is only a trial, and is not started at boot.
+    autostart = autostart and any(is_remote(master.host) for master in config.masters)
     return [
         Machine(target, tuple(msgspec.structs.replace(daemon, autostart=autostart) for daemon in daemons))
         for target, daemons in found.items()
@@ -58,7 +59,7 @@ def machines(config: ClusterConfig, secrets: Path, release: str, *, autostart: b
 
 
 def is_remote(address: str) -> bool:
-    """Returns whether this is a plain name or address, and not one of loopback."""
+    """Returns whether `address` is a well-formed host name or IP address that is not loopback."""
     try:
         return not ipaddress.ip_address(address).is_loopback and "%" not in address
     except ValueError:
@@ -66,7 +67,7 @@ def is_remote(address: str) -> bool:
 
 
 def login(account: str, address: str) -> str:
-    """Returns the name for `ssh` of a host that has said so of itself."""
+    """Returns the ssh target for the account and address that a host has reported. A malformed account is left out."""
     return f"{account}@{address}" if _NAME.fullmatch(account) else address
 
 
@@ -76,6 +77,7 @@ def unreachable(config: ClusterConfig) -> list[str]:
 
 
 def _target(entry: MasterConfig | HostConfig, where: str) -> str:
+    """Returns the ssh target of a master or host. Errors: ConfigError, also if ssh would take it for an option."""
     target = entry.ssh or entry.host
     if not _TARGET.match(target):
         raise ConfigError(f"{where}.ssh: {target!r} given; allowed: what `ssh` takes, without spaces or a leading '-'")
@@ -83,6 +85,7 @@ def _target(entry: MasterConfig | HostConfig, where: str) -> str:
 
 
 def _master(config: ClusterConfig, master: MasterConfig, secrets: Path, release: str) -> DaemonSpec:
+    """Returns how a master should run: its files, and a fingerprint of all whose change requires a restart."""
     names = (*_MASTER_SECRETS, member_file(master.id))
     files = {f"secrets/{name}": _read(secrets / name) for name in names}
     # Older clusters have no CA for hosts until `cluster init` creates one.
@@ -102,6 +105,10 @@ def _master(config: ClusterConfig, master: MasterConfig, secrets: Path, release:
 
 
 def _agent(config: ClusterConfig, host: HostConfig, secrets: Path, release: str) -> DaemonSpec:
+    """Returns how an agent should run: its files, and a fingerprint of all whose change requires a restart.
+
+    The agent gets a cluster file that lists only its own host, and none of the masters' secrets.
+    """
     own = msgspec.structs.replace(host, ssh="")
     token = _read(secrets / "agent.token")
     alone = msgspec.structs.replace(config, hosts=(host,))
@@ -123,6 +130,7 @@ def _agent(config: ClusterConfig, host: HostConfig, secrets: Path, release: str)
 
 
 def _config_file(config: ClusterConfig) -> bytes:
+    """Returns the cluster file for a daemon's directory, which has the secrets in `./secrets`."""
     return msgspec.yaml.encode(
         msgspec.to_builtins(config) | {"secrets": "./secrets", "settings": config.settings.stated()}
     )

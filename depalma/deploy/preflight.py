@@ -26,7 +26,7 @@ NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "fuse.s
 
 
 def findings(needs: dict[str, Any]) -> dict[str, Any]:
-    """Returns the answer."""
+    """Runs all checks, and returns the fields of `Findings`, given those of `Needs`."""
     state = Path.home() / ".local/state/depalma"
     missing = [*_modules(), *_kernel(), *_clock(needs["now"]), *_names(needs["masters"])]
     missing += _directory_problems(state, RELEASE_BYTES if needs["release"] else 0)
@@ -37,7 +37,7 @@ def findings(needs: dict[str, Any]) -> dict[str, Any]:
     for directory in directories.values():
         missing += _directory_problems(directory, 0)
     own = [state / directory for directory in needs["cluster_folders"]]
-    # else the ports may be a master's own
+    # If a master has run here, it may be using the ports itself, so they are not checked.
     if not any(any(directory.glob("master-*/process.json")) for directory in own):
         for port in needs["ports"]:
             missing += _port(*port)
@@ -52,6 +52,7 @@ def findings(needs: dict[str, Any]) -> dict[str, Any]:
 
 
 def _modules() -> Iterator[str]:
+    """Yields a problem for each needed module of the standard library that this Python lacks."""
     for name in MODULES:
         try:
             importlib.import_module(name)
@@ -67,12 +68,16 @@ def _kernel() -> Iterator[str]:
 
 
 def _clock(now: float) -> Iterator[str]:
+    """Yields a problem if this machine's clock is so far behind `now` that new certificates are not yet valid."""
     if (behind_s := now - time.time()) > BEHIND_S:
         yield f"its clock is {behind_s / 3600:.1f} hours behind, so new certificates are not valid there: set it"
 
 
 def _names(masters: list[str]) -> Iterator[str]:
-    """One name is enough: that of a master which is switched off may have left the name server."""
+    """Yields a problem if none of the masters' names resolves.
+
+    One is enough, since the name of a master that is switched off may have left the name server.
+    """
     for name in masters:
         try:
             socket.getaddrinfo(name, None)
@@ -84,6 +89,10 @@ def _names(masters: list[str]) -> Iterator[str]:
 
 
 def _directory_problems(directory: Path, needed_bytes: int) -> Iterator[str]:
+    """Yields why files cannot be written or locked in a directory, or in its nearest existing parent.
+
+    With `needed_bytes`, a release is to be installed there, so it also checks the free space and `noexec`.
+    """
     nearest = next(place for place in (directory, *directory.parents) if os.path.exists(place))
     try:
         with tempfile.TemporaryFile(dir=nearest, buffering=0) as file:
@@ -103,6 +112,7 @@ def _directory_problems(directory: Path, needed_bytes: int) -> Iterator[str]:
 
 
 def _port(host: str, port: int) -> Iterator[str]:
+    """Yields a problem if a master could not listen on this port, because it is in use or privileged."""
     try:
         socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
     except OSError as error:
@@ -111,7 +121,7 @@ def _port(host: str, port: int) -> Iterator[str]:
 
 
 def on_server(directory: Path, mounts: str) -> str:
-    """Returns `server:/path` for a directory on a network file system, else nothing. `mounts`: as in /proc."""
+    """Returns `server:/path` for a directory on a network file system, or "". `mounts` is /proc/self/mounts."""
     directory, place, depth = Path(os.path.realpath(directory)), "", 0
     for line in mounts.splitlines():
         source, point, kind = (word.replace("\\040", " ") for word in line.split(" ")[:3])

@@ -98,7 +98,10 @@ class Uploads:
             return self._bundle("index", [])
 
     def lacking(self, remote: RemotePython) -> list[str]:
-        """Gathers the dependencies for a machine; returns why it cannot get them, from here or from its index."""
+        """Gathers the wheels of the dependencies for a machine's Python, once for each kind of Python.
+
+        Returns why that failed, but only if the machine may not fall back on its own package index.
+        """
         with self._lock:
             if remote.kind not in self._gathered:
                 try:
@@ -110,7 +113,10 @@ class Uploads:
         return [gathered] if isinstance(gathered, str) and self.offline else []
 
     def with_dependencies(self, remote: RemotePython) -> Path:
-        """Returns the bundle with what `lacking` has gathered, else the whole wheelhouse. Errors: HostFailed."""
+        """Returns the bundle with the wheels that `lacking` has gathered, or else with the whole wheelhouse.
+
+        Errors: HostFailed.
+        """
         gathered = self._gathered.get(remote.kind, list(self._wheelhouse.glob("*.whl")) if self._wheelhouse else [])
         if isinstance(gathered, str):
             raise HostFailed(gathered)
@@ -118,6 +124,7 @@ class Uploads:
             return self._bundle(remote.kind, [path for path in gathered if not path.name.startswith("depalma-")])
 
     def _bundle(self, kind: object, others: list[Path]) -> Path:
+        """Returns the cached bundle for `kind`, with Depalma, pip and the `others`. The caller holds the lock."""
         if kind not in self._made:
             directory = Path(tempfile.mkdtemp(dir=self._directory))
             contents = [wheels.pack_own(directory), *others]
@@ -128,11 +135,13 @@ class Uploads:
 
 
 def _program(name: str) -> bytes:
+    """Returns the source of a sibling module, preceded by its length, as the script _INSTALL reads it from stdin."""
     text = Path(__file__).with_name(name).read_bytes()
     return f"{len(text)}\n".encode() + text
 
 
 def _pack(file: Path, contents: Iterable[Path]) -> Path:
+    """Writes a bundle to `file`: the program install.py, followed by a tar of the wheels."""
     with file.open("wb") as stream:
         stream.write(_program("install.py"))
         with tarfile.open(fileobj=stream, mode="w|", dereference=True) as archive:
@@ -142,7 +151,7 @@ def _pack(file: Path, contents: Iterable[Path]) -> Path:
 
 
 def preflight(ssh: Ssh, python: str, needs: Needs) -> Findings:
-    """Returns what the machine lacks. Errors: HostFailed."""
+    """Runs preflight.py on a machine, and returns what that machine lacks. Errors: HostFailed."""
     done = ssh.run(_INSTALL, python, stdin=_program("preflight.py") + encode(needs))
     try:
         return msgspec.json.decode(done.output.partition(b"\n")[0], type=Findings)
@@ -152,7 +161,10 @@ def preflight(ssh: Ssh, python: str, needs: Needs) -> Findings:
 
 
 def install(ssh: Ssh, remote: RemotePython, name: str, uploads: Uploads) -> None:
-    """Creates the environment on the machine; its own package index is the last resort. Errors: HostFailed."""
+    """Installs this release on a machine from the wheels that are sent, or else with the machine's package index.
+
+    Errors: HostFailed.
+    """
 
     def send(file: Path, origin: str) -> None:
         with file.open("rb") as bundle:

@@ -1,7 +1,11 @@
-"""Replaces the CA, and all other secrets if need be, on masters that go on running.
+"""Replaces the CA, and all other secrets if need be, on masters that keep running.
 
-Three steps, each on all masters before the next: trust both CAs; show a new certificate; trust the new one only
-and take the new tokens. The plan is on disk first, and every step can be repeated, so a broken run can be finished.
+The masters authenticate each other by their certificates, and cannot all switch at the same instant. A master that
+presented a new certificate to one that trusts only the old CA would be cut off.
+
+So there are three steps, and each is done on all masters before the next begins: trust both CAs; present a new
+certificate; trust only the new CA and take the new tokens. The plan is written to disk first and every step is
+idempotent, so an interrupted run can be finished with the same secrets.
 """
 
 from __future__ import annotations
@@ -55,7 +59,7 @@ class Rotation(Struct, frozen=True, kw_only=True):
 
 @contextlib.contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Keeps other replacements out of a directory of secrets. Errors: ConfigError."""
+    """Locks a directory of secrets, so that only one rotation runs at a time. Errors: ConfigError."""
     try:
         descriptor = os.open(directory / ".lock", os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
@@ -71,7 +75,10 @@ def locked(directory: Path) -> Iterator[None]:
 
 
 def plan(config: ClusterConfig, directory: Path, urls: Mapping[str, str], *, all_secrets: bool) -> Rotation:
-    """Makes new secrets for these masters, and changes nothing. Errors: ConfigError."""
+    """Generates new secrets for the masters in `urls`, and returns them as a plan.
+
+    It writes and sends nothing. Errors: ConfigError.
+    """
     old, ca = read_pem(directory / CA_FILE), CertificateAuthority.make(config.cluster)
     new = secret_files.cross_signed_bundle(directory, ca)
     if not cross_signing.successor(old, new.decode()):
@@ -91,7 +98,10 @@ def plan(config: ClusterConfig, directory: Path, urls: Mapping[str, str], *, all
 
 
 def interrupted(directory: Path, without: str = "") -> Rotation | None:
-    """Returns the plan of a run that did not end, without one master. Errors: ConfigError."""
+    """Returns the saved plan of an unfinished rotation, if there is one, leaving out the master `without`.
+
+    Errors: ConfigError.
+    """
     try:
         found = msgspec.msgpack.decode((directory / ROTATION_FILE).read_bytes(), type=Rotation)
     except FileNotFoundError:
@@ -104,8 +114,10 @@ def interrupted(directory: Path, without: str = "") -> Rotation | None:
 
 
 def carry_out(rotation: Rotation, directory: Path, *, force: bool) -> list[str]:
-    """Brings the new secrets to the masters and into the directory. With `force` a minority of masters may be away;
-    returns those. Errors: DepalmaError."""
+    """Installs the new secrets on the masters in three steps, and then in the local directory.
+
+    With `force`, a minority of the masters may be unreachable. Returns the ids of those. Errors: DepalmaError.
+    """
     away = {}
     for master in rotation.urls:
         try:
@@ -134,7 +146,11 @@ def carry_out(rotation: Rotation, directory: Path, *, force: bool) -> list[str]:
 
 
 def _ask(rotation: Rotation, master: str, files: dict[str, bytes] | None) -> None:
-    """Gives a master files; without any, only checks that it would take them. Errors: MasterFailed."""
+    """Sends a master new files of secrets.
+
+    Without files, it only checks that the master would accept them. Errors: MasterFailed.
+    """
+    # A master that has done the last step in an interrupted run accepts only the new secret.
     for secret in (rotation.old_secret, rotation.last.get("raft.secret", b"").strip()):
         body = msgspec.json.encode(NewSecrets.of(files, secret, is_last=files is rotation.last)) if files else None
         try:
@@ -149,10 +165,11 @@ def _ask(rotation: Rotation, master: str, files: dict[str, bytes] | None) -> Non
 
 
 def _request(rotation: Rotation, master: str, token: str, body: bytes | None) -> Response:
+    """Sends one request to a master's route for secrets, after checking that its certificate names that master."""
     address, context = urlsplit(rotation.urls[master]).netloc, context_from(rotation.both.decode())
     with contextlib.closing(http.client.HTTPSConnection(address, timeout=_ASK_S, context=context)) as connection:
         connection.connect()
-        # Not just any master: the certificate of a stolen one is still valid.
+        # A valid certificate is not enough, because that of a stolen master is still valid.
         (name,) = names_in(connection.sock.getpeercert())
         if member_of(name, rotation.cluster) != master:
             raise MasterFailed(f"{name} answers at {address}, where master {master} should be")

@@ -1,5 +1,7 @@
-"""Keeps the administrator's directory of secrets in step with the cluster, so that `cluster up` sends nothing outdated,
-and nothing to a stolen machine."""
+"""Keeps the administrator's directory of secrets in step with the cluster.
+
+Otherwise `cluster up` could send outdated secrets, or send secrets to a stolen machine.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ _ASK_S = 5.0
 
 
 def read_secret(file: Path) -> str:
-    """Returns a token. Errors: ConfigError."""
+    """Returns the token in a file. Errors: ConfigError."""
     try:
         return saved_text.secret_of(whole_files.read(file), file)
     except OSError as error:
@@ -39,13 +41,16 @@ def read_secret(file: Path) -> str:
 
 
 def refresh(config: ClusterConfig, directory: Path) -> None:
-    """Renews the masters' certificates, and learns of revocations if a leader answers. Errors: ConfigError."""
+    """Renews the masters' certificates.
+
+    If a leader answers, it also updates the agents' token and the revocations. Errors: ConfigError.
+    """
     if (directory / ROTATION_FILE).exists():
         raise ConfigError(
             f"{directory}: a replacement of secrets was interrupted; finish it: depalmactl cluster rotate"
         )
     for master in config.masters:
-        with contextlib.suppress(ConfigError, OSError):  # who needs the file says what is wrong with it
+        with contextlib.suppress(ConfigError, OSError):  # A bad file is reported later, where it is needed.
             files = CertificateFiles.of(directory, config.cluster, master.id, renew_for=master.host)
             secret_files.keep_renewed(files, master.id)
     view = _ask(config, directory)
@@ -60,7 +65,7 @@ def refresh(config: ClusterConfig, directory: Path) -> None:
 
 
 def revoked(config: ClusterConfig, directory: Path) -> set[tuple[str, str]]:
-    """Returns role and name of what the cluster file still lists though it was revoked."""
+    """Returns the role and name of each revoked master or agent that the cluster file still lists."""
     lines = _lines(directory)
     masters = {("master", master.id) for master in config.masters if _line(master) in lines}
     return masters | {("agent", host.name) for host in config.hosts if f"agent {host.name}" in lines}
@@ -72,25 +77,29 @@ def note_revoked(directory: Path, master: MasterConfig) -> None:
 
 
 def _ask(config: ClusterConfig, directory: Path) -> TrustView | None:
+    """Returns the cluster's view of certificates and revocations, or None if it cannot be had."""
     try:
         endpoints, trust = Endpoints([config.url(master) for master in config.masters]), Trust(directory / CA_FILE)
         pool = ConnectionPool(endpoints, read_secret(directory / "token"), deadline_s=_ASK_S, trust=trust)
         with contextlib.closing(pool):
             answer = api_call.run(trust_routes.trust(), partial(pool.call_once, deadline_s=_ASK_S))
-    except (DepalmaError, BadCA):  # it does not run yet, or is of an older release
+    except (DepalmaError, BadCA):  # The cluster does not run yet, or has an older release.
         return None
     return decoded(answer, TrustView)
 
 
 def _line(master: MasterConfig) -> str:
+    """Returns the line for a master in the file of revoked machines."""
     return f"master {master.id} {master.host}"
 
 
 def _lines(directory: Path) -> list[str]:
+    """Returns the lines of the file of revoked machines."""
     file = directory / REVOKED_FILE
     return file.read_text(errors="replace").splitlines() if file.exists() else []
 
 
 def _write(directory: Path, lines: list[str]) -> None:
+    """Replaces the file of revoked machines, if its lines differ."""
     if lines != _lines(directory):
         replace_file(directory / REVOKED_FILE, "".join(line + "\n" for line in lines).encode())

@@ -36,7 +36,7 @@ class SshResult(Struct, frozen=True):
     errors: str
 
     def last_error(self) -> str:
-        """Returns the last line it wrote on stderr."""
+        """Returns the program's last line on stderr, or its exit code if it printed none."""
         lines = [line.strip() for line in self.errors.splitlines() if line.strip()]
         return lines[-1][:300] if lines else f"exit code {self.code}"
 
@@ -107,7 +107,10 @@ class Ssh:
         return result
 
     def _why_closed(self) -> str:
-        """Connects once more, alone: with ControlPersist ssh drops what a failing jump host says."""
+        """Connects again without connection sharing, and returns ssh's error messages, or "".
+
+        With ControlPersist, ssh discards the messages of a failing jump host.
+        """
         alone = ["-o", "ControlPath=none", "-o", "ControlPersist=no"]  # the first value of an option counts
         words = ["ssh", *alone, *self._words[1:], "--", self.target, "true"]
         try:
@@ -118,5 +121,5 @@ class Ssh:
         return "; ".join(lines[-4:])[:600] if done.returncode == _NOT_CONNECTED else ""
 
     def close(self) -> None:
-        """Ends the connection."""
+        """Closes the shared connection."""
         subprocess.run([*self._words, "-O", "exit", "--", self.target], capture_output=True, check=False)

@@ -21,7 +21,10 @@ from depalma.model import HostView
 
 
 class Unlisted:
-    """Finds them by the machines' reports, the inventory and the masters' list of hosts. Errors: ConfigError."""
+    """Finds the daemons that the cluster file does not list, and retires those that were replaced.
+
+    Its sources are the machines' reports, the inventory, and the masters' list of hosts. Errors: ConfigError.
+    """
 
     def __init__(self, fleet: Fleet, config: ClusterConfig, secrets: Path) -> None:
         self._fleet = fleet
@@ -44,19 +47,22 @@ class Unlisted:
         return [self._fleet.add(Machine(t, ())) for t in dict.fromkeys(targets) if t not in self._fleet.machines]
 
     def agents(self) -> list[Placed]:
-        """Returns those that run, each as it should with this release and the files that it has."""
+        """Returns the unlisted agents that run, each with a spec that runs this release and keeps its current files."""
         found = [(m, report) for m, report in self._reports() if report.role == "agent" and report.running]
         return [self._placed(machine, report.id, report.config) for machine, report in found]
 
     def stopped_by_down(self) -> list[Placed]:
-        """Returns the joined agents that are to be started again."""
+        """Returns the joined agents that `cluster down` has stopped, and that `cluster up` has to start again."""
         away = {host.name for host in self.hosts or () if not draining.is_connected(host)}
         stopped = [s for s in self._seen if s.config and s.id in away and f"agent-{s.id}" not in self._listed]
         found = [self._placed(self._fleet.machines[s.machine], s.id, s.config, s.python) for s in stopped]
         return [agent for agent in found if not (self._fleet.problem(*agent) or self._fleet.report(*agent).running)]
 
     def replaced(self) -> list[Placed]:
-        """Returns the agents whose machine has another name in the file now, or whose name another machine."""
+        """Returns the running agents that the cluster file has replaced.
+
+        Either their host has moved to another machine, or their machine has a host of another name in the file.
+        """
         found = []
         for machine, daemon in self.agents():
             if listed := self._listed.get(daemon.name):
@@ -68,7 +74,7 @@ class Unlisted:
         return found
 
     def retire(self, client: Client) -> None:
-        """Stops replaced agents when their tasks have ended."""
+        """Drains and stops the replaced agents, and notes the renamed hosts for `remove_former_names`."""
         fleet = self._fleet
         by_name = {agent.daemon.id: agent for agent in self.replaced()}
         with contextlib.closing(draining.emptied(client, by_name, fleet.options.drain_s, fleet.tell)) as batches:
@@ -80,11 +86,14 @@ class Unlisted:
         for name, agent in former.items():
             if self._is_renamed(agent.machine, name) and not (fleet.problem(*agent) or fleet.report(*agent).running):
                 if name not in by_name:
-                    fleet.send("stop", [agent])  # or it would start at the next boot
+                    fleet.send("stop", [agent])  # Otherwise the agent would start at the next boot.
                 self._renamed.append(agent)
 
     def remove_former_names(self, client: Client) -> None:
-        """Call it when the new agents have connected. Until then, the data of a removed host would count as lost."""
+        """Removes the old names of renamed hosts from the cluster.
+
+        Call it only after the new agents have connected. Before that, the data of a removed host would count as lost.
+        """
         fleet = self._fleet
         for machine, former in self._renamed:
             if not any(fleet.problem(machine, successor) for successor in machine.only("agent")):
@@ -92,7 +101,10 @@ class Unlisted:
                 fleet.amend(machine, former, did="removed")
 
     def remember(self) -> None:
-        """Writes the inventory. A daemon leaves it when it is no host any more, unless it is known to run."""
+        """Updates the inventory with the daemons that were found running, and the joined agents that were stopped.
+
+        A daemon that has left the cluster is dropped, unless it is known to run.
+        """
         fleet = self._fleet
         kept = {(seen.machine, seen.role, seen.id): seen for seen in self._seen if self._still_matters(seen)}
         listed = [(machine, fleet.report(machine, daemon)) for machine, daemon in self._listed.values()]
@@ -109,7 +121,10 @@ class Unlisted:
                 fleet.tell(f"{self._secrets / inventory.FILE} cannot be written: {error.strerror}")
 
     def outcomes(self, advice: str) -> list[MachineOutcome]:
-        """Returns all machines, with each host once. `advice`: what to do about one that ssh does not reach."""
+        """Returns the outcomes of all machines for display, with each host exactly once.
+
+        Hosts that ssh does not reach are shown as the masters see them, with `advice` if they run.
+        """
         fleet = self._fleet
         shown = {t: replace(o, reports=[r for r in o.reports if r.asked_for]) for t, o in fleet.outcomes.items()}
         for machine, report in self._reports(failed_too=True):
@@ -117,6 +132,7 @@ class Unlisted:
         for target, outcome in shown.items():
             machine = fleet.machines[target]
             is_expected = machine.only("master") or (machine.daemons and target not in fleet.revoked)
+            # Trouble with an unlisted or revoked machine is only a note, and does not fail the operation.
             if outcome.problem and not is_expected and not outcome.changed:
                 outcome.problem, outcome.note = "", outcome.problem
         remembered = {seen.id: seen.machine for seen in self._seen if seen.role == "agent"}
@@ -134,7 +150,7 @@ class Unlisted:
         return [o for target, o in shown.items() if target in in_file_targets or o.reports or o.note]
 
     def _reports(self, *, failed_too: bool = False) -> Iterator[tuple[Machine, DaemonReport]]:
-        """Yields each of them once, although ssh may reach a machine under several names."""
+        """Yields the report on each unlisted daemon once, even if ssh reaches its machine under several names."""
         fleet = self._fleet
         known = {(r.name, r.machine_id) for outcome in fleet.outcomes.values() for r in outcome.reports if r.asked_for}
         machines = fleet.machines.values() if failed_too else fleet.healthy()
@@ -145,28 +161,34 @@ class Unlisted:
                     yield machine, report
 
     def _unreported(self) -> list[HostView]:
+        """Returns the masters' hosts that no machine has reported, and that the cluster file does not start."""
         reported = {report.name for outcome in self._fleet.outcomes.values() for report in outcome.reports}
         reported.update(self._listed)
         return [host for host in self.hosts or () if f"agent-{host.name}" not in reported]
 
     def _is_renamed(self, machine: Machine, host: str) -> bool:
+        """Returns whether a host has left the cluster file while its machine has another agent in that file."""
         return bool(machine.only("agent")) and host not in self._names_in_file
 
     def _still_matters(self, seen: Seen) -> bool:
+        """Returns whether an entry of the inventory must be kept, because its daemon may still run on that machine."""
         if listed := self._listed.get(f"{seen.role}-{seen.id}"):
             return not self._fleet.report(*listed).running
         return self._is_member(seen.id) if seen.role == "agent" else self.hosts is None
 
     def _is_member(self, name: str) -> bool:
+        """Returns whether a host may belong to the cluster. If the masters do not answer, any host may."""
         return self.hosts is None or any(host.name == name for host in self.hosts)
 
     def _placed(self, machine: Machine, host: str, config: str = "", python: str = "") -> Placed:
+        """Returns the spec of an unlisted agent. It has no files, so those on its machine stay as they are."""
         fingerprint = python or self._fleet.release
         daemon = DaemonSpec(role="agent", id=host, fingerprint=fingerprint, config=config, python=python)
         return Placed(machine, replace(daemon, autostart=self._autostart))
 
 
 def _remove(client: Client, host: str) -> None:
+    """Removes a host from the cluster by force. A host that is already gone is no error."""
     try:
         client.remove_host(host, force=True)
     except Rejected as error:

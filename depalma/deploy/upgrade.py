@@ -1,4 +1,15 @@
-"""Upgrades running daemons: masters one at a time, then agents, and back again if the release does not come up."""
+"""Upgrades running daemons to a new release, and rolls them back if that release does not come up.
+
+An upgrade must keep a majority of masters serving and must not end tasks, although the new release may be broken. A
+crash is easy to miss, because the supervisor restarts the daemon.
+
+So masters go one at a time, and after each one all upgraded masters must serve steadily under the same pid. Agents
+follow when their hosts are drained, singly until the release has worked on one, and then in batches. A drain has a time
+limit, or one endless task would keep its host empty for ever.
+
+A rollback starts the old release with its old cluster file, since old daemons refuse new keys. It goes through the new
+remote helper and not the old one, which knows nothing of newer services.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +25,7 @@ from depalma.deploy.fleet import Fleet, Placed
 from depalma.deploy.messages import DaemonReport, DaemonSpec, digest
 from depalma.model import HostView
 
-#: If the release fails on so many agents before it works on one, it is at fault, not their hosts.
+#: If the release fails on this many agents before it works on one, the release is at fault and not their hosts.
 CANARIES = 2
 
 
@@ -23,7 +34,7 @@ class ReleaseFailed(Exception):
 
 
 class Upgrade:
-    """One upgrade. It remembers how each daemon ran before."""
+    """One upgrade. It remembers how each daemon ran before, for a rollback."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
@@ -33,26 +44,32 @@ class Upgrade:
         self._proven = False
 
     def masters(self, outdated: Sequence[Placed]) -> None:
-        """Restarts these masters in turn, each when the previous one serves. Errors: ReleaseFailed."""
+        """Restarts these masters with the new release, each when the previous one serves. Errors: ReleaseFailed."""
         fleet = self._fleet
         for master in outdated:
             fleet.tell(f"upgrading {master.daemon.id}")
             self._masters.append(master)
             fleet.send("start", [master])
-            # All so far: one may end only when it has to lead.
+            # All upgraded masters are checked again, because a master may crash only when it becomes the leader.
             if failures := self._unsteady(self._masters):
                 self._failures |= failures
                 raise self._failure()
 
     def started(self, masters: Sequence[Placed]) -> None:
-        """Notes masters that did not run and were started with the new release. Errors: ReleaseFailed."""
+        """Records stopped masters of another release that were just started with this one, so a rollback covers them.
+
+        Errors: ReleaseFailed.
+        """
         self._masters += [master for master in masters if self._before[master.daemon.name].other_release]
         self._failures |= {m.daemon.name: why for m in self._masters if (why := self._fleet.problem(*m))}
         if self._failures:
             raise self._failure()
 
     def agents(self, client: Client, outdated: Sequence[Placed]) -> None:
-        """Restarts each agent when that ends no task. Errors: ReleaseFailed, those of the client."""
+        """Drains the hosts of these agents, and restarts each agent with the new release when that ends no task.
+
+        Agents go one at a time until the release has worked on one of them. Errors: ReleaseFailed, those of the client.
+        """
         fleet = self._fleet
         by_name = {agent.daemon.id: agent for agent in outdated}
         connected = {host.name for host in client.hosts() if draining.is_connected(host)}
@@ -79,11 +96,11 @@ class Upgrade:
         latest_first = self._masters[::-1]
         for master in sorted(latest_first, key=lambda master: master.daemon.name not in self._failures):
             if fleet.outcomes[master.machine.target].problem:
-                return False  # it may be down, and the restart of another would then cost the majority
+                return False  # This master may be down, and restarting another would then cost the majority.
             former = self._go_back(master)
             pid = fleet.report(*master).pid
             why = self._unsteady([former]).get(master.daemon.name)
-            # One that runs without serving may just lack a leader until the others are back, too.
+            # A master that runs without serving may just lack a leader until the others are back, too.
             if why and not (pid and fleet.report(*master).pid == pid):
                 fleet.send("start", [master])
                 fleet.amend(*master, problem=f"cannot go back to its former release: {why}")
@@ -92,6 +109,10 @@ class Upgrade:
         return True
 
     def _switch(self, client: Client, agents: Sequence[Placed], connected: set[str]) -> None:
+        """Restarts agents with the new release, and rolls back each one that does not connect.
+
+        `connected` names the hosts that were connected before the upgrade.
+        """
         fleet = self._fleet
         fleet.tell(f"upgrading {', '.join(agent.daemon.id for agent in agents)}")
         self._before |= {agent.daemon.name: fleet.report(*agent) for agent in agents}
@@ -104,20 +125,21 @@ class Upgrade:
                 fleet.amend(*agent, did="restarted")
             elif fleet.healthy([agent.machine]):
                 former = self._go_back(agent)
-                if agent.daemon.id in connected:  # otherwise this says nothing about the release
+                if agent.daemon.id in connected:  # Otherwise the failure says nothing about the release.
                     self._failures[agent.daemon.name] = why
                     await_agents(fleet, client, [former])
                 again = fleet.problem(*agent)
                 fleet.amend(*agent, did="rolled back", problem=f"{why}; the former release: {again}" if again else why)
 
     def _go_back(self, placed: Placed) -> Placed:
+        """Restarts a daemon with its former release, and returns the spec with which it was started."""
         self._fleet.tell(f"rolling {placed.daemon.id} back")
         former = Placed(placed.machine, as_before(placed.daemon, self._before[placed.daemon.name]))
         self._fleet.send("start", [former])
         return former
 
     def _unsteady(self, masters: Sequence[Placed]) -> dict[str, str]:
-        """Returns those that do not serve steadily, each with the reason."""
+        """Returns the masters that have crashed or do not serve steadily, each with the reason."""
         fleet = self._fleet
         pids = {master.daemon.name: fleet.report(*master).pid for master in masters}
         fleet.send("verify", [master for master in masters if pids[master.daemon.name]])
@@ -129,7 +151,7 @@ class Upgrade:
 
 
 def as_before(daemon: DaemonSpec, before: DaemonReport) -> DaemonSpec:
-    """Returns the daemon with its former release, and with the cluster file that this release has read."""
+    """Returns the spec that runs a daemon with its former release, and with the cluster file that it had then."""
     files = {**daemon.files, "cluster.yaml": before.cluster_file} if daemon.files and before.cluster_file else {}
     return replace(
         daemon,
@@ -142,13 +164,13 @@ def as_before(daemon: DaemonSpec, before: DaemonReport) -> DaemonSpec:
 
 
 def handing_over(agents: Sequence[Placed], hosts: Iterable[HostView]) -> list[Placed]:
-    """Returns the agents, of which those with commands that can outlive them are to hand these over."""
+    """Returns the agents with `hand_over` set for those whose hosts run commands that can outlive the agent."""
     busy = {host.name for host in hosts if host.outliving}
     return [Placed(machine, replace(daemon, hand_over=daemon.id in busy)) for machine, daemon in agents]
 
 
 def may_stop(fleet: Fleet, agent: Placed, tasks: int) -> bool:
-    """Returns whether an agent with so many tasks may be stopped; if not, its report says so."""
+    """Returns whether an agent that still runs this many tasks may be stopped. If not, its report says why."""
     if tasks and not fleet.options.move_tasks:
         advice = "run `cluster up` again later, with a longer --drain, or with --move-tasks"
         fleet.amend(*agent, problem=f"left as it is, as it still runs {draining.count(tasks)}: {advice}")
@@ -176,7 +198,10 @@ def await_agents(fleet: Fleet, client: Client, agents: Sequence[Placed]) -> None
 
 
 def _note_crashes(fleet: Fleet, daemons: Sequence[Placed], pids: dict[str, int]) -> None:
-    """A daemon that crashes is started again by itself, so only its pid tells."""
+    """Reports a problem for each daemon whose pid differs from that in `pids`.
+
+    The supervisor restarts a crashed daemon, so a new pid is the only sign of the crash.
+    """
     for placed in daemons:
         if not fleet.problem(*placed) and fleet.report(*placed).pid != pids[placed.daemon.name]:
             fleet.amend(*placed, problem="ended soon after its start; see its log")

@@ -25,7 +25,7 @@ class _Use(msgspec.Struct):
 
 
 def note(cluster_directory: Path, directory: Path) -> None:
-    """Records that an agent of this machine has the directory, if the disk takes that."""
+    """Records that an agent of this machine uses the directory. Write errors are ignored."""
     record = msgspec.json.encode(_Use(str(directory), cluster_directory.name, machine_marks.own()))
     with contextlib.suppress(OSError):
         write(cluster_directory / f"used-{hashlib.sha256(record).hexdigest()[:16]}.json", record)
@@ -53,6 +53,7 @@ def of_this_machine(cluster_directory: Path) -> list[Path]:
 
 
 def _read(file: Path) -> _Use | None:
+    """Returns the record in a file, or None if it is missing or damaged."""
     try:
         return msgspec.json.decode(file.read_bytes(), type=_Use)
     except (OSError, msgspec.DecodeError):

@@ -106,6 +106,7 @@ def _distribution(name: str) -> Distribution:
 
 
 def _own_files() -> Iterator[tuple[str, Path]]:
+    """Yields each file of the running Depalma package, with its name in a wheel."""
     root = Path(depalma.__file__).parent
     for path in root.rglob("*"):
         if path.is_file() and "__pycache__" not in path.parts:
@@ -131,6 +132,7 @@ def _installed(distribution: Distribution) -> Iterator[Member]:
 
 
 def _is_compiled(program: Path) -> bool:
+    """Returns whether a program is a binary, and not a script that pip would generate again."""
     with contextlib.suppress(OSError), program.open("rb") as file:
         return file.read(2) != b"#!"
     return False
@@ -175,6 +177,7 @@ def _is_installed(name: str) -> bool:
 
 
 def _stem(distribution: Distribution) -> str:
+    """Returns `NAME-VERSION`, with which the name of a distribution's wheel begins."""
     return f"{re.sub(r'[-_.]+', '_', distribution.metadata['Name'])}-{distribution.version}"
 
 
@@ -183,6 +186,7 @@ def _contents(source: Path | bytes) -> bytes:
 
 
 def _pack(stem: str, members: Iterable[Member], directory: Path) -> Path:
+    """Writes a wheel of these members, with a new RECORD, and returns its path. Errors: CannotPack."""
     sources = dict(members)
     about = next((found[1] for member in sources if (found := re.fullmatch(r"([^/]+-info)/WHEEL", member))), None)
     if about is None:
@@ -200,6 +204,7 @@ def _pack(stem: str, members: Iterable[Member], directory: Path) -> Path:
 
 
 def _add(archive: zipfile.ZipFile, member: str, data: bytes, mode: int) -> None:
+    """Adds a file to a wheel with a fixed time and a normalised mode, so that the wheel is reproducible."""
     info = zipfile.ZipInfo(member, _EPOCH)
     info.compress_type = zipfile.ZIP_DEFLATED
     info.external_attr = (0o100000 | (0o755 if mode & 0o100 else 0o644)) << 16

@@ -9,7 +9,7 @@ __all__ = ["LocalCluster"]
 
 
 def __getattr__(name: str) -> object:
-    """Who needs only `processes` does not import the whole client."""
+    """Imports `LocalCluster` lazily, so that importing `processes` does not import the whole client."""
     if name != "LocalCluster":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from depalma.local.cluster import LocalCluster

@@ -109,12 +109,17 @@ class LocalCluster:
     # ------------------------------------------------------------ starting
 
     def _launch(self, masters: int, agents: int, slots: int, settings: dict[str, Any] | None, start_s: float) -> None:
+        """Starts all daemons and waits until they are ready. It retries if another program takes one of the ports.
+
+        A minority of masters whose old ports are in use is moved to free ports once the others are up.
+        """
         for attempt in range(_TRIES):
             config = cluster_directory.make(
                 self.directory, masters=masters, agents=agents, slots=slots, settings=settings
             )
             displaced = cluster_directory.displaced(config.masters)
-            if len(displaced) > masters // 2:  # taken this very moment: they end with PortTaken
+            # The ports were taken just now. These masters fail with PortTaken, which leads to a retry.
+            if len(displaced) > masters // 2:
                 displaced = []
             self._record = LocalClusterRecord(
                 processes=cluster_directory.entries(config, self.directory),
@@ -139,8 +144,11 @@ class LocalCluster:
                     raise
 
     def _move(self, config: ClusterConfig, master: MasterConfig, start_s: float) -> ClusterConfig:
-        """Starts a master on other ports. The others have to know them first: they would forward requests to the old
-        ones if it were elected."""
+        """Starts a master on free ports, and returns the updated configuration.
+
+        The other masters must learn the new ports first, or they would forward requests to the old ones if it were
+        elected.
+        """
         moved = cluster_directory.on_free_ports(master)
         self._tell_address(moved)
         place = config.masters.index(master)
@@ -154,11 +162,12 @@ class LocalCluster:
         return config
 
     def _tell_address(self, master: MasterConfig) -> None:
-        """Has the masters' log say where a master is."""
+        """Records a master's current address in the replicated state."""
         with self.client() as client:
             client._run(master_routes.move(master.id, master.host, master.port, master.raft_port))
 
     def _start(self, entry: ProcessEntry) -> None:
+        """Starts the daemon of an entry, records its pid there, and has the orphan guard watch it."""
         daemon = self._daemons.get(entry.id) or Daemon(entry.id, self.directory / "log" / f"{entry.id}.log")
         self._daemons[entry.id] = daemon
         daemon.start(entry.argv, Path(entry.dir), self._environ(), self._fork_server)
@@ -213,6 +222,7 @@ class LocalCluster:
         return host.last_seen_s is not None and host.last_seen_s <= life_s
 
     def _answers(self, url: str) -> bool:
+        """Returns whether the master at `url` says that it is ready."""
         trust = Trust(self._record.ca) if url.startswith("https:") else None
         connection = HttpConnection.to(url, trust, timeout_s=1.0)
         try:
@@ -228,6 +238,7 @@ class LocalCluster:
         return [entry for entry in self._record.processes if entry.pid is not None]
 
     def _check_alive(self) -> None:
+        """Raises an error with the end of its log if a daemon has exited: PortTaken if its port was in use."""
         for entry in self._started():
             daemon = self._daemons[entry.id]
             if not daemon.running():
@@ -342,6 +353,7 @@ class LocalCluster:
         self.wait_ready()
 
     def _forget(self, master: MasterConfig, url: str) -> None:
+        """Waits for a removed master to exit, stops it if it does not, and deletes it from `cluster.json`."""
         daemon = self._daemons.pop(master.id)
         if daemon.running() and not daemon.wait(STOP_S):  # a removed master ends by itself
             self.leftovers += [f"{name} did not end when it was removed" for name in stop_all([daemon], STOP_S)]
@@ -372,14 +384,14 @@ class LocalCluster:
     # ------------------------------------------------------------ stopping
 
     def stop(self, *, timeout_s: float = STOP_S) -> list[str]:
-        """Stops the agents, then the masters, by force after the time, and everything that they started.
+        """Stops the agents, then the masters, and everything that they started, by force after `timeout_s`.
 
         Returns the processes that had to be killed although they should have ended by themselves.
         """
         if self._stopped or self._detached:
             return self.leftovers
         self._stopped = True
-        if self._daemons:  # else it has not come as far as to have addresses
+        if self._daemons:  # Otherwise the start failed before the cluster had addresses.
             lifetime.cluster_stopped(self.masters)
         _running.discard(self)
         try:
@@ -397,7 +409,11 @@ class LocalCluster:
         return self.leftovers
 
     def _prepare_hand_over(self) -> float:
-        """Returns the time that agents may need to hand their blobs to the masters. The next start may have fewer."""
+        """Returns the extra time that stopping agents may need to hand their durable blobs over to the masters.
+
+        That is needed because the next start may have fewer agents. The agents of a temporary cluster are told to skip
+        it, since its data is about to be deleted.
+        """
         from depalma.model.blob_protocol import DISPOSABLE_MARK, HAND_OVER_S
 
         caches = [cache for cache in self.directory.glob("*/blobs/cache") if any(cache.glob("*.kept"))]
@@ -409,7 +425,8 @@ class LocalCluster:
         return 0.0
 
     def _stop_in_order(self, timeout_s: float) -> None:
-        for entry in self._entries():  # a user may have restarted it with its argv
+        """Stops the agents and then the masters, and kills and reports any process of the cluster that is left."""
+        for entry in self._entries():  # A user may have restarted a daemon by hand, with its argv.
             daemon = self._daemons.get(entry.id)
             found = None if daemon is None or daemon.running() else find(entry.argv)
             if daemon is not None and found is not None:
@@ -418,7 +435,8 @@ class LocalCluster:
         for role in ("agent", "master"):
             wanted = [self._daemons[e.id] for e in self._entries() if e.role == role and e.id in self._daemons]
             if role == "agent" and not all(daemon.running() for daemon in wanted):
-                dismiss_monitors(marked(str(self.directory), self.directory))  # while there are masters to tell
+                # The monitors of dead agents must end their commands while they can still report to the masters.
+                dismiss_monitors(marked(str(self.directory), self.directory))
             allowed_s = timeout_s + (self._prepare_hand_over() if role == "agent" else 0.0)
             self.leftovers += [f"{name} did not stop within {allowed_s:g} s" for name in stop_all(wanted, allowed_s)]
         self._close_fork_server()
@@ -496,6 +514,7 @@ class PortTaken(DepalmaError):
 
 
 def _refuse_running(directory: Path) -> None:
+    """Raises DepalmaError if a daemon of an earlier cluster in this directory still runs."""
     with contextlib.suppress(ConfigError):
         for entry in cluster_directory.load_record(directory).processes:
             now = identify(entry.pid) if entry.pid else None

@@ -22,7 +22,7 @@ _MESSAGE_BYTES = 1024 * 1024
 
 
 def start(sock: socket.socket, argv: list[str], directory: str, environment: dict[str, str], log: str) -> bool:
-    """Forks a daemon and answers with its pid. Returns whether this is the daemon."""
+    """Forks a daemon, and sends its pid over the socket. Returns True in the daemon, and False in the fork server."""
     pid = os.fork()
     if pid:
         sock.send(marshal.dumps(pid))
@@ -44,8 +44,9 @@ def start(sock: socket.socket, argv: list[str], directory: str, environment: dic
 
 
 def show_as(argv: list[str]) -> None:
-    """Writes another command line over our own, so that `ps` and agents, which look for daemons, see what this is."""
+    """Overwrites this process's command line, so that `ps`, and agents that look for daemons, see the daemon's argv."""
     with open("/proc/self/stat", "rb") as file:
+        # These fields are `arg_start` and `arg_end`, the addresses of the command line in memory.
         begin, end = map(int, file.read().rpartition(b")")[2].split()[45:47])
     text = b"\0".join(map(os.fsencode, argv))[: end - begin - 1]
     with contextlib.suppress(OSError), open("/proc/self/mem", "r+b", buffering=0) as memory:  # some sandboxes refuse it
@@ -54,7 +55,10 @@ def show_as(argv: list[str]) -> None:
 
 
 def run(module: str) -> NoReturn:
-    """Runs a daemon, and ends without taking the interpreter apart, which would copy each inherited page first."""
+    """Runs a daemon's `main` and exits.
+
+    It skips interpreter shutdown, which would copy every page shared by the fork.
+    """
     try:
         code = sys.modules[module].main()
     except SystemExit as leaving:
@@ -64,7 +68,7 @@ def run(module: str) -> NoReturn:
 
 
 def ended(pid: int) -> int | None:
-    """Returns the exit status of a daemon, None while it runs."""
+    """Reaps a daemon and returns its exit code, or returns None while it runs."""
     done, status = os.waitpid(pid, os.WNOHANG)
     return os.waitstatus_to_exitcode(status) if done else None
 

@@ -100,10 +100,10 @@ def new_master(directory: Path, taken: Iterable[str]) -> MasterConfig:
 
 
 def _known_masters(directory: Path, count: int) -> list[MasterConfig]:
-    """Returns the masters of the directory's cluster. Errors: ConfigError.
+    """Returns the masters of the cluster that the directory held before, if any. Errors: ConfigError.
 
-    A single master gets other ports if another program has taken its own. Several know each other by the addresses in
-    their log, which only a majority of them can change: they must be able to start where they were.
+    A single master gets other ports if another program has taken its own. Several masters know each other by the
+    addresses in their log, which only a majority can change, so a majority must be able to start on its old ports.
     """
     if not (directory / CLUSTER_FILE).exists():
         return []
@@ -125,7 +125,7 @@ def displaced(masters: Iterable[MasterConfig]) -> list[MasterConfig]:
 
 
 def on_free_ports(master: MasterConfig) -> MasterConfig:
-    """Returns the master on ports that nobody uses."""
+    """Returns a copy of the master's configuration with two free ports."""
     port, raft_port = free_ports(2)
     return replace(master, port=port, raft_port=raft_port)
 
@@ -135,6 +135,7 @@ def _ports(master: MasterConfig) -> tuple[int, int]:
 
 
 def _user_of(port: int) -> str:
+    """Describes the process that listens on a port, for an error message."""
     found = processes.listening(port)
     return f"process {processes.describe(found)}" if found is not None else "a process of another user"
 
@@ -147,6 +148,7 @@ def _settings(chosen: dict[str, Any]) -> Settings:
 
 
 def _without_defaults(config: ClusterConfig) -> dict[str, Any]:
+    """Returns the configuration as plain values for YAML, without the hosts' fields that have their defaults."""
     raw: dict[str, Any] = msgspec.to_builtins(config)
     raw["settings"] = config.settings.stated()
     plain = msgspec.to_builtins(HostConfig(name=""))
@@ -185,6 +187,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def _ephemeral_begin() -> int:
+    """Returns the lowest port that the kernel assigns to outgoing connections."""
     try:
         return int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""The program's end of the process from which a local cluster's daemons are forked (daemon_forkserver.py)."""
+"""The client of the fork server (daemon_forkserver.py), from which the daemons of a local cluster are forked."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _COMMAND_LINE_BYTES = 1000  #: room for the command line of a daemon
 
 
 class ForkedDaemon:
-    """A daemon that was forked; it offers what is used of `subprocess.Popen`."""
+    """A daemon that the fork server has started, with the part of `subprocess.Popen`'s interface that is needed."""
 
     def __init__(self, server: DaemonForkServer, pid: int) -> None:
         self.pid = pid
@@ -29,7 +29,7 @@ class ForkedDaemon:
         self._lock = threading.Lock()
 
     def poll(self) -> int | None:
-        """Returns the exit code, None while it runs."""
+        """Returns the daemon's exit code, or None while it runs."""
         with self._lock:  # The server can reap a daemon only once.
             if self.returncode is None:
                 self.returncode = self._server.exit_code(self.pid)
@@ -54,7 +54,11 @@ class DaemonForkServer:
             )
 
     def start(self, argv: list[str], directory: Path, environ: Mapping[str, str], log: Path) -> ForkedDaemon | None:
-        """Starts a daemon; returns None if this program, or its environment, needs an interpreter of its own."""
+        """Forks a daemon. Returns None if the caller has to start a new interpreter instead.
+
+        That is so for a module that the server has not imported, for other variables of the interpreter or the linker
+        than the server has, and if the server has died.
+        """
         known = argv[:2] == [sys.executable, "-m"] and argv[2] in self._modules
         if not known or _read_at_start(environ) != self._inherited:
             return None
@@ -62,7 +66,10 @@ class DaemonForkServer:
         return ForkedDaemon(self, pid) if pid else None
 
     def exit_code(self, pid: int) -> int | None:
-        """Returns the exit code of a daemon, None while it runs; -1 if this process has died and nobody knows it."""
+        """Returns a daemon's exit code, or None while it runs.
+
+        It is -1 if the code was lost with a dead fork server.
+        """
         code = self._ask("ended", pid)
         if code is None and self._popen.poll() is not None:
             with contextlib.suppress(ProcessLookupError):
@@ -72,6 +79,7 @@ class DaemonForkServer:
         return code
 
     def _ask(self, *question: str | int | list[str] | dict[str, str]) -> int | None:
+        """Sends one message to the fork server, and returns its answer, or None if the server is gone."""
         with self._lock, contextlib.suppress(OSError):
             self._near.send(marshal.dumps(question))
             if answer := self._near.recv(_ANSWER_BYTES):
@@ -80,11 +88,11 @@ class DaemonForkServer:
         return None
 
     def close(self) -> None:
-        """Ends the process."""
+        """Ends the fork server. The daemons keep running."""
         self._near.close()
         self._popen.wait()
 
 
 def _read_at_start(environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variables that work only when a program begins: those of the interpreter and of the linker."""
+    """Returns the variables that the interpreter and the linker read only at start-up, and not in a fork."""
     return {name: value for name, value in environ.items() if name.startswith(("PYTHON", "LD_", "MALLOC_"))}

@@ -28,12 +28,12 @@ def started(pid: int) -> int:
 
 
 def alive(processes: dict[int, int]) -> list[int]:
-    """Returns the pids that still belong to the same processes."""
+    """Returns the pids that still have their recorded start times, and so have not exited or been reused."""
     return [pid for pid, start in processes.items() if started(pid) == start]
 
 
 def end(processes: dict[int, int]) -> None:
-    """Stops processes, by force after GRACE_S."""
+    """Sends the processes SIGTERM, and SIGKILL after GRACE_S. SIGCONT lets paused ones handle the signal."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         for pid in alive(processes):
             os.kill(pid, number)
@@ -52,7 +52,7 @@ def remove_directory(directory: str | os.PathLike[str]) -> None:
 
 
 def main() -> None:
-    """Reads until stdin closes, then cleans up."""
+    """Collects the cluster's processes from stdin, and stops them if stdin closes without `done`."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)  # it must outlive its program
     known: dict[str, dict[int, int]] = {"agent": {}, "master": {}}

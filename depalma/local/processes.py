@@ -76,7 +76,10 @@ def describe(identity: ProcessIdentity) -> str:
 
 
 def dismiss_monitors(processes: Iterable[ProcessIdentity]) -> None:
-    """Has the monitors among these end their commands instead of waiting for an agent. One with an agent ignores it."""
+    """Tells the monitors among these processes to end their commands instead of waiting for a new agent.
+
+    A monitor whose agent is alive ignores the signal.
+    """
     for identity in processes:
         with contextlib.suppress(OSError):
             if b"depalma/monitor.py\0" in Path(f"/proc/{identity.pid}/cmdline").read_bytes():
@@ -153,7 +156,10 @@ def listening(port: int) -> ProcessIdentity | None:
 def launch(
     argv: list[str], directory: Path, environ: Mapping[str, str], log: Path, fork_server: DaemonForkServer | None
 ) -> subprocess.Popen[bytes] | ForkedDaemon:
-    """Starts a daemon in its own session, so that Ctrl-C in our terminal does not reach it; by a fork if that works."""
+    """Starts a daemon through the fork server if possible, and otherwise as a new process.
+
+    The daemon gets its own session, so that Ctrl-C in our terminal does not reach it.
+    """
     if fork_server is not None and (forked := fork_server.start(argv, directory, environ, log)):
         return forked
     with log.open("ab") as output:
@@ -180,7 +186,7 @@ class Daemon:
     def start(
         self, argv: list[str], directory: Path, environ: Mapping[str, str], fork_server: DaemonForkServer | None = None
     ) -> None:
-        """Starts it in that directory, which is made if necessary."""
+        """Starts the daemon in `directory`, which is created if necessary."""
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._popen = launch(argv, directory, environ, self.log, fork_server)
         self.identity = identify(self._popen.pid)
@@ -191,19 +197,20 @@ class Daemon:
 
     @property
     def pid(self) -> int | None:
-        """The pid of its last start."""
+        """The pid of the daemon's last start."""
         return self.identity.pid if self.identity else None
 
     def running(self) -> bool:
-        """Returns whether it runs; reaps it if it was our child."""
+        """Returns whether the daemon runs. If it is our child and has exited, it is reaped."""
         if self._popen is not None:
-            # Not by /proc: a killed process looks like a zombie while other threads still hold its files.
+            # /proc is not used here, because a killed process looks like a zombie while its other threads still hold
+            # its files.
             return self._popen.poll() is None
         return self.identity is not None and alive(self.identity)
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code, if it was our child and has ended."""
+        """The daemon's exit code, if it was our child and has exited."""
         return self._popen.poll() if self._popen is not None else None
 
     def signal(self, number: int) -> bool:
@@ -211,7 +218,7 @@ class Daemon:
         return self.running() and self.identity is not None and send(self.identity, number)
 
     def wait(self, timeout_s: float) -> bool:
-        """Returns whether it ended in time."""
+        """Waits for the daemon to exit, and returns whether it did within `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         while self.running():
             if time.monotonic() >= deadline:
@@ -220,13 +227,13 @@ class Daemon:
         return True
 
     def let_go(self) -> None:
-        """Leaves it running when this process ends."""
+        """Gives up the child process, so that the daemon keeps running when this process ends."""
         if self._popen is not None:
-            self._popen.returncode = 0  # nobody waits for it any more
+            self._popen.returncode = 0  # This keeps Popen from warning that the process still runs.
             self._popen = None
 
     def last_lines(self, count: int = 15) -> str:
-        """Returns the end of its log."""
+        """Returns the end of the daemon's log."""
         try:
             lines = self.log.read_text(errors="replace").splitlines()
         except OSError:
@@ -235,7 +242,7 @@ class Daemon:
 
 
 def stop_all(daemons: Iterable[Daemon], timeout_s: float) -> list[str]:
-    """Stops daemons, by force after the time; returns the names of those that had to be killed."""
+    """Sends daemons SIGTERM, and SIGKILL after `timeout_s`. Returns the names of those that had to be killed."""
     stopping = [daemon for daemon in daemons if daemon.running()]
     for daemon in stopping:
         daemon.signal(signal.SIGTERM)
@@ -268,7 +275,7 @@ class OrphanGuard:
             self._say(f"remove {remove}")
 
     def watch(self, role: str, identity: ProcessIdentity) -> None:
-        """Adds an agent or a master."""
+        """Adds an agent or a master to the processes that the guard stops."""
         self._say(f"{role} {identity.pid} {identity.started}")
 
     def dismiss(self) -> None:
