@@ -1,4 +1,4 @@
-"""`host gpus`, and what `top` and `doctor` know of GPUs."""
+"""`host gpus`, and what `doctor` says about GPUs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from depalma.ctl.render.text_format import size
 from depalma.ctl.session import CliSession
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import GpuPageJson, GpuViewJson, HostViewJson
+    from depalma.client.routes.json_types import GpuViewJson, HostViewJson
 
 _SLOW_READING_S = 1.0
 _COLUMNS: Sequence[Column[GpuViewJson]] = (
@@ -53,10 +53,6 @@ def host_gpus(session: CliSession, /, **filters: str | None) -> None:
     # The detour through the structs fills in the fields that older masters do not send.
     gpus: list[GpuViewJson] = msgspec.to_builtins(session.run(all_gpus(**filters)))
     show_rows(session, gpus, _COLUMNS, key="uuid")
-
-
-def first_gpus(session: CliSession, consistency: str | None = None) -> GpuPageJson | None:
-    return session.run(gpu_routes.first_page(consistency=consistency))
 
 
 def gpu_findings(session: CliSession) -> Iterator[Finding]:
