@@ -19,6 +19,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.audit.files import BLOCK_VERSIONS, AuditFiles, BlockFile, merged
+from depalma.back_off import pauses
 from depalma.event_loop import sleep_aligned
 from depalma.jobarchive.peers import Peers
 from depalma.model.users import AuditPage, AuditView
@@ -187,17 +188,16 @@ class AuditArchive:
 
     async def _keep_comparing(self) -> None:
         """Compares the files with the other masters' every hour, or when asked to, with back-off after a failure."""
-        retry_s = 1.0
+        retries_s = pauses(1.0, _COMPARE_S)
         while True:
             await sleep_aligned(1.0)
             if time.monotonic() < self._compare_at:
                 continue
             self._compare_at = time.monotonic() + _COMPARE_S
             if await self.compare():
-                retry_s = 1.0
+                retries_s = pauses(1.0, _COMPARE_S)
             else:
-                self._compare_at = min(self._compare_at, time.monotonic() + retry_s)
-                retry_s = min(2 * retry_s, _COMPARE_S)
+                self._compare_at = min(self._compare_at, time.monotonic() + next(retries_s))
 
     async def _with_files(self, work: Callable[[AuditFiles], T]) -> T:
         """Runs `work` in the audit log's thread, and opens the directory at the first use."""

@@ -11,6 +11,7 @@ import aiohttp
 
 from depalma.api.context import Api
 from depalma.api.forwarding import FORWARDED
+from depalma.back_off import pauses
 from depalma.security.trust import verifying
 
 log = logging.getLogger(__name__)
@@ -51,8 +52,7 @@ class Relay:
 
     async def run(self) -> None:
         """Stays connected to the leader until it is cancelled, and reconnects with back-off."""
-        pause_s = _AGAIN_S[0]
-        while True:
+        for pause_s in pauses(*_AGAIN_S):
             try:
                 await self._connect()
             except* (aiohttp.ClientError, OSError) as errors:  # also a leader of a release without the web UI
@@ -62,7 +62,6 @@ class Relay:
             self._changed = None
             self._on_live(False)
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _AGAIN_S[1])
 
     async def _connect(self) -> None:
         """Opens a socket to the leader with the watcher's token, and passes its messages on until it closes."""

@@ -14,6 +14,7 @@ from depalma.api.request_parsing import query_choice, query_integer, query_wait_
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import or_archived
 from depalma.api.routes.tasks import find_task, no_logs
+from depalma.back_off import pauses
 from depalma.blobs.service import UnknownBlob
 from depalma.model import FINAL_STATES, TaskView
 from depalma.model.output_lines import Search
@@ -88,7 +89,7 @@ class OutputReader:
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
-        pause_s = _POLL_S[0]
+        pauses_s = pauses(*_POLL_S)
         while True:
             view = self._view()
             self.attempt = self._requested or view.attempt
@@ -105,12 +106,11 @@ class OutputReader:
             left_s = deadline - loop.time()
             if left_s <= 0:
                 return OutputPiece(b"", False, offset)
-            before = self._progress()
+            before, pause_s = self._progress(), next(pauses_s)
             # New output does not change the state, so the host of a running task is asked again after a pause.
             await self._api.wait_until(
                 partial(self._has_changed, before), (("job", self._job),), min(left_s, pause_s) if host else left_s
             )
-            pause_s = min(2 * pause_s, _POLL_S[1])
 
     def _with_note_of_loss(self, piece: OutputPiece, host: str) -> OutputPiece:
         """Adds a warning to the last piece of a lost attempt.
