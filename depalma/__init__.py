@@ -135,6 +135,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
+    """Imports a public name at its first use, so that `import depalma` stays fast."""
     if name in _HOME:
         value = getattr(import_module(_HOME[name]), name)
         globals()[name] = value

@@ -33,8 +33,9 @@ SPEAKS_TLS = ("prefer", "on")
 #: Names that custom resources cannot have (the state checks the same), as these are counted anyway.
 COUNTED_ANYWAY = frozenset({"memory", "memory_bytes", "gpu", "gpus", "slots", "cpus"})
 _NAME_RULE = "letters, digits, '.', '_', '-', at most 63, no leading sign"
-#: A file that states 30 days means something else than one that is silent. So the default is longer by less than a
-#: nanosecond, which survives every encoding. None cannot stand for it: older releases, and users' code, need a number.
+#: A file that states 30 days differs from one that omits the setting (`Settings.results_last`). So the default is
+#: longer by less than a nanosecond, which survives every encoding. None cannot be the default: older releases, and
+#: users' code, need a number.
 _UNSTATED_HISTORY_DAYS = math.nextafter(30.0, math.inf)
 
 
@@ -224,6 +225,7 @@ def resolved(config: ClusterConfig, path: Path) -> ClusterConfig:
 
 
 def _pem_of(file: Path) -> bytes:
+    """Returns the text of a certificate file; no bytes if it cannot be read."""
     try:
         return read_pem(file).encode()
     except OSError:
@@ -236,6 +238,7 @@ def parse(text: str, *, where: str = "cluster file") -> ClusterConfig:
 
 
 def _checked(raw: object, where: str) -> ClusterConfig:
+    """Converts parsed YAML into a validated configuration. Errors: ConfigError, whose message begins with `where`."""
     try:
         config = with_normalised_names(msgspec.convert(raw, ClusterConfig))
     except msgspec.ValidationError as error:
@@ -346,6 +349,7 @@ LIMITS: dict[str, tuple[float, float]] = {
 
 
 def _settings_problem(settings: Settings) -> str:
+    """Returns a message about the first setting that is out of its range or contradicts another; empty if none."""
     for field, (low, high) in LIMITS.items():
         value = getattr(settings, field)
         if not low <= value <= high:
@@ -426,6 +430,7 @@ def load_secrets(folder: Path, master_id: str, *, made_by: Path | str = "FILE") 
 
 
 def _read_secret(path: Path) -> str:
+    """Returns the secret in a file. Errors: ConfigError if it is unreadable or too short, or others may read it."""
     try:
         if path.stat().st_mode & 0o077:
             raise ConfigError(f"{path}: others may read it; run: chmod 600 {path}")

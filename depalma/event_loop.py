@@ -30,7 +30,10 @@ async def sleep_aligned(every_s: float = IDLE_PERIOD_S) -> None:
 
 
 async def in_slices(work: Generator[None, None, T]) -> T:
-    """Returns what the generator returns; where it yields, others get a turn every SLICE_S."""
+    """Runs a generator to its end and returns its value, without blocking the event loop for long.
+
+    At the first `yield` after each SLICE_S, other coroutines get a turn.
+    """
     until = time.monotonic() + SLICE_S
     while True:
         try:
@@ -50,7 +53,7 @@ class Slices:
         self._until = time.monotonic() + SLICE_S
 
     async def pause_if_due(self) -> None:
-        """Gives others a turn if the last one was SLICE_S ago."""
+        """Yields to the event loop if this has not done so for SLICE_S."""
         if time.monotonic() > self._until:
             await asyncio.sleep(0)
             self._until = time.monotonic() + SLICE_S

@@ -62,6 +62,7 @@ class HttpServerConnection(web.RequestHandler):
             self._end(error)
 
     def _end(self, error: Exception) -> None:
+        """Logs an error of the parser, and closes the connection."""
         _log_unreadable(error)
         self.force_close()
 
@@ -77,6 +78,7 @@ class HttpServerConnections:
         self._server = server
 
     def __call__(self) -> asyncio.BaseProtocol:
+        """Returns aiohttp's protocol for a new connection, as an `HttpServerConnection`."""
         made = self._server()
         # aiohttp's server has no hook for another class; both have the same members.
         made.__class__ = HttpServerConnection

@@ -31,7 +31,7 @@ def pack(items: Sequence[bytes], header: bytes = b"") -> bytes:
 
 
 def header(packed: bytes | memoryview) -> bytes:
-    """Returns what stands before the first item. Errors: BadItems."""
+    """Returns the header of packed arguments, which lies between the offsets and the first item. Errors: BadItems."""
     if len(packed) < _HEAD.size + _OFFSET.size:
         raise BadItems("packed arguments are shorter than their header")
     start = _HEAD.size + _OFFSET.size * (_HEAD.unpack_from(packed)[1] + 1)
@@ -56,7 +56,7 @@ def count(packed: bytes | memoryview) -> int:
 
 
 def check(packed: bytes | memoryview) -> None:
-    """Returns if every item can be read. Errors: BadItems."""
+    """Checks that the offsets of all items are in order and within the data. Errors: BadItems."""
     number = count(packed)
     room = len(packed) - _HEAD.size - _OFFSET.size * (number + 1)
     for first in range(0, number, _AT_ONCE):
@@ -68,7 +68,10 @@ def check(packed: bytes | memoryview) -> None:
 
 
 def read(packed: bytes | memoryview, position: int, limit_bytes: int = 0) -> bytes:
-    """Returns item `position`, or its start. Errors: IndexError outside the range, BadItems for damaged offsets."""
+    """Returns item `position` of packed arguments; with `limit_bytes`, at most so many bytes of it.
+
+    Errors: IndexError outside the range, BadItems for damaged offsets.
+    """
     if len(packed) < _HEAD.size:
         raise BadItems("packed arguments are shorter than their header")
     _, number = _HEAD.unpack_from(packed)

@@ -51,7 +51,7 @@ class JoinString(Struct, frozen=True, array_like=True):
     secret: str
 
     def text(self) -> str:
-        """Returns the join string."""
+        """Encodes the join string for a user to copy."""
         return _PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).rstrip(b"=").decode()
 
     @classmethod
@@ -153,14 +153,18 @@ class CredentialsAnswer(Struct, frozen=True):
 
 
 def host_token(raft_secret: bytes, host: str, generation: int = 0) -> str:
-    """Returns the token for one host, whose name was revoked so often. Masters derive it and do not store it."""
+    """Derives the token of one host from the Raft secret, so that masters need not store it.
+
+    `generation` counts how often the host's name was revoked, so each revocation gives another token.
+    """
     return hmac.new(raft_secret, f"depalma-host{generation or ''}\0{host}".encode(), hashlib.sha256).hexdigest()
 
 
 def common_tokens(raft_secret: bytes, first: str, revoked: Container[str]) -> list[str]:
-    """Returns the agents' common tokens from the one in a file on; only the last is valid. `revoked`: hashes.
+    """Returns the series of the agents' common tokens, from `first` to the valid one, which is the last.
 
-    Masters derive each from the one before, so they agree whichever their files have, and the log holds no secret.
+    `revoked` has the hashes of the tokens that were replaced. Masters derive each token from the one before, so they
+    agree whichever token their files have, and the log holds no secret.
     """
     tokens = [first]
     while token_hash(tokens[-1]) in revoked:

@@ -26,5 +26,6 @@ def noting() -> aiohttp.TraceConfig:
 
 
 async def _note(_: aiohttp.ClientSession, context: SimpleNamespace, __: aiohttp.TraceRequestHeadersSentParams) -> None:
+    """Marks a request's RequestTrace as begun. aiohttp calls this when it has sent the headers."""
     if isinstance(context.trace_request_ctx, RequestTrace):
         context.trace_request_ctx.begun = True

@@ -96,6 +96,10 @@ def pack(path: Path, name: str | None = None) -> tuple[str, str, bytes]:
 
 
 def _directory_members(root: Path) -> Iterator[tuple[str, Path]]:
+    """Yields the name and the path of each file and directory of code that the ignore rules do not leave out.
+
+    Errors: ArchiveError for a special file, a link to a directory, or a link that leads out of `root`.
+    """
     rules = _ignore_rules(root / IGNORE_FILE)
     inside = root.resolve()
     for directory, directories, files in os.walk(root):
@@ -128,6 +132,7 @@ def _ignore_rules(file: Path) -> IgnoreRules:
 
 
 def _pack_wheel(path: Path, name: str | None) -> tuple[str, str, bytes]:
+    """Returns (name, kind, bytes) for the importable files of a pure-Python wheel. Errors: ArchiveError."""
     parts = path.stem.split("-")
     if len(parts) not in (5, 6) or not parts[0]:
         raise ArchiveError(f"{path}: not the name of a wheel: NAME-VERSION-PYTHON-ABI-PLATFORM.whl")
@@ -146,7 +151,10 @@ def _pack_wheel(path: Path, name: str | None) -> tuple[str, str, bytes]:
 
 
 def _wheel_members(wheel: zipfile.ZipFile, directory: Path) -> Iterator[tuple[str, Path]]:
-    """Unpacks the importable files of a wheel, under numbers as names; yields their member names and paths."""
+    """Extracts the importable files of a wheel into `directory`, and yields the member name and the path of each.
+
+    The extracted files are named by numbers, so no name in the wheel decides where anything is written.
+    """
     left = DEFAULT_LIMITS.size_bytes
     seen: set[str] = set()
     for number, info in enumerate(wheel.infolist()):
@@ -172,7 +180,10 @@ def _wheel_members(wheel: zipfile.ZipFile, directory: Path) -> Iterator[tuple[st
 
 
 def check_names(members: Iterable[tuple[str, object]], depth: int) -> None:
-    """Refuses here, by name, what every host would refuse to unpack as code. Errors: ArchiveError."""
+    """Checks the names of members before packing, so that the user learns at once what no host would unpack.
+
+    Errors: ArchiveError.
+    """
     seen: dict[str, str] = {}
     for name, _ in members:
         if problem := name_problem(name, depth):
@@ -183,6 +194,7 @@ def check_names(members: Iterable[tuple[str, object]], depth: int) -> None:
 
 
 def _pack_members(members: list[tuple[str, Path]]) -> bytes:
+    """Returns a gzipped tar of the members that is reproducible: sorted, without times or owners, with fixed modes."""
     check_names(members, DEFAULT_LIMITS.depth)
     total_bytes = 0
     for _, path in members:
@@ -251,6 +263,7 @@ def files_in(source: bytes | Path, limits: Limits = DEFAULT_LIMITS) -> Iterator[
 
 
 def _checked(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Passes on the contents of a member, and turns errors of tar and gzip into ArchiveError."""
     try:
         yield from chunks
     except (tarfile.TarError, zlib.error) as error:
@@ -258,6 +271,7 @@ def _checked(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _with_zeros(reader: _Inflater, extents: sparse.Extents) -> Iterator[bytes]:
+    """Yields the contents of the current member, with zeros for the holes between its extents."""
     position = 0
     for offset, length in extents:
         for start in range(position, offset, _CHUNK_BYTES):
@@ -271,6 +285,7 @@ def _members(reader: _Inflater, limits: Limits) -> Iterator[tarfile.TarInfo]:
     count = size_bytes = 0
     with tarfile.TarFile(fileobj=reader, mode="r") as tar:  # type: ignore[arg-type]
         while (member := tar.next()) is not None:
+            # `TarFile` would keep every header in memory.
             tar.members.clear()  # type: ignore[attr-defined]
             count += 1
             size_bytes += member.size
@@ -285,6 +300,7 @@ def _members(reader: _Inflater, limits: Limits) -> Iterator[tarfile.TarInfo]:
 
 
 def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
+    """Writes all members of an archive into the directory `target`, and then adds their aliases."""
     writer = DirectoryWriter(target)
     seen: dict[str, bool] = {}  #: whether each folded path is a directory
     aliases: dict[str, str] = {}
@@ -306,6 +322,7 @@ def _unpack_into(reader: _Inflater, target: Path, limits: Limits) -> None:
 
 
 def _write(reader: _Inflater, member: tarfile.TarInfo, writer: DirectoryWriter, limits: Limits) -> None:
+    """Creates one member. Code (`limits.plain`) gets fixed modes, and other files their stored modes and times."""
     if limits.plain:
         attributes = Attributes(0o755 if member.isdir() or member.mode & 0o100 else 0o644)
     else:
@@ -324,6 +341,7 @@ def _write(reader: _Inflater, member: tarfile.TarInfo, writer: DirectoryWriter, 
 
 
 def _modified_ns(member: tarfile.TarInfo) -> int | None:
+    """Returns a member's modification time in nanoseconds; None if none was stored."""
     # `member.mtime` is a float, which has lost the nanoseconds.
     if exact := _SECONDS.fullmatch(member.pax_headers.get("mtime", "")):
         return int(exact[1] + exact[2].ljust(9, "0"))
@@ -337,7 +355,10 @@ def _extents_of(member: tarfile.TarInfo) -> sparse.Extents:
 
 
 def _add_alias(root: Path, name: str, alias: str, *, may_copy: bool) -> None:
-    """Gives an unpacked member a second path, unless another member is in the way."""
+    """Gives the unpacked member `name` the second path `alias`, unless another member is in the way.
+
+    The alias is a copy if `may_copy` is set and the member contains no link, and otherwise a symbolic link.
+    """
     parents = []
     for parent in names.parents_of(alias):
         if os.path.lexists(root / parent):
@@ -359,6 +380,7 @@ def _add_alias(root: Path, name: str, alias: str, *, may_copy: bool) -> None:
 
 
 def _member_problem(member: tarfile.TarInfo, limits: Limits) -> str:
+    """Returns why it is unsafe or not allowed to unpack a member; empty if it may be unpacked."""
     is_link = member.issym() or member.islnk()
     is_known = is_link or member.type in (tarfile.REGTYPE, tarfile.AREGTYPE, tarfile.DIRTYPE)
     if not is_known or (limits.plain and (is_link or member.issparse())):
@@ -382,7 +404,10 @@ def name_problem(name: str, depth: int) -> str:
 
 
 def _clash(member: tarfile.TarInfo, seen: dict[str, bool]) -> str:
-    """Returns why the path conflicts with an earlier one on any kind of file system, so that all hosts agree."""
+    """Records a member's path in `seen`, and returns how it conflicts with an earlier one; empty if it does not.
+
+    Paths are compared regardless of case and Unicode form, so that all hosts agree, whatever their file systems are.
+    """
     folded = unicodedata.normalize("NFC", member.name).casefold()
     if folded in seen:
         return "the same path twice, or two that differ in case only"
@@ -410,6 +435,7 @@ class _Inflater:
         return self._position
 
     def seek(self, position: int, whence: int = 0) -> int:
+        """Skips forward to `position` by decompressing and discarding. Errors: ArchiveError for any other seek."""
         if whence != 0 or position < self._position:
             raise ArchiveError("it cannot be read from start to end")
         for _ in self.pieces(position - self._position):
@@ -428,7 +454,7 @@ class _Inflater:
         return data
 
     def pieces(self, size_bytes: int) -> Iterator[bytes]:
-        """Yields exactly so many bytes."""
+        """Yields the next `size_bytes` bytes in pieces. Errors: ArchiveError if the archive ends before."""
         while size_bytes:
             piece = self.read(min(size_bytes, _CHUNK_BYTES))
             if not piece:
@@ -445,6 +471,10 @@ class _Inflater:
             raise ArchiveError("something follows the end of the archive")
 
     def _more(self) -> bool:
+        """Decompresses one more piece into the buffer. Returns False at the end of the input.
+
+        The limits on size and ratio are checked after each piece, which stops a decompression bomb early.
+        """
         source = self._inflate.unconsumed_tail
         if not source:
             source = self._packed.read(_CHUNK_BYTES)

@@ -1,4 +1,4 @@
-"""Memory for large transfers."""
+"""Allocates and reuses the memory buffers of large transfers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ _spare: deque[_BatchBuffer] = deque(maxlen=_MOST_SPARE_BUFFERS)
 
 
 def batch_buffer(size_bytes: int) -> memoryview:
-    """Returns memory with arbitrary content. Fresh pages cost more than receiving into them, so old ones are reused."""
+    """Returns a buffer with arbitrary contents for a batch of chunks, from the pool that `recycle` fills.
+
+    Getting fresh pages costs more than receiving into them, so buffers are reused.
+    """
     if not _REUSED_FROM_BYTES <= size_bytes <= BATCH_BYTES:
         return memoryview(bytearray(size_bytes))
     try:
@@ -35,7 +38,7 @@ def batch_buffer(size_bytes: int) -> memoryview:
 
 
 def recycle(data: Bytes) -> None:
-    """Gives back memory if it came from `batch_buffer`.
+    """Returns a buffer to the pool if it came from `batch_buffer`, and ignores any other.
 
     Call it only after a success. After an error or a cancellation, a thread may still be reading the memory.
     """

@@ -15,6 +15,7 @@ _AVERAGE_BYTES = 256 * 1024
 
 
 def _chunker(size_bytes: int) -> FastCDC:
+    """Returns the content-defined chunker for a blob of this size. Very large blobs get larger chunks."""
     from pyfastcdc import FastCDC  # takes 30 ms, and most commands never need it
 
     if size_bytes > _AVERAGE_BYTES * MAX_CHUNKS // 16:  # 30 GiB, beyond which the manifest would become large

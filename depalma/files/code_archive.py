@@ -1,4 +1,4 @@
-"""The code of a job as a `.tar.gz`: its snapshot, its script, and a lock of its packages. Masters write it."""
+"""Writes a job's code as a `.tar.gz`, on a master: its project snapshot, its script, and a lock of its packages."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class CodeArchive:
         self._wheels = _StoredTree(store, project.wheels) if project.wheels and self._package_files else None
 
     def pieces(self) -> Iterator[bytes]:
-        """Yields the archive in pieces, none of which is empty."""
+        """Yields the gzipped archive in pieces, none of which is empty."""
         packer, waiting = zlib.compressobj(zlib.Z_BEST_SPEED, wbits=_GZIP_FORMAT), bytearray()
         for data in self._tar():
             waiting += data
@@ -78,6 +78,7 @@ class CodeArchive:
         yield packer.compress(waiting) + packer.flush()
 
     def _tar(self) -> Iterator[bytes]:
+        """Yields the uncompressed tar: the project snapshot, the package files, and then the script and the lock."""
         if self._source:  # A job that ran fetched code has the earlier lock in its snapshot.
             yield from self._source.as_tar("", lambda name: name not in self._texts)
         if self._wheels:
@@ -89,6 +90,7 @@ class CodeArchive:
         yield bytes(2 * tarfile.BLOCKSIZE)
 
     def _open(self, payload: Payload) -> io.BufferedReader[_PieceReader]:
+        """Opens a payload as a stream, whether it is inline, a plain blob or a chunked blob."""
         pieces: Iterable[bytes]
         if is_chunked(payload.digest):
             manifest = self._store.manifest(payload.digest)
@@ -98,7 +100,10 @@ class CodeArchive:
         return io.BufferedReader(_PieceReader(pieces))
 
     def _add_script(self, inputs: Payload) -> str:
-        """Adds the script, unless the snapshot has it. Returns its path."""
+        """Adds the job's script to the archive, unless the project snapshot has an equal file. Returns its path there.
+
+        The script's name gets the prefix `submitted-` if the project snapshot has something else of that name.
+        """
         name, text = self._script_among(inputs)
         self._script_metadata = inline_metadata(text)
         taken = set()
@@ -116,7 +121,10 @@ class CodeArchive:
         return place
 
     def _script_among(self, inputs: Payload) -> tuple[str, bytes]:
-        """Takes the script alone: the file that starts it may have values of the job's variables."""
+        """Returns the name and the contents of the job's script, from the archive of its inputs.
+
+        The file that starts the script is not taken, because it may have values of the job's variables.
+        """
         with tarfile.open(fileobj=self._open(inputs), mode="r|*") as archive:
             for info in archive:
                 directory, name = posixpath.split(info.name)
@@ -126,7 +134,10 @@ class CodeArchive:
         raise ArchiveError("its script is not among its inputs")
 
     def _made_from(self, script: str) -> dict[str, str]:
-        """Returns `FetchedSettings.made_from`."""
+        """Returns the SHA-256 of each file of the project that decides its packages, by path.
+
+        This becomes `FetchedSettings.made_from`, by which later edits of these files can be noticed.
+        """
         digests = {}
         if self._source:
             built = {name.partition("-")[0] for name in self._package_files}
@@ -143,6 +154,11 @@ class CodeArchive:
         return digests
 
     def _add_lock(self, job: int, project: Project, stored: Payload, script: str) -> None:
+        """Adds the job's environment as a `pylock.toml`, with Depalma's further settings in `[tool.depalma]`.
+
+        The package files that the lock names by path are noted for the archive, and their paths rewritten to lead
+        there.
+        """
         environment = msgspec.json.decode(self._open(stored).read(_MAX_TEXT_BYTES), type=Environment)
         lock: dict[str, Any] = {"lock-version": "1.0", "created-by": "depalma", "packages": []}
         lock |= tomllib.loads(environment.pylock)
@@ -166,6 +182,8 @@ class CodeArchive:
 
 
 class _StoredTree:
+    """Reads the files of a tree straight from the blob store, without unpacking the tree."""
+
     def __init__(self, store: Store, payload: Payload) -> None:
         self._manifest = store.manifest(payload.digest)
         # Neighbouring small files share a chunk, of which each layer has one in use.
@@ -173,6 +191,7 @@ class _StoredTree:
         self.tree = Tree(self._manifest, self._read)
 
     def as_tar(self, prefix: str, is_wanted: Callable[[str], bool]) -> Iterator[bytes]:
+        """Yields the wanted entries of the tree as tar members whose names begin with `prefix`."""
         for member in self.tree.members():
             entry = member.entry
             if not is_wanted(entry.path):
@@ -196,6 +215,7 @@ class _StoredTree:
         return digest.hexdigest()
 
     def stored_bytes(self, member: Member) -> Iterator[bytes]:
+        """Yields the bytes of a file without its holes: a large file's own chunks, or a small file's part of a pack."""
         for number in member.chunks:
             data = self._read(self._manifest[number])
             yield data if member.entry.is_large else data[member.offset : member.offset + member.entry.size_bytes]
@@ -233,6 +253,7 @@ def _piece_sizes(size_bytes: int) -> Iterator[int]:
 
 
 def _tar_member(info: tarfile.TarInfo, contents: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the header of a tar member, its contents, and the padding up to a whole block."""
     yield info.tobuf(tarfile.PAX_FORMAT)
     yield from contents
     yield bytes(-info.size % tarfile.BLOCKSIZE)

@@ -32,14 +32,14 @@ class GzipBlocks:
         target.write(_HEADER)
 
     def write(self, data: bytes) -> None:
-        """Adds bytes."""
+        """Adds uncompressed bytes, and writes a block when enough have come together."""
         self._block += data
         self._size_bytes += len(data)
         if len(self._block) >= BLOCK_BYTES:
             self.end_block()
 
     def mark(self) -> Callable[[], None]:
-        """Returns a function that takes back everything that is written from now on."""
+        """Returns a function that rolls the output back to its present state, such as after a failed read of a file."""
         block, block_bytes = self._block, len(self._block)
         offset, size_bytes, checksum = self._target.tell(), self._size_bytes, self._checksum
 
@@ -52,7 +52,7 @@ class GzipBlocks:
         return take_back
 
     def end_block(self, flush: int = zlib.Z_SYNC_FLUSH) -> None:
-        """Makes what follows independent of what was written so far."""
+        """Writes the buffered bytes as one block, so that later bytes are compressed independently of them."""
         block, self._block = self._block, bytearray()
         self._checksum = zlib.crc32(block, self._checksum)
         deflate = zlib.compressobj(1 if self._shrinks(block) else 0, wbits=_RAW_DEFLATE)
@@ -62,11 +62,12 @@ class GzipBlocks:
             self._progress(self._size_bytes)
 
     def finish(self) -> None:
-        """Ends the gzip member."""
+        """Writes the last block and gzip's trailer."""
         self.end_block(zlib.Z_FINISH)
         self._target.write(struct.pack("<II", self._checksum, self._size_bytes % 2**32))
 
     def _shrinks(self, block: bytearray) -> bool:
+        """Returns whether a block is worth compressing, judged by a sample from its middle."""
         middle = len(block) // 2
         sample = block[middle : middle + _SAMPLE_BYTES]
         if not self._compress:

@@ -155,6 +155,7 @@ class Session:
                 done_bytes = 0
 
     def _send(self, method: str, url: str, headers: Headers, body: bytes | None) -> Response:
+        """Sends one request, without retries or redirects, through the connection pool of the URL's server."""
         server = origin_of(url)
         if server not in self._pools:
             self._pools[server] = self._new_pool(parse_url(url))
@@ -166,13 +167,21 @@ class Session:
         return response
 
     def _is_worth_retrying(self, error: HTTPError, url: str, retries: int) -> bool:
+        """Returns whether to retry after a network error.
+
+        A rejected certificate is never retried, and a server that has never been reached only a few times.
+        """
         if isinstance(_root_cause(error), ssl.SSLCertVerificationError):
             return False
         was_reached = isinstance(error, ProtocolError | ReadTimeoutError) or origin_of(url) in self._answering_servers
         return was_reached or retries < self._connect_retries
 
     def _pause(self, retries: int, asked_s: float = 0.0) -> bool:
-        """Waits before a further retry. Returns False at once if there is to be none."""
+        """Sleeps before the next retry, with exponential back-off and jitter, and at least for the server's `asked_s`.
+
+        Returns False at once if the retries are used up, the server asks for too long a pause, or the deadline would
+        pass.
+        """
         if retries >= len(_PAUSES_S) or asked_s > _MAX_PAUSE_S:
             return False
         pause_s = max(asked_s, _PAUSES_S[retries]) * random.SystemRandom().uniform(1, 1 + _JITTER)
@@ -182,6 +191,7 @@ class Session:
         return True
 
     def _new_pool(self, url: Url) -> urllib3.PoolManager:
+        """Returns a connection pool for a URL's server, through the proxy of its scheme unless NO_PROXY exempts it."""
         if url.scheme not in ("http", "https"):
             raise RequestFailed("the address is neither an http nor an https URL")
         context = self._tls if url.scheme == "https" else None
@@ -197,6 +207,7 @@ class Session:
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:
+        """The session's TLS context. Sessions without authorities of their own share one, which is slow to make."""
         if self._authorities:
             return _new_tls_context(self._authorities)
         with _TLS_LOCK:
@@ -235,6 +246,7 @@ def _parse_proxy(setting: str, variable: str) -> tuple[Url, Headers]:
 
 
 def _new_tls_context(authorities: Sequence[str] = ()) -> ssl.SSLContext:
+    """Returns a TLS context that trusts the system's CAs and those in the files `authorities`."""
     context = ssl.create_default_context()
     # Every Python is to accept what Docker accepts. From 3.13 on, the default refuses an authority without a key
     # usage, as `openssl req -x509` makes it. Before 3.13, it refuses a trusted authority that is not a root.
@@ -266,5 +278,6 @@ def _root_cause(error: BaseException) -> BaseException:
 
 
 def _reason_of(error: HTTPError) -> str:
+    """Returns the message for a network error, and says if the proxy has failed rather than the server."""
     reason = str(_root_cause(error))
     return f"the proxy gives no connection ({reason})" if isinstance(error, ProxyError) else reason

@@ -30,7 +30,7 @@ class ListedFile(NamedTuple):
 
     @property
     def is_in_lfs(self) -> bool:
-        """Whether Git itself has only a pointer to it."""
+        """Whether the file is stored in Git LFS, which the length of its hash shows."""
         return len(self.hash) == _SHA256_DIGITS
 
     def is_selected_by(self, pattern: str) -> bool:
@@ -45,7 +45,7 @@ class ListedFile(NamedTuple):
         return bool(ends)
 
     def matches(self, path: str | Path) -> bool:
-        """Returns whether a file has these contents. Errors: OSError."""
+        """Returns whether the file at `path` has the hash that the hub lists. Errors: OSError."""
         digest = hashlib.sha256() if self.is_in_lfs else hashlib.sha1(b"blob %d\0" % self.size_bytes)
         with open(path, "rb") as file:
             return hashlib.file_digest(file, lambda: digest).hexdigest() == self.hash

@@ -51,12 +51,12 @@ def destination_of(link: str) -> Path:
 
 
 def safe_text(name: str, text: str, target: str) -> str:
-    """Returns the text of a link as it is if it leads safely to `target`, and otherwise a text that does."""
+    """Returns a text for the link `name` that leads safely to `target`: its own `text` if that does."""
     return text if target_of(name, text) == target else text_for(name, target)
 
 
 def text_for(name: str, target: str) -> str:
-    """Returns the text of a link `name` that leads to a path in the same directory."""
+    """Returns the shortest relative text for a link `name` to `target`. Both are relative to the same root."""
     climb, descend = name.split("/")[:-1], target.split("/") if target else []
     while climb and descend and climb[0] == descend[0]:
         del climb[0], descend[0]
@@ -64,7 +64,10 @@ def text_for(name: str, target: str) -> str:
 
 
 def make(root: Path, name: str, text: str) -> None:
-    """Makes a link below a directory, after the files are there. Errors: OSError, also if it is not safe."""
+    """Creates a symbolic link below `root`, with its parent directories. Call it after the files are there.
+
+    Errors: OSError, also if it is not safe.
+    """
     path = root / name
     is_below_a_link = any((root / parent).is_symlink() for parent in Path(name).parents[:-1])
     if is_below_a_link or target_of(name, text) is None:
@@ -74,7 +77,10 @@ def make(root: Path, name: str, text: str) -> None:
 
 
 def create(root: str, name: str, text: str) -> None:
-    """Makes a link whose directory exists and is not reached through another link. Errors: OSError."""
+    """Creates a symbolic link, or a copy of the file that it leads to if the system allows no links.
+
+    The link's directory must exist, and must not be reached through another link. Errors: OSError.
+    """
     path = Path(root, name)
     try:
         path.symlink_to(text.replace("/", os.sep))

@@ -10,7 +10,10 @@ from pathlib import Path
 
 
 def hidden_place_for(target: Path, purpose: str) -> Path:
-    """Returns a path for temporary files from which they can be renamed into a directory, or become it."""
+    """Returns a hidden path for temporary files on the same file system as the directory `target`.
+
+    From there they can be renamed into the directory, or become the directory if it does not exist.
+    """
     if target.is_dir():  # it may be a mount point, or the only place where its user may write
         return target / f".depalma-{purpose}"
     return target.with_name(f".depalma-{purpose}-{target.name[:40]}")
@@ -67,6 +70,7 @@ def _is_directory(path: Path) -> bool:
 
 
 def _are_equal(one: Path, other: Path) -> bool:
+    """Returns whether two paths are links with the same text, or files with the same contents."""
     if one.is_symlink() or other.is_symlink():
         return one.is_symlink() and other.is_symlink() and one.readlink() == other.readlink()
     filecmp.clear_cache()  # The cache goes by size and time, which different files may have in common.

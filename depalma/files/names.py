@@ -40,7 +40,7 @@ def escaped(name: str) -> str:
 
 
 def unescaped(text: str) -> str:
-    """Reverses `escaped`."""
+    """Returns the name, as the file system has it, for a text that `escaped` has made."""
     if "\\" not in text:
         return text
     return _ESCAPE.sub(lambda match: bytes([int(match[1], 16)]), text.encode()).decode(errors="surrogateescape")

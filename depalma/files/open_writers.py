@@ -7,7 +7,10 @@ import signal
 
 
 def has_writer(path: str) -> bool:
-    """Asks the kernel, which refuses a read lease on a file that any process has open for writing; see fcntl(2)."""
+    """Returns whether any process has a file open for writing; False if that cannot be found out.
+
+    The kernel refuses a read lease on such a file; see fcntl(2).
+    """
     try:
         from fcntl import F_RDLCK, F_SETLEASE, F_SETSIG, fcntl
     except ImportError:

@@ -52,7 +52,10 @@ def locked_requirements(settings: BuildSettings, installed: Sequence[Path]) -> l
 
 
 def _unpack(archive: Path, target: Path, subdirectory: str) -> Path:
-    """Returns the directory of the package. As in pip, a single directory at the top of the archive is skipped."""
+    """Unpacks a source archive into `target`, and returns the directory of the package in it.
+
+    As in pip, a single directory at the top of the archive is skipped.
+    """
     target.mkdir()
     if archive.suffix == ".zip":
         try:
@@ -74,7 +77,10 @@ def _unpack(archive: Path, target: Path, subdirectory: str) -> Path:
 
 
 def _add_requirements(source: Path, requirements: list[str]) -> None:
-    """Declares more build requirements. `uv build` ignores `extra-build-dependencies` if it cannot tell the name."""
+    """Adds build requirements to the `pyproject.toml` of an unpacked package.
+
+    The setting `extra-build-dependencies` would not do: `uv build` ignores it if it cannot tell the package's name.
+    """
     file = source / "pyproject.toml"
     try:
         document = tomllib.loads(file.read_text("utf-8")) if file.exists() else {}

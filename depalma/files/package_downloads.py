@@ -65,6 +65,10 @@ def download_file(file: PackageFile, target: Path, logins: Logins = _no_logins) 
 
 
 def _save(file: PackageFile, logins: Logins, stream: BinaryIO) -> None:
+    """Downloads a package file into `stream`. After a broken connection, only a file with a hash is resumed.
+
+    Errors: PackageProblem if the server lacks the file, and Unreachable if another machine may still get it.
+    """
     url, session = file.url, Session()
     if not url.startswith(("http://", "https://")):
         raise PackageProblem(f"{url} cannot be downloaded: it is neither an http nor an https URL")
@@ -72,7 +76,10 @@ def _save(file: PackageFile, logins: Logins, stream: BinaryIO) -> None:
     first_urls: dict[Origin, str] = {}
 
     def login_at(location: str) -> Headers:
-        """A redirect within a server keeps the login, even if it leaves the path of the index."""
+        """Returns the login headers of the first URL that was requested from this location's server.
+
+        So a redirect within a server keeps the login, even if it leaves the path of the index.
+        """
         return logins(first_urls.setdefault(origin_of(location), location))
 
     def request(headers: Headers) -> Response:

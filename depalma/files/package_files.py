@@ -53,7 +53,6 @@ class PackageFile(NamedTuple):
 
 
 def this_platform() -> Platform:
-    """Returns the platform of this machine."""
     name, version = platform.libc_ver()
     return Platform(platform.machine(), f"glibc {version}" if name == "glibc" else "musl")
 
@@ -100,7 +99,7 @@ class Target:
         return not marker or any(Marker(marker).evaluate(values) for values in self._markers)
 
     def best_wheel(self, names: Iterable[str]) -> str | None:
-        """Returns the name of the most specific wheel that runs there."""
+        """Returns the name of the most specific wheel that runs on the target; None if none does."""
         ranked = []
         for name in names:
             _, _, build, wheel_tags = parse_wheel_filename(name)
@@ -108,7 +107,7 @@ class Target:
         return max(ranked)[-1] if ranked else None
 
     def wheel_for(self, sdist: PackageFile, names: Iterable[str]) -> str | None:
-        """Returns which of these files can stand in for a source distribution."""
+        """Returns the best wheel among `names` for the package and version of a source distribution, if any."""
         wheels = [name for name in names if name.endswith(".whl")]
         package = canonicalize_name(sdist.package)
         of_package = [name for name in wheels if parse_wheel_filename(name)[0] == package]
@@ -127,6 +126,7 @@ def _all_targets(python: str) -> list[Target]:
 
 
 def _platform_tags(host: Platform) -> list[str]:
+    """Returns the platform tags of the wheels that run on a host, the preferred one first."""
     systems = ["musllinux_1_2", "musllinux_1_1"]
     if host.libc.startswith("glibc"):
         systems = []
@@ -138,6 +138,7 @@ def _platform_tags(host: Platform) -> list[str]:
 
 
 def _marker_values(version: str, patch: str, host: Platform) -> dict[str, str]:
+    """Returns the values with which environment markers (PEP 508) are evaluated for CPython on a host."""
     return {
         "implementation_name": "cpython",
         "implementation_version": f"{version}.{patch}",
@@ -168,6 +169,7 @@ def files_of(lock_text: str, python: str, host: Platform) -> list[PackageFile]:
 
 
 def _file_of(package: dict[str, Any], target: Target) -> PackageFile:
+    """Returns the file to install for one package of a `pylock.toml`: its best wheel, or else its archive or sdist."""
     name, version = package["name"], package.get("version", "")
 
     def file_for(entry: dict[str, Any]) -> PackageFile:

@@ -60,7 +60,7 @@ def local_agents() -> list[LocalAgent]:
 
 
 def agent_of(directory: Path) -> LocalAgent:
-    """Returns the agent of a directory."""
+    """Returns the host name of the agent that has this directory, and whether that agent runs."""
     return LocalAgent(
         _host_of(directory),
         directory,
@@ -69,7 +69,7 @@ def agent_of(directory: Path) -> LocalAgent:
 
 
 def _directory_of(process: Path) -> Path | None:
-    """Returns the directory of an agent, if a process is its monitor."""
+    """Returns the agent's directory if the process at `/proc/PID` is an agent's monitor; otherwise None."""
     try:
         words = (process / "cmdline").read_bytes().split(b"\0")
     except OSError:
@@ -80,6 +80,7 @@ def _directory_of(process: Path) -> Path | None:
 
 
 def _host_of(directory: Path) -> str:
+    """Returns the host name that an agent has written into its directory, or else the one in the directory's name."""
     try:
         return (directory / _NAME_FILE).read_text().strip()
     except OSError:
@@ -95,7 +96,10 @@ class PauseFile:
         self._pause: HostPause | None = None
 
     def read(self) -> HostPause | None:
-        """Returns the pause in the file, also one whose time is over; None if there is none."""
+        """Returns the pause in the file, even an expired one; None if there is no file.
+
+        The file is parsed again only if its inode, time or size has changed. An unreadable file counts as a pause.
+        """
         try:
             found = os.stat(self._path)
         except FileNotFoundError:
@@ -110,6 +114,7 @@ class PauseFile:
         return self._pause
 
     def _decode(self, at: float) -> HostPause:
+        """Parses the pause file, which was modified at `at`. A damaged file is a pause without an end."""
         try:
             with open(self._path, "rb") as file:
                 return msgspec.json.decode(file.read(_MAX_BYTES), type=HostPause)

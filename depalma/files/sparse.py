@@ -33,7 +33,7 @@ def end_of(extents: Extents) -> int:
 
 
 def are_in_order(extents: Extents) -> bool:
-    """Returns whether extents that were received can be those of a file."""
+    """Returns whether untrusted extents are ascending, do not overlap, and fit into a file."""
     edges = [0, *(edge for offset, length in extents for edge in (offset, offset + length)), _MAX_FILE_BYTES]
     return bool(extents) and edges == sorted(edges)
 
@@ -55,7 +55,10 @@ def extents_of(file: IO[bytes], size_bytes: int) -> Extents:
 
 
 def _holes(file: IO[bytes], size_bytes: int) -> Iterator[range]:
+    """Yields the byte ranges of a file's holes; none if the system or the file system cannot locate them."""
+
     def find(offset: int, what: int) -> int:
+        """Returns the offset of the next hole or data from `offset` on, or the file's size if there is none."""
         try:
             return min(file.seek(offset, what), size_bytes)
         except OSError as error:
@@ -82,7 +85,7 @@ class FileData:
 
     @property
     def skips_holes(self) -> bool:
-        """Whether the file is longer than the sequence."""
+        """Whether the extents omit holes, so that the file is longer than its stored bytes."""
         return self.size_bytes < end_of(self.extents)
 
     def read(self, size_bytes: int) -> bytes:
@@ -111,7 +114,7 @@ class FileData:
                 self._file.write(part[start:stop])
 
     def _advance(self, size_bytes: int) -> Iterator[tuple[int, int]]:
-        """Yields the offsets and lengths that the next bytes have in the file."""
+        """Moves the position on by `size_bytes`, and yields the offset and length in the file of each piece passed."""
         stop = min(self.position + size_bytes, self.size_bytes)
         while self.position < stop:
             number = bisect_right(self._starts, self.position) - 1
@@ -121,7 +124,10 @@ class FileData:
 
 
 def _without_zero_blocks(data: bytes, offset: int) -> Iterator[tuple[int, int]]:
-    """Yields the start and stop of each run of `data` that has to be written, if `data` belongs at this offset."""
+    """Yields the start and stop of each run of `data` between blocks of zeros, which can stay holes.
+
+    `data` belongs at `offset` in its file, and the blocks are aligned to the file.
+    """
     run_start = start = 0
     for stop in (*range(_BLOCK_BYTES - offset % _BLOCK_BYTES, len(data), _BLOCK_BYTES), len(data)):
         if not data[start] and data.startswith(_ZERO_BLOCK[: stop - start], start):

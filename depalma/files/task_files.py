@@ -87,7 +87,10 @@ class _Packer:
         self._first_names: dict[tuple[int, ...], str] = {}  #: of the files that have several, by inode
 
     def add(self, name: str, source: Source) -> None:
-        """Errors: Unreadable, after which the archive is as it was before; OSError."""
+        """Writes one file, directory or link to the archive. A file that changes meanwhile is read again.
+
+        Errors: Unreadable, after which the archive is as it was before; OSError.
+        """
         headers = {}
         if isinstance(source, Aliased):
             source, headers[archive.ALIAS_HEADER] = source
@@ -113,6 +116,11 @@ class _Packer:
             self._first_names.setdefault(inode, name)
 
     def _add_file(self, name: str, status: os.stat_result, headers: dict[str, str], data: FileData) -> None:
+        """Writes the header and the contents of a regular file.
+
+        A further hard link to a large file has no contents in a compact archive. Otherwise it has them, and a header
+        that names the first link, so that releases before 0.5 can make a copy.
+        """
         inode = walker.shared_inode(status)
         if inode and (first_name := self._first_names.get(inode)):
             if self._compact and data.size_bytes >= walker.COMPACT_FROM_BYTES:
@@ -129,6 +137,11 @@ class _Packer:
         self._add_contents(data, reads_twice=self._rereads_recent and status.st_mtime > time.time() - _RECENT_S)
 
     def _add_contents(self, data: FileData, *, reads_twice: bool) -> None:
+        """Writes a file's bytes and tar's padding. Raises `walker.Changed` if the file has shrunk meanwhile.
+
+        With `reads_twice`, it also raises that if a second read differs: writes through a memory map may not show in
+        the file's time.
+        """
         size_bytes, checksums = 0, []
         for piece in data.pieces():
             self._packed.write(piece)
@@ -148,6 +161,7 @@ class _Packer:
         link: str = "",
         size_bytes: int = 0,
     ) -> None:
+        """Writes the PAX header of a member, with its mode and its modification time in nanoseconds."""
         info = tarfile.TarInfo(name)
         info.type, info.linkname, info.size, info.mode = kind, link, size_bytes, walker.mode_of(status)
         # A job's script is written anew for each submission. Without times, equal scripts are stored only once.
@@ -196,6 +210,7 @@ def input_members(entries: Sequence[str | os.PathLike[str]], left_out: dict[str,
 
 
 def _parse_input(text: str) -> _Input:
+    """Parses `PATH` or `PATH=NAME`. A path that exists is taken as it is, even if it has a `=`."""
     path, name = Path(os.path.expanduser(text)), ""
     if not path.exists() and "=" in text:
         before, _, name = text.rpartition("=")
@@ -212,7 +227,10 @@ def _parse_input(text: str) -> _Input:
 
 
 def _among_inputs(link: Found, within: _Input, input_names: dict[Path, str]) -> Found:
-    """Returns a link with a text that leads to the same file when the inputs have their new names."""
+    """Returns a symbolic link with a text that leads to the same file when the inputs have their names in the task.
+
+    `within` is the input that contains the link. Errors: ArchiveError if the target is in none of the inputs.
+    """
     if links.target_of(link.name.removeprefix(f"{within.name}/"), link.link) is not None:
         return link
     target = links.destination_of(link.path)
@@ -262,15 +280,18 @@ class Outputs:
                 self._children[name] = []
 
     def add_all(self) -> None:
-        """Selects everything."""
+        """Selects all entries of the directory that the task has written."""
         self._add(self._children[""])
 
     def add_matching(self, globs: Sequence[str]) -> None:
-        """Selects by globs. A directory brings its contents."""
+        """Selects the entries that match one of the globs. A directory brings its contents."""
         self._add(list(self._matching("", globs)))
 
     def check_named(self, globs: Sequence[str]) -> None:
-        """Errors: NotWritten if a name without wildcards is not among the members; ArchiveError if it was left out."""
+        """Checks that each output which is named without wildcards has been selected.
+
+        Errors: NotWritten if the task has not written one; ArchiveError if one had to be left out.
+        """
         unwritten = {}
         by_name = {normalised(name): found for name, found in self._entries.items()}
         for glob in globs:
@@ -290,6 +311,7 @@ class Outputs:
             raise NotWritten(unwritten)
 
     def _matching(self, directory: str, globs: Sequence[str]) -> Iterator[str]:
+        """Yields the topmost entries below `directory` that match one of the globs, apart from Depalma's own files."""
         for name in self._children.get(directory, ()):
             if name == OWN_DIRECTORY:
                 continue
@@ -299,6 +321,10 @@ class Outputs:
                 yield from self._matching(name, globs)
 
     def _add(self, matched: list[str]) -> None:
+        """Selects the matched entries, all that is below them, and the targets of their links.
+
+        A file that the task was given and has not changed is skipped, unless a selected link leads to it.
+        """
         # Each name comes with whether a link needs it. If so, it is taken even if the task has not written it.
         waiting = deque((name, False) for name in matched)
         asked_for, seen = set(matched), set()
@@ -327,9 +353,10 @@ class Outputs:
             self._take(self._entries[parent])
 
     def _add_link(self, link: Found, *, is_asked_for: bool) -> str:
-        """Adds a link if it is safe. Returns what has to come along so that it leads somewhere; empty if nothing.
+        """Selects a symbolic link if it is safe. Returns the entry that it needs in order to resolve; empty if none.
 
-        A directory comes along only with a link that was asked for: any other may well lead to all of the inputs.
+        A target directory comes along only if the link was asked for, by a glob or by another link. A link that merely
+        lies in a selected directory may well lead to all of the inputs.
         """
         target = links.target_of(link.name, link.link, self._former_path, self._children)
         if target is None:
@@ -346,9 +373,9 @@ class Outputs:
 
 
 def unpack(source: bytes | Path, target: Path) -> None:
-    """Makes the new directory `target` with the files, all at once; an empty one that is there is replaced.
+    """Unpacks an archive of a task's files atomically as the directory `target`, which must be missing or empty.
 
-    Errors: ArchiveError; FileExistsError if there is something in it.
+    Errors: ArchiveError; FileExistsError if the directory is not empty.
     """
     if target.is_dir():
         try:

@@ -1,7 +1,13 @@
 """Turns a directory into the chunks of a tree (trees.py), without copying it.
 
-Files are hashed first, and those parts that the cluster lacks are read again when they are sent. A cache in
-`~/.cache/depalma/trees` remembers the hashes, so unchanged files are not read at all.
+A data set may be one file of 10 GB or 200,000 small ones, and a small change should send only a small part of it again.
+An archive that is cut by content fails at that, since scattered changes touch every chunk. So does a chunk for each
+file: for files of 1 KB, the manifest alone is 3.6 % of the data (ADR 0044). So large files get chunks of their own,
+small ones are packed, and a new version keeps the old packs and adds a layer with the changes.
+
+Files are hashed first, and those parts that the cluster lacks are read again when they are sent. A file may change in
+between, so what is read again is checked against its hash. A cache in `~/.cache/depalma/trees` remembers the hashes, so
+unchanged files are not read at all. It does not trust a file whose times may yet miss a write.
 """
 
 from __future__ import annotations
@@ -79,6 +85,11 @@ def scan(
 
 
 def _resolved(link: Found, root: str) -> Found:
+    """Returns what a tree stores for a symbolic link.
+
+    A link within `root` gets a safe relative text, a link to a file elsewhere becomes that file, and any other link
+    stays as it is.
+    """
     end, is_safe = os.path.realpath(link.path), links.target_of(link.name, link.link) is not None
     for target in (links.destination_of(link.path), Path(end)):
         if target.is_relative_to(root):
@@ -88,6 +99,8 @@ def _resolved(link: Found, root: str) -> Found:
 
 
 class _Hashed(Struct, frozen=True, array_like=True, gc=False):
+    """An entry with the hashes of its contents, as the cache keeps it."""
+
     entry: Entry
     stamp: int = 0  #: changes when the file does; 0 = it has to be read again next time
     chunks: bytes = b""  #: of a large file, each as `_CHUNK`
@@ -147,7 +160,7 @@ class TreePacker:
             parent = parent.rpartition("/")[0]
 
     def _entry(self, name: str, status: os.stat_result, link: str = "") -> Entry:
-        """Returns an entry without contents."""
+        """Returns the entry for a file, directory or link, without size and hash. Packages get no mode and no time."""
         if link:
             entry = (
                 Entry(name, Kind.LINK, link=link)
@@ -164,7 +177,7 @@ class TreePacker:
         return replace(entry, mode=walker.mode_of(status), modified_ns=modified_ns)
 
     def _file(self, name: str, found: Found, progress: Callable[[int], object]) -> _Hashed:
-        """Reads a file, unless it is known from the cache or under another name."""
+        """Returns a file's entry and hashes: from another hard link to it, from the cache, or else by reading it."""
         inode = walker.shared_inode(found.status)
         if inode and (first := self._by_inode.get(inode)):
             if self._compact and first.entry.size_bytes >= walker.COMPACT_FROM_BYTES:
@@ -172,6 +185,8 @@ class TreePacker:
             return _Hashed(replace(first.entry, name=name, same_file=first.entry.name), chunks=first.chunks)
         hashed = self._known.pop(name, None)
         if hashed is None or hashed.stamp != self._stamp(found.status):
+            # Writes through a memory map may not show in the file's times yet. The hash of a recent file that is still
+            # open for writing is therefore not trusted next time.
             is_recent = found.status.st_ctime_ns > self._settled_before_ns - _WRITE_BACK_NS
             may_change_unseen = is_recent and has_writer(found.path)
             try:
@@ -185,10 +200,15 @@ class TreePacker:
         return hashed
 
     def _stamp(self, status: os.stat_result) -> int:
+        """Returns the value by which the cache notices that a file has changed since it was hashed."""
         times = status.st_mtime_ns, status.st_ctime_ns
         return hash((status.st_size, *times, status.st_ino, status.st_mode, self._compact))
 
     def _hash(self, name: str, progress: Callable[[int], object], status: os.stat_result, data: FileData) -> _Hashed:
+        """Cuts a file into chunks, and returns its entry with their hashes.
+
+        A very young file gets no stamp for the cache, because it could change again and keep its times.
+        """
         parts: Iterable[Bytes]
         if data.size_bytes <= _UNCUT_BYTES:
             parts = [data.read(data.size_bytes)]
@@ -210,10 +230,11 @@ class TreePacker:
         return _Hashed(entry, self._stamp(status) if is_settled else 0, packed_chunks)
 
     def _date_directories(self) -> None:
-        """Gives each directory the time of its newest entry.
+        """Gives each directory the time of its newest entry, so that equal files give an equal tree.
 
-        Its own time changes with every file that a snapshot ignores, and a changed snapshot needs new workers. The
-        directories of a job's files were made just now, and adding the same job again is to give no new version.
+        A directory's own time changes with every file that a project snapshot ignores, and a changed project snapshot
+        needs new workers. The directories of a job's files were made just now, and adding the same job again is to give
+        no new version.
         """
         newest_ns: dict[str, int] = {}
         for name in sorted(self._hashed, reverse=True):
@@ -225,7 +246,7 @@ class TreePacker:
                 newest_ns[parent] = max(entry.modified_ns, newest_ns.get(parent, entry.modified_ns))
 
     def entries(self) -> list[Entry]:
-        """Returns what was added."""
+        """Returns the entries that were added, and those of the directories above them."""
         return [hashed.entry for hashed in self._hashed.values()]
 
     def remembers(self, digest: str) -> bool:
@@ -233,7 +254,11 @@ class TreePacker:
         return digest == self._cache.digest
 
     def lay_out(self, base: Tree | None = None) -> Manifest:
-        """Returns the manifest. Without the former version as `base`, equal entries give an equal one."""
+        """Arranges the added entries into chunks, saves the cache, and returns the manifest of the tree.
+
+        With the former version as `base`, only the changes are added as a new layer, unless the index would become too
+        large. Without `base`, equal entries give an equal manifest.
+        """
         if self._purpose in ("snapshot", "files of a job"):
             self._date_directories()
         files = [self._hashed[name] for name in sorted(self._hashed)]
@@ -274,6 +299,7 @@ class TreePacker:
         return manifest
 
     def _changes_since(self, base: Tree) -> list[Entry]:
+        """Returns the entries of a new layer on `base`, by name: new and changed ones, and marks of removal."""
         former: Iterable[Entry]
         if self.remembers(base.manifest.digest):
             former = (hashed.entry for hashed in self._cache.files)
@@ -288,7 +314,10 @@ class TreePacker:
         return [changes[name] for name in sorted(changes)]
 
     def _add_listing(self, entries: list[Entry]) -> list[tuple[bytes, int]]:
-        """Returns the hashes and sizes of a listing and of its pack."""
+        """Registers a listing and its pack for `read`, and returns the hash and the size of both chunks.
+
+        The small files are read only if the cache lacks the hash of their pack.
+        """
         listing = msgspec.msgpack.encode(entries)
         listing_hash = chunk_hash(listing)
         if listing_hash not in self._cache.packs:
@@ -299,7 +328,10 @@ class TreePacker:
         return [(listing_hash, len(listing)), (pack_hash, pack_bytes)]
 
     def read(self, chunk: Chunk) -> bytes:
-        """Returns a chunk of the manifest. Errors: also BaseIsGone."""
+        """Returns the bytes of a chunk of the manifest, which are read from the files again and verified.
+
+        Errors: ArchiveError if a file has changed since it was hashed; BaseIsGone if the chunk is of a former layer.
+        """
         if chunk.offset < self._large_starts[-1]:
             position = bisect_right(self._large_starts, chunk.offset) - 1
             entry = self._large[position]
@@ -316,6 +348,7 @@ class TreePacker:
         raise BaseIsGone
 
     def _pack(self, entries: list[Entry]) -> bytes:
+        """Returns the chunk that holds the small files among these entries. Errors: ArchiveError if one has changed."""
         pack = bytearray(PACK_START)
         for entry in entries:
             if entry.packed_bytes:
@@ -330,6 +363,7 @@ class TreePacker:
             return FileData(file, entry.extents, offset).read(size_bytes)
 
     def _changed(self, entry: Entry) -> ArchiveError:
+        """Deletes the cache of hashes, and returns the error for a file that has changed since it was hashed."""
         # If the file has kept its times, the cache would make every further try fail too.
         with contextlib.suppress(OSError):
             self._cache_file.unlink()
@@ -369,6 +403,7 @@ def _cache_directory() -> Path:
 
 
 def _load(file: Path) -> _Cache:
+    """Reads a directory's cache of hashes. A missing or damaged file gives an empty cache."""
     with contextlib.suppress(OSError, msgspec.MsgspecError), file.open("rb") as stream:
         checksum, data = stream.read(32), stream.read()
         if chunk_hash(data) == checksum:
@@ -377,7 +412,10 @@ def _load(file: Path) -> _Cache:
 
 
 def _save(file: Path, cache: _Cache) -> None:
-    """Writes without syncing or locking: the checksum shows what a crash or a second writer has spoiled."""
+    """Writes a directory's cache of hashes, and evicts the oldest caches of other directories. Errors are ignored.
+
+    It neither syncs nor locks: the checksum shows what a crash or a second writer has spoiled.
+    """
     data = msgspec.msgpack.encode(cache)
     with contextlib.suppress(OSError):
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -32,7 +32,7 @@ class UnpackedTree:
     """A directory, and a file with its index. Together they hold every chunk of a tree.
 
     It is filled in this order: the last chunk, the rest of `tree.index`, `make_files`, the chunks that this returns,
-    `finish`. `read_only` has no effect on a snapshot. Errors of all methods: ArchiveError, OSError.
+    `finish`. `read_only` is ignored for project snapshots. Errors of all methods: ArchiveError, OSError.
     """
 
     def __init__(self, manifest: Manifest, directory: Path, index_file: Path, *, read_only: bool = False) -> None:
@@ -44,7 +44,7 @@ class UnpackedTree:
 
     @cached_property
     def tree(self) -> Tree:
-        """The reader of its index."""
+        """The reader of the tree's index. The last chunk must have been written."""
         return Tree(self.manifest, self._read_index)
 
     @cached_property
@@ -56,7 +56,7 @@ class UnpackedTree:
         return self._read_only and not self.tree.contents.is_snapshot
 
     def write(self, chunk: Chunk, data: Bytes) -> None:
-        """Puts a chunk in its place."""
+        """Writes a chunk into the large file that it belongs to, or else into the index file."""
         offset = self._offset_in_index(chunk)
         if offset is None:
             self._writer.write_part(*self._place_in_file(chunk), bytes(data))
@@ -128,13 +128,14 @@ class UnpackedTree:
             raise ArchiveError("some of the names differ only in case or accents, and this file system confuses them")
 
     def is_complete(self) -> bool:
-        """Reads everything, and returns whether it is what the manifest says."""
+        """Reads all files again, and returns whether every entry of the tree is there with the right contents."""
         try:
             return all(map(self._has, self.tree.members()))
         except (ArchiveError, OSError):
             return False
 
     def _has(self, member: Member) -> bool:
+        """Returns whether the directory has a member as the tree describes it. A file is hashed for that."""
         entry, path = member.entry, f"{self.directory}/{member.entry.path}"
         if entry.kind == Kind.DIRECTORY:
             return os.path.isdir(path)
@@ -155,7 +156,11 @@ class UnpackedTree:
         return data
 
     def _offset_in_index(self, chunk: Chunk) -> int | None:
-        """Returns None for a chunk of a large file. The index is written back to front, since its end arrives first."""
+        """Returns where a chunk is stored in the index file; None for a chunk of a large file.
+
+        The index file has its chunks in reverse order, because the last chunk arrives first, and only that chunk says
+        where the index begins.
+        """
         bytes_after = self.manifest.size_bytes - chunk.offset - chunk.size_bytes
         return bytes_after if not bytes_after or chunk.offset >= self.manifest[self.tree.index.start].offset else None
 
@@ -166,6 +171,7 @@ class UnpackedTree:
 
     @cached_property
     def _large(self) -> _LargeFiles:
+        """The paths and extents of the large files, and the offset in the blob at which each begins."""
         large = _LargeFiles([], [], [])
         for member in self.tree.members():
             if member.entry.is_large:
@@ -176,6 +182,7 @@ class UnpackedTree:
 
 
 def _packed_file(member: Member, pack: bytes) -> bytes:
+    """Returns the contents of a small file from its pack, after checking them against its fingerprint."""
     data = pack[member.offset : member.offset + member.entry.size_bytes]
     if fingerprint_of([chunk_hash(data)]) != member.entry.fingerprint:
         raise ArchiveError(f"the stored directory is damaged: {member.entry.name!r} does not match its pack")

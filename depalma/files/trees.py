@@ -65,7 +65,7 @@ class Entry(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def path(self) -> str:
-        """Its name as the file system has it."""
+        """The entry's name as the file system has it, without escapes."""
         return names.unescaped(self.name)
 
     @property
@@ -75,33 +75,33 @@ class Entry(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def extents(self) -> sparse.Extents:
-        """Where in the file its contents belong."""
+        """Where in the file the stored bytes belong."""
         return self.sparse_extents or sparse.whole(self.size_bytes)
 
     @property
     def attributes(self) -> Attributes:
-        """Its mode and time."""
+        """The entry's mode and time. An entry without a stored mode gets 644 if it is a plain file, and else 755."""
         usual_mode = 0o644 if self.kind == Kind.FILE else 0o755
         return Attributes(usual_mode if self.mode is None else self.mode, self.modified_ns)
 
     @property
     def is_compact(self) -> bool:
-        """Whether it omits bytes of its file, which release 0.4 would not notice."""
+        """Whether the entry omits holes or the contents of a hard link, which release 0.4 would not notice."""
         return bool(self.sparse_extents or (self.same_file and not self.fingerprint))
 
     @property
     def is_file(self) -> bool:
-        """Whether it has contents."""
+        """Whether the entry is a regular file, executable or not."""
         return self.kind <= Kind.PROGRAM
 
     @property
     def is_large(self) -> bool:
-        """Whether it has chunks of its own."""
+        """Whether the file has chunks of its own, instead of a place in a pack."""
         return self.size_bytes >= LARGE_BYTES
 
     @property
     def packed_bytes(self) -> int:
-        """How much of its pack it takes."""
+        """How many bytes the file takes in its pack."""
         return 0 if self.is_large else self.size_bytes
 
 
@@ -131,7 +131,7 @@ class Tree:
     """Reads the index of a tree. `read` returns the verified bytes of a chunk. Errors of all methods: ArchiveError."""
 
     def __init__(self, manifest: Manifest, read: Callable[[Chunk], bytes]) -> None:
-        """Reads only the last chunk."""
+        """Reads only the last chunk, the table of contents, which says where the index begins."""
         self.manifest = manifest
         self._read = read
         try:
@@ -150,7 +150,10 @@ class Tree:
         return self.index[:-1:2]
 
     def members(self) -> Iterator[Member]:
-        """Yields the members by name. Each lies in a directory that came before it, and so never behind a link."""
+        """Yields the validated members in order of their names.
+
+        Each lies in a directory that came before it, and so never behind a link.
+        """
         directories = {""}
         next_chunk = 0
         for member in self._topmost():
@@ -170,6 +173,7 @@ class Tree:
             raise _damaged("some of its chunks belong to no file")
 
     def _chunks_of(self, entry: Entry, first: int) -> range:
+        """Returns the numbers of a large file's chunks from `first` on, after checking its size and fingerprint."""
         hashes: list[bytes] = []
         size_bytes = 0
         while size_bytes < entry.size_bytes and first + len(hashes) < self.index.start:
@@ -181,7 +185,10 @@ class Tree:
         return range(first, first + len(hashes))
 
     def _topmost(self) -> Iterator[Member]:
-        """Merges the layers, with one listing of each in memory."""
+        """Yields the newest version of each entry that is not removed, by merging the sorted layers.
+
+        Only one listing of each layer is in memory at a time.
+        """
         layers, rest = [], self.listings
         for count in self.layers:
             layers.append(self._layer(rest[:count]))
@@ -193,6 +200,7 @@ class Tree:
                 yield topmost
 
     def _layer(self, listings: range) -> Iterator[Member]:
+        """Yields the entries of one layer with their places in the packs, and checks that they are sorted by name."""
         last_name = ""
         for number in listings:
             try:
@@ -213,6 +221,7 @@ class Tree:
 
 
 def _entry_problem(entry: Entry) -> str:
+    """Returns why an entry of an untrusted tree is invalid; empty if it is valid."""
     path = entry.path
     if names.escaped(path) != entry.name:  # Otherwise two entries could name one path.
         return "its name is not escaped properly"

@@ -1,6 +1,6 @@
-"""Lists and reads the files of inputs, outputs, checkpoints, data sets and snapshots. writer.py is the other end.
+"""Lists and reads the files of inputs, outputs, checkpoints, data sets and project snapshots.
 
-Workers of projects use both modules, so they import nothing of third parties.
+writer.py is the other end. Workers of projects use both modules, so they import nothing of third parties.
 """
 
 from __future__ import annotations
@@ -76,6 +76,7 @@ def walk(
     """
 
     def below(children: list[tuple[str, bool]], directory: str, above: str) -> Iterator[Found]:
+        """Yields the entries for the `children` of a directory, and recurses. `above` is the prefix of their names."""
         for child, is_directory in children:
             if leaves_out is not None and leaves_out(above + child, is_directory):
                 continue
@@ -89,6 +90,7 @@ def walk(
                 yield found
 
     def descend(found: Found) -> Iterator[Found]:
+        """Yields a directory and its contents; nothing if it has vanished, and a problem if it cannot be entered."""
         with ExitStack() as stack:
             try:
                 directory = stack.enter_context(enter(found.path))
@@ -106,13 +108,14 @@ def walk(
 
 
 def _children(directory: str) -> list[tuple[str, bool]]:
+    """Returns the sorted names in a directory, each with whether it is a directory itself."""
     # With the dot, this also fails for a directory that may be listed but not entered.
     with os.scandir(f"{directory}/.") as children:
         return sorted((child.name, child.is_dir(follow_symlinks=False)) for child in children)
 
 
 def look_at(name: str, path: str) -> Found:
-    """Returns what is at a path. Errors: OSError."""
+    """Returns the entry `name` for what is at `path`, without following a link. Errors: OSError."""
     status = os.lstat(path)
     link = os.readlink(path) if stat.S_ISLNK(status.st_mode) else ""
     return Found(name, status, path, link, _SPECIAL_FILES.get(stat.S_IFMT(status.st_mode)) or names.path_problem(name))
@@ -161,6 +164,7 @@ def read_file(
 
 
 def _open_to_read(path: str, _flags: int) -> int:
+    """Opens a file without following a link or blocking on a pipe, either of which may have replaced the file."""
     try:
         return os.open(path, _READ_FLAGS)
     except FileNotFoundError:
@@ -176,5 +180,6 @@ def _check_fits_its_disk(fd: int, size_bytes: int) -> None:
 
 
 def _stamp(status: os.stat_result) -> tuple[int, int]:
+    """Returns the values whose change shows that a file was written to."""
     # The time of the last status change would also move when the file merely gains or loses a hard link.
     return status.st_size, status.st_mtime_ns

@@ -31,7 +31,10 @@ def read(path: str | os.PathLike[str], limit_bytes: int = SMALL_BYTES) -> bytes:
 
 
 def read_or_stdin(name: str, limit_bytes: int) -> bytes:
-    """Does the same for a name of the command line, where `-` is the standard input."""
+    """Returns the contents of a file that the command line names, or of stdin for `-`.
+
+    Errors: OSError, with EFBIG if there is more than the limit.
+    """
     return read_stream(sys.stdin.buffer, "stdin", limit_bytes) if name == "-" else read(name, limit_bytes)
 
 

@@ -1,7 +1,7 @@
-"""Creates the files of archives, of trees and of copies, by the rules in docs/files.md. walker.py is the other end.
+"""Creates the files of archives, of trees and of copies, by the rules in docs/reference/files.md.
 
 Nothing is ever written outside of the directory, whatever names it is given: each name is checked, and symbolic links
-are made only after all files and directories, so no path leads through one.
+are made only after all files and directories, so no path leads through one. walker.py is the other end.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class DirectoryWriter:
         self._set(file.name, attributes, stat.S_IRUSR)
 
     def begin_file(self, name: str, attributes: Attributes, extents: Extents) -> None:
-        """Makes a file that `write_part` fills. What an interrupted transfer has written to it stays."""
+        """Creates a file for `write_part` to fill. When resuming, the bytes of the interrupted transfer are kept."""
         path = self._prepare(name)
         if self._resumes and _is_file(path):
             _set_mode(path, 0o600)
@@ -88,7 +88,7 @@ class DirectoryWriter:
         self._unfinished.append((name, attributes, sparse.end_of(extents)))
 
     def write_part(self, name: str, extents: Extents, position: int, data: bytes) -> None:
-        """Writes some of the bytes of the extents of a file that was begun."""
+        """Writes bytes into a file from `begin_file`. `position` counts the bytes of the extents, without holes."""
         with open(self._path_of(name), "r+b") as file:
             # After a crash, the file may have other bytes where zeros belong.
             before = FileData(file, extents, position).read(len(data))
@@ -96,7 +96,10 @@ class DirectoryWriter:
                 FileData(file, extents, position).write(data, makes_holes=before == bytes(len(before)))
 
     def share_file(self, name: str, attributes: Attributes, size_bytes: int, original: str) -> bool:
-        """Makes a hard link to a file elsewhere if that has this size, mode and time. Returns whether it did."""
+        """Hard-links `name` to the file `original` elsewhere, if that has the same size, mode and time.
+
+        Returns whether it did. The caller must know that the contents are equal.
+        """
         try:
             status = os.lstat(original)
             mode = stat.S_IFREG | (attributes.mode | stat.S_IRUSR) & self._mode_mask
@@ -109,12 +112,12 @@ class DirectoryWriter:
         return True
 
     def add_hard_link(self, name: str, original: str) -> None:
-        """Adds another name for a file of this directory."""
+        """Notes a hard link to the file `original` of this directory. `finish` creates it."""
         self._vacate(name)
         self._hard_links.append((name, original))
 
     def add_link(self, name: str, text: str, modified_ns: int | None = None) -> None:
-        """Adds a symbolic link. Where it may lead is for the caller to decide."""
+        """Notes a symbolic link, which `finish` creates. The caller has to check where the link leads."""
         self._vacate(name)
         self._links.append((name, text, modified_ns))
 
@@ -158,7 +161,9 @@ class DirectoryWriter:
             self._set(self._path_of(name), attributes, stat.S_IRWXU)  # Its owner has to move and remove it later.
 
     def _make_hard_link(self, name: str, original: str) -> None:
+        """Creates a hard link to a file of this directory, or a copy if the file system refuses the link."""
         source, parent = self._path_of(original), original.rpartition("/")[0]
+        # A parent that this writer has not made could be a symbolic link that leads out of the directory.
         if (parent and parent not in self._directories) or not _is_file(source):
             raise BadEntry(name, "a hard link to something that is not a file of the directory")
         try:
@@ -169,6 +174,7 @@ class DirectoryWriter:
             self.add_copies([walker.look_at(name, source)])
 
     def _path_of(self, name: str) -> str:
+        """Returns the full path of an entry. Errors: BadEntry if the name is not a safe relative path."""
         if problem := names.path_problem(name):
             raise BadEntry(name, problem)
         if os.name == "nt" and _NOT_ON_WINDOWS.search(name):
@@ -183,7 +189,7 @@ class DirectoryWriter:
         return path
 
     def _vacate(self, name: str) -> str:
-        """Does the same, and removes what an earlier writer has left at that path."""
+        """Returns an entry's path, after making its parents and, when resuming, removing any earlier file there."""
         path = self._prepare(name)
         if self._resumes:
             with contextlib.suppress(FileNotFoundError):
@@ -191,26 +197,32 @@ class DirectoryWriter:
         return path
 
     def _create(self, name: str) -> IO[bytes]:
+        """Opens a new file that only its owner can read. Errors: BadEntry if the path is taken."""
         try:
             return open(self._vacate(name), "xb", opener=_open_private)
         except FileExistsError:
             raise BadEntry(name) from None
 
     def _set(self, path: str, attributes: Attributes, owner_bits: int) -> None:
+        """Sets the time and the mode of an entry. Its owner gets `owner_bits` besides the stored mode."""
         with contextlib.suppress(PermissionError):  # On some mounts, all files belong to another account.
             os.utime(path, ns=self._times(attributes.modified_ns))
         _set_mode(path, (attributes.mode | owner_bits) & self._mode_mask)
 
     def _times(self, modified_ns: int | None) -> tuple[int, int]:
+        """Returns the access time and the modification time to give an entry."""
         # The time of access is recent, or programs that clean temporary directories would take the file for unused.
         return self._default_ns, self._default_ns if modified_ns is None else modified_ns
 
 
 def copy_project(tree: str, entries: Iterable[Found], target: str) -> None:
-    """Copies entries of a host's snapshot into a directory, which is made if need be. Errors: OSError."""
+    """Copies entries of the unpacked project snapshot `tree` into `target`, which is made if need be.
+
+    Errors: OSError.
+    """
     writer = DirectoryWriter(target, resumes=os.path.isdir(target))
     os.makedirs(target, exist_ok=True)
-    # A snapshot of release 0.4 has no modes, and the host holds it read-only.
+    # A project snapshot of release 0.4 has no modes, and the host holds it read-only. Its copy has to be writable.
     added_mode = stat.S_IWUSR & ~os.stat(tree).st_mode
     try:
         writer.add_copies(entries, added_mode)

@@ -31,7 +31,10 @@ _Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
 def load(path: Path, shape: object) -> Any:
-    """Returns what stands in the file, as mappings, lists and values. Errors: FileNotFoundError, ConfigError."""
+    """Parses a YAML file, reading each value as the type that `shape` expects there.
+
+    Errors: FileNotFoundError, ConfigError.
+    """
     try:
         data = whole_files.read(path, whole_files.YAML_BYTES)
     except FileNotFoundError:
@@ -42,9 +45,10 @@ def load(path: Path, shape: object) -> Any:
 
 
 def parse(text: str, shape: object, *, where: str) -> Any:
-    """Returns what the text says. Errors: ConfigError whose message begins with `where`.
+    """Parses a YAML text into dictionaries, lists and values, reading each value as the type that `shape` expects.
 
-    `shape` is a type made of structs, typed dictionaries, collections and unions.
+    `shape` is a type made of structs, typed dictionaries, collections and unions. Errors: ConfigError whose message
+    begins with `where`.
     """
     try:
         root = yaml.compose(text, Loader=_Loader)
@@ -56,6 +60,7 @@ def parse(text: str, shape: object, *, where: str) -> Any:
 
 
 def _syntax_problem(error: Exception, text: str) -> str:
+    """Describes a YAML error with its line. Usual slips of pasting, such as tabs and no-break spaces, are named."""
     if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
         return " ".join(str(error).split())
     number = error.problem_mark.line
@@ -69,6 +74,10 @@ def _syntax_problem(error: Exception, text: str) -> str:
 
 
 def _value(node: yaml.Node, shape: object, field: str) -> Any:
+    """Converts a YAML node to the type that `shape` expects, recursively. `field` is the key that holds the node.
+
+    A node that does not fit the shape gets YAML's own reading, for the caller's validation to refuse.
+    """
     shapes = get_args(shape) if get_origin(shape) in (Union, UnionType) else (shape,)
     if isinstance(node, yaml.ScalarNode) and node.tag in _GUESSES:
         try:
@@ -118,6 +127,7 @@ def _entries(node: yaml.Node) -> dict[str, yaml.Node]:
 
 
 def _scalar(node: yaml.ScalarNode, shapes: tuple[object, ...], field: str) -> Any:
+    """Converts a scalar to one of the types in `shapes`, so that `1.10` or `no` stays a text where one is expected."""
     text: str = node.value
     truth = yaml.SafeLoader.bool_values.get(text.lower())
     if bool in shapes and truth is not None:
@@ -151,4 +161,5 @@ def _number(node: yaml.ScalarNode, field: str, *, whole: bool) -> Any:
 
 
 def _guess(node: yaml.Node) -> Any:
+    """Returns the value that YAML itself makes of a node."""
     return yaml.constructor.SafeConstructor().construct_document(node)

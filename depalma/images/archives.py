@@ -59,6 +59,7 @@ class _Files:
         self._members = {posixpath.normpath(member.name): member for member in archive or ()}
 
     def has(self, name: str) -> bool:
+        """Returns whether there is such a file. In a directory, an absolute name or one with `..` is never found."""
         if self._archive is not None:
             return posixpath.normpath(name) in self._members
         return not name.startswith("/") and ".." not in name.split("/") and (self.path / name).is_file()
@@ -78,6 +79,7 @@ class _Files:
         return file
 
     def document(self, name: str) -> bytes:
+        """Returns the bytes of a small file, such as a manifest. Errors: ImageError."""
         return whole(pieces_of(self.open(name)))
 
     def require_one_image(self, count: int) -> None:
@@ -92,6 +94,7 @@ class _OciLayout(ImageOrigin):
         self._index = files.document(_OCI_INDEX)
 
     def pin(self) -> str:
+        """Returns the digest of the layout's only image, or of its index if that lists one image for each platform."""
         entries = {entry.digest: entry.platform for entry in decode(self._index, Manifest).images}
         machines = {platform.machine for platform in entries.values() if platform is not None}
         if len(machines) == len(entries) > 1:  # It is one image for several platforms.
@@ -105,7 +108,10 @@ class _OciLayout(ImageOrigin):
 
 
 class _DockerArchive(ImageOrigin):
-    """This format has no manifest with digests, so the image is pinned to the id that `docker images` shows."""
+    """An archive of `docker save` without an OCI index.
+
+    This format has no manifest with digests, so the image is pinned to the id that `docker images` shows.
+    """
 
     def __init__(self, files: _Files) -> None:
         self.name = files.path.name
@@ -120,6 +126,7 @@ class _DockerArchive(ImageOrigin):
         return digest_of(self._configuration)
 
     def platforms(self, digest: str, machines: Collection[str]) -> Iterator[PlatformImage]:
+        """Yields the archive's only image, with each layer file paired with its digest from the configuration."""
         configuration = decode(self._configuration, Configuration)
         digests = configuration.rootfs.diff_ids or []
         if len(digests) != len(self._layer_files):
@@ -127,6 +134,7 @@ class _DockerArchive(ImageOrigin):
         yield configuration.with_layers(list(map(self._layer, self._layer_files, digests)))
 
     def _layer(self, name: str, digest: str) -> Layer:
+        """Describes the layer in the file `name`, and notes the file for `read`. A compressed layer is hashed here."""
         with self._files.open(name) as file:
             size_bytes = file.seek(0, 2)
         if not name.endswith(".tar"):  # The configuration only has the digest that the layer has uncompressed.

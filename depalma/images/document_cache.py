@@ -15,13 +15,13 @@ _MAX_DOCUMENTS = 3000
 
 
 class DocumentCache:
-    """Documents by repository and digest, so none is ever out of date. Errors of the disk only make it forget."""
+    """A cache of documents by repository and digest, so none is ever stale. An error of the disk is a cache miss."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
 
     def get(self, reference: Reference, digest: str) -> bytes | None:
-        """Returns a verified document, if it is here."""
+        """Returns a cached document if it matches its digest, and marks it as recently used; otherwise None."""
         path = self._path(reference, digest)
         with suppress(OSError):
             data = path.read_bytes()
@@ -31,7 +31,7 @@ class DocumentCache:
         return None
 
     def put(self, reference: Reference, data: bytes) -> None:
-        """Stores a document. If the cache is full, those that were used longest ago are removed."""
+        """Stores a document, and evicts the least recently used ones if the cache is full."""
         with suppress(OSError):
             for directory in (self._directory.parent, self._directory):  # `parents` alone would ignore the mode.
                 directory.mkdir(mode=0o700, parents=True, exist_ok=True)

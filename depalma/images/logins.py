@@ -29,6 +29,7 @@ class Login(NamedTuple):
     secret: str
 
     def __repr__(self) -> str:
+        """Leaves the secret out."""
         return f"Login({self.user!r})"
 
     @property
@@ -71,6 +72,7 @@ def find_login(reference: Reference) -> Login | None:
 
 
 def _login_files() -> list[Path]:
+    """Returns the files in which Podman and Docker keep logins, in the order in which they are searched."""
     get = os.environ.get
     of_session = f"/run/containers/{os.getuid()}" if os.name == "posix" else "~/.config/containers"
     if runtime := get("XDG_RUNTIME_DIR"):
@@ -84,15 +86,20 @@ def _login_files() -> list[Path]:
 
 
 def _docker_key(registry: str) -> str:
+    """Returns the key under which Docker stores the login for a registry."""
     return _DOCKER_HUB_KEY if registry == DOCKER_HUB else registry
 
 
 def _scope_of(key: str) -> str:
-    """Docker's keys may be URLs, which stand for their registry. Podman's may name a part of a registry."""
+    """Returns the registry, or the path within one, to which a key of a login file applies.
+
+    Docker's keys may be URLs, which stand for their registry. Podman's may name a part of a registry.
+    """
     return canonical_registry(key.split("/")[2] if "://" in key else key)
 
 
 def _from_helper(file: _LoginFile, registry: str) -> Login | None:
+    """Returns the login from the credential helper that a login file names for a registry; None if it has none."""
     server = _docker_key(registry)
     helper = file.cred_helpers.get(registry) or file.cred_helpers.get(server) or file.creds_store
     if not helper:
@@ -107,6 +114,7 @@ def _from_helper(file: _LoginFile, registry: str) -> Login | None:
 
 
 def _from_entries(entries: dict[str, _Entry], reference: Reference) -> Login | None:
+    """Returns the login that a file stores under the most specific key which covers an image; None if none does."""
     image = f"{reference.registry}/{reference.repository}/"
     keys = [key for key in entries if key not in _BROWSER_TOKEN_KEYS and image.startswith(f"{_scope_of(key)}/")]
     # As in Podman, the narrowest scope wins. As in Docker, the exact key wins over other spellings of the registry.

@@ -37,6 +37,7 @@ class _Platform(Struct):
 
     @property
     def machine(self) -> str:
+        """The platform as `uname -m` names it. Another system than Linux is put in front, so that no host matches."""
         machine = _MACHINES.get(self.architecture, self.architecture)
         return machine if self.os == "linux" else f"{self.os}/{machine}"
 
@@ -49,6 +50,7 @@ class _Descriptor(Struct):
 
     @property
     def is_image(self) -> bool:
+        """Whether this entry of an index is an image, and not a signature or an attestation."""
         runs_nowhere = self.platform is not None and self.platform.os == "unknown"
         return not runs_nowhere and _REFERRER_MARKS.isdisjoint(self.annotations or ())
 
@@ -107,14 +109,14 @@ class ImageOrigin(ABC):
 
     @abstractmethod
     def pin(self) -> str:
-        """Returns the digest that the image has now."""
+        """Resolves the image's name to the digest that it has at present."""
 
     @abstractmethod
     def read(self, kind: Kind, digest: str) -> Pieces:
         """Yields the bytes of a part of the image, unverified."""
 
     def describe(self, digest: str, machines: Collection[str]) -> Image:
-        """Returns the image for those of the machines that it supports."""
+        """Returns the validated image with this digest, for those of the machine types that it supports."""
         machines = machines or _LIKELY_MACHINES
         found: dict[str, PlatformImage] = {}
         for platform in self.platforms(digest, machines):
@@ -129,7 +131,11 @@ class ImageOrigin(ABC):
         return image
 
     def platforms(self, digest: str, machines: Collection[str]) -> Iterator[PlatformImage]:
-        """Yields the images below a manifest. Those for other machines may have nothing but their machine."""
+        """Yields the image of each platform below the manifest or index `digest`, following nested indexes.
+
+        The manifests of platforms outside of `machines` are not read, so those images may have nothing but their
+        machine.
+        """
         pending = [digest]
         for current in pending:
             if len(pending) > _MAX_MANIFESTS:
@@ -152,6 +158,7 @@ class ImageOrigin(ABC):
                     yield PlatformImage(entry.platform.machine)
 
     def _document(self, kind: Kind, digest: str, shape: type[T]) -> T:
+        """Reads, verifies and parses the JSON document with this digest, which may come from an untrusted manifest."""
         if not re.fullmatch(DIGEST, digest):
             raise ImageError(f"the image {self.name} names {digest[:80]!r}, which is not a SHA-256 digest")
         return decode(self._read_document(kind, digest), shape)
@@ -163,7 +170,10 @@ class ImageOrigin(ABC):
         return data
 
     def copy_layer(self, layer: Layer, target: IO[bytes], progress: Callable[[int], object]) -> None:
-        """Writes a verified layer to a file, and reports how many bytes that has. Errors: also OSError."""
+        """Writes a verified layer to a file, and starts again a few times if the layer arrives damaged.
+
+        `progress` is told how many bytes the file has. Errors: also OSError.
+        """
         for tries_left in reversed(range(_TRIES_FOR_DAMAGED_LAYER)):
             target.seek(0)
             target.truncate()
@@ -178,7 +188,10 @@ class ImageOrigin(ABC):
 
 
 def verified(pieces: Pieces, layer: Layer) -> Iterator[bytes]:
-    """Passes on the pieces of a layer. Errors: ImageError, as soon as they exceed its size or else at their end."""
+    """Yields the pieces of a layer while checking its size and digest.
+
+    Errors: ImageError, as soon as they exceed the size, or at their end if the digest differs.
+    """
     checksum, size_bytes = hashlib.sha256(), 0
     with closing(pieces):
         for piece in pieces:

@@ -78,6 +78,7 @@ class Registry(ImageOrigin):
         )
 
     def pin(self) -> str:
+        """Returns the image's digest. The manifest is downloaded only if the registry does not state its digest."""
         version = self._reference.version
         if self.is_named_by_digest:
             return version
@@ -98,7 +99,7 @@ class Registry(ImageOrigin):
             return response.headers.get("Docker-Content-Digest", "")
 
     def check_layer(self, layer: Layer) -> None:
-        """Raises unless a layer may be read. This is no pull either."""
+        """Raises unless a layer may be read. It requests a single byte, which does not count as a pull."""
         with self._explained():  # HEAD would fail on storage servers with signed URLs.
             self._request("GET", f"blobs/{layer.digest}", {"Range": "bytes=0-0"}).close()
 
@@ -107,6 +108,7 @@ class Registry(ImageOrigin):
             yield from self._session.download(partial(self._request, "GET", f"{kind}/{digest}"))
 
     def _read_document(self, kind: Kind, digest: str) -> bytes:
+        """Returns a verified document from the cache, or else from the registry if pulls are allowed."""
         if self._cache is not None and (cached := self._cache.get(self._reference, digest)) is not None:
             return cached
         if not self._may_pull:
@@ -121,6 +123,7 @@ class Registry(ImageOrigin):
         return find_login(self._reference) if self._may_log_in else None
 
     def _request(self, method: str, path: str, headers: Headers) -> Response:
+        """Sends a request for a path of the repository, and authenticates and retries if the registry refuses it."""
         url = f"{self._api}{self._reference.repository}/{path}"
 
         def headers_for(location: str) -> Headers:
@@ -138,7 +141,10 @@ class Registry(ImageOrigin):
         return self._session.request(method, url, headers_for)
 
     def _authorize_after(self, refusal: BadStatus) -> bool:
-        """Gets a new authorization if one may help. Returns whether there is one."""
+        """Gets a new token, or takes the login, after the registry has refused a request.
+
+        Returns whether the authorization has changed, so that a retry may succeed.
+        """
         # ECR Public answers an expired token with 400.
         if refusal.status not in (*_DENIALS, HTTPStatus.BAD_REQUEST) or not refusal.url.startswith(self._api):
             return False
@@ -155,6 +161,10 @@ class Registry(ImageOrigin):
         return self._authorization != refused
 
     def _new_token(self, challenge: str) -> str:
+        """Fetches a bearer token for pulling, from the server that a `WWW-Authenticate` challenge names.
+
+        The login, if there is one, goes only to that URL, and over plain HTTP only if the registry itself uses that.
+        """
         fields = dict(re.findall(r'(\w+)="([^"]*)"', challenge))
         realm, login = fields.get("realm", ""), self._login
         if not realm.startswith(("https://", f"{self._scheme}://")):
@@ -182,6 +192,7 @@ class Registry(ImageOrigin):
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
+        """Turns failed requests into the matching subclass of ImageError, with advice for the user."""
         registry = self._reference.registry
         try:
             yield

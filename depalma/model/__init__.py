@@ -62,7 +62,7 @@ _PARTS = ("jobs", "reports", "hosts", "views", "owner_policy", "output_tail")
 
 
 def __getattr__(name: str) -> object:
-    """Finds the names above; asked for anything else, such as a module of this directory, it loads nothing."""
+    """Imports a name of `__all__` at its first use. Any other name, such as that of a submodule, imports nothing."""
     if name in __all__:
         for part in _PARTS:
             module = import_module(f"depalma.model.{part}")

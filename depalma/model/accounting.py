@@ -66,12 +66,12 @@ class JobUse(Struct, frozen=True, kw_only=True):
 
 
 class AccountingPage(Struct, frozen=True):
-    """Some rows, newest job first."""
+    """One page of accounting rows, newest job first."""
 
     rows: list[JobUse]
     next: int | None = None  #: what to give as `before` for the next page; None = this is the last one
     notes: list[str] = []
-    master: str = ""  #: that answered, from its own archive
+    master: str = ""  #: the master that answered, from its own archive
 
 
 class GroupUse(Struct, kw_only=True):
@@ -118,6 +118,7 @@ def grouped(rows: Iterable[JobUse], by: GroupBy) -> list[GroupUse]:
 
 
 def _keys(row: JobUse, by: GroupBy) -> tuple[str, ...]:
+    """Returns the keys of the groups that a job counts for: its user, each of its tags, or the day of its end."""
     if by == "user":
         return (row.user,)
     if by == "tag":
@@ -126,9 +127,14 @@ def _keys(row: JobUse, by: GroupBy) -> tuple[str, ...]:
 
 
 def _add_hosts(sums: dict[str, GroupUse], row: JobUse) -> None:
+    """Adds a job's usage to the sums of the hosts on which it ran.
+
+    If all attempts had the same resources, the job's totals are split by each host's share of the attempt time.
+    Otherwise the figures of each host are taken.
+    """
     total_s = row.attempt_s or 1.0
-    mixed = any(use.ways_s for use in row.hosts)  # otherwise all attempts had the same resources: time is enough
-    has_gpu_times = any(use.gpu_s for use in row.hosts)  # the same memory is a different part of each card
+    mixed = any(use.ways_s for use in row.hosts)  # attempts may have had different resources
+    has_gpu_times = any(use.gpu_s for use in row.hosts)  # a request by memory is another fraction of each card
     for use in row.hosts:
         group = sums.setdefault(use.host, GroupUse(key=use.host))
         group.jobs += 1

@@ -1,4 +1,4 @@
-"""The commands that help after a job has failed. They are made from the job's view, as JSON has it. [pure]"""
+"""Suggests `depalmactl` command lines for a job that has failed, from the JSON of the job's view. [pure]"""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from depalma.model.views import Advice
 
 
 def advice_for(job: Mapping[str, Any]) -> tuple[Advice, ...]:
-    """Returns the most helpful command first; nothing if no task has failed."""
+    """Returns the command lines to suggest for a failed job, the most helpful first; none if no task has failed."""
     failure, asked = job.get("failure"), job.get("asked")
     if not failure or not asked:
         return ()
@@ -44,9 +44,10 @@ def retry_with_higher_limit(job: Mapping[str, Any]) -> Advice | None:
 
 
 def command_with_edits(job: Mapping[str, Any], start: str = "", task: int | None = None) -> str:
-    """Returns the command that submits a job or a task again with a new snapshot.
+    """Returns the command line that submits a job or a task again with a new project snapshot.
 
-    A copy starts where it is submitted. `start` leads the user there, by default from the top of the project.
+    The copy runs in the directory from which it is submitted, so the line begins with `cd` to `start`. By default that
+    is the job's directory, relative to the top of the project.
     """
     asked, project = job["asked"], job["asked"]["project"]
     directory = project.get("directory") or "."
@@ -58,7 +59,7 @@ def command_with_edits(job: Mapping[str, Any], start: str = "", task: int | None
         words += ["--python", project["interpreter"]]
     if packages_from.endswith("added packages"):  # The job does not record their names.
         words += ["--with", "..."]
-    # A script was sent apart from the snapshot, so its edits are taken only if it is named again.
+    # A script is sent apart from the project snapshot, so its edits are taken only if it is named again.
     script = f" {job['command_line']}" if asked.get("has_script") else ""
     way_there = "" if start == "." else f"cd {shlex.quote(start)} && "
     return f"{way_there}depalmactl submit {shlex.join(words)}{script}"

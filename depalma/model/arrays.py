@@ -11,10 +11,11 @@ from depalma.model.jobs import MAX_TASKS, JobSpec
 #: An array with gaps lists each of its indices in the job, which every host of it gets.
 MAX_LISTED_INDICES = 10_000
 _NUMBER = "[0-9]{1,18}"
-#: Word processors make dashes of hyphens.
+#: An en dash is accepted too, because word processors turn hyphens into dashes.
 _SPAN = rf"(?P<first>{_NUMBER})(?:\s*(?:[-–]|\.\.)\s*(?P<last>{_NUMBER})(?::(?P<step>{_NUMBER}))?)?"
 _EXAMPLES = "such as 0-99, 1,3,7-9, or 0-99%10 for at most 10 tasks at once"
-#: Of one gang. At its start each agent has a connection to and from every other one, and may have 1,024 open files.
+#: Most hosts of one gang. At its start, each agent has a connection to and from every other one, and may have only
+#: 1,024 open files.
 MAX_HOSTS = 256
 
 
@@ -29,7 +30,10 @@ class Array(NamedTuple):
 
 
 def on_hosts(array: Array, hosts: int) -> Array:
-    """Returns the tasks of an array of which each index runs on so many hosts. Errors: ValueError."""
+    """Returns the array with each index repeated `hosts` times, once for each member of its gang.
+
+    Errors: ValueError.
+    """
     if not hosts or array == Array():
         return Array(tasks=hosts) if hosts else array
     if array.tasks * hosts > MAX_LISTED_INDICES:
@@ -64,12 +68,14 @@ def parse_array(text: str) -> Array:
         raise ValueError(f"{text!r} has {tasks:,} tasks, but an array with gaps may have {MAX_LISTED_INDICES:,}")
 
     indices = sorted({index for span in spans for index in span})
+    # Entries that together leave no gap need no list of indices.
     if indices[-1] - indices[0] < len(indices):
         return Array(indices[0], len(indices), max_running)
     return Array(0, len(indices), max_running, tuple(indices))
 
 
 def _span(part: str, text: str) -> range:
+    """Returns the indices of one entry of an array, such as `7-9` or `0-99:10`. Errors quote the whole `text`."""
     match = re.fullmatch(_SPAN, part)
     if match is None:
         raise ValueError(f"{text!r} is not an array ({_EXAMPLES})")

@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 from depalma import items
 
 Digest = Annotated[str, Meta(pattern="^[0-9a-f]{64}$", max_length=64)]
-#: In one question to the masters, and of one task: its assignment must fit a frame.
+#: Most digests in one request to the masters, and most attachments of one task, whose assignment must fit into a frame.
 MOST_DIGESTS = 10_000
 _MAGIC = b"DPA1"
 _PUSH_BYTES, _POP = b"B", b"0"
@@ -44,7 +44,7 @@ class AttachmentsToSend(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AttachmentsMissing(Struct, frozen=True):
-    """Its answer."""
+    """The response to `POST /v1/attachments`."""
 
     missing: tuple[str, ...]  #: to be uploaded; the others are on a majority, and their grace period begins anew
     everywhere: bool  #: no master or agent is known to be too old for attachments
@@ -54,7 +54,11 @@ class AttachmentsMissing(Struct, frozen=True):
 
 
 def header(of_items: Iterable[Attached]) -> bytes:
-    """Returns the table of items with these attachments; no bytes if none has any."""
+    """Encodes the table of attachments, given those of each item in order; returns no bytes if no item has any.
+
+    Consecutive items with equal attachments share a row. The table is wrapped in pickle opcodes that push it and pop it
+    again, so it can stand before a pickle without changing what that loads.
+    """
     rows, last = [], NOTHING
     for position, attached in enumerate(of_items):
         if attached != last:
@@ -65,7 +69,7 @@ def header(of_items: Iterable[Attached]) -> bytes:
 
 
 def table_of(data: bytes | memoryview) -> Table:
-    """Returns the table of packed arguments, or of a function's pickle; no rows if it has no sound one."""
+    """Returns the table of attachments in packed arguments or before a pickle; empty if it is missing or damaged."""
     try:
         head = items.header(data) if data[:4] == items.MAGIC else data
         if head[:1] != _PUSH_BYTES or head[5:9] != _MAGIC:
@@ -76,7 +80,7 @@ def table_of(data: bytes | memoryview) -> Table:
 
 
 def attached_to(table: Table, position: int) -> Attached:
-    """Returns the attachments of one item."""
+    """Returns the attachments of the item at `position`, from the last row that begins at or before that item."""
     row = bisect_right(table, position, key=itemgetter(0))
     return table[row - 1][1] if row else NOTHING
 

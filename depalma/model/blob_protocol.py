@@ -96,11 +96,11 @@ class _Message(Struct, frozen=True, array_like=True, tag=True):
 
 
 class Ping(_Message, frozen=True):
-    """Does nothing. As before every reply, the agent first reports what has changed."""
+    """Does nothing but cause a reply, before which the agent reports the changes of its holdings."""
 
 
 class Listen(_Message, frozen=True):
-    """Be ready for other hosts. The reply has `peer`."""
+    """Start serving blobs to other hosts. The reply has `peer`."""
 
 
 class Allow(_Message, frozen=True):
@@ -191,7 +191,7 @@ class UploadCommit(_Message, frozen=True):
 
 
 class Spare(_Message, frozen=True):
-    """Evict these blobs only from a full disk, since a restored cluster lacks them. It replaces the former list."""
+    """Evict these blobs only if the disk is full, since a restored cluster lacks them. Replaces the former list."""
 
     digests: list[str]
 
@@ -260,7 +260,7 @@ Order = (
 
 
 class Call(_Message, frozen=True):
-    """An order, with the number that its reply will have."""
+    """An order to an agent, with the number by which its reply is matched to it."""
 
     number: int
     order: Order

@@ -37,8 +37,11 @@ class _Node:
 
 
 def call_text(data: bytes, *, outermost: bool = True) -> str:
-    """Returns what stood between the brackets of the call, shortened. Of a pickle that is long, cut off or damaged,
-    what was read until then, and `…`."""
+    """Returns the arguments of a pickled call as they would stand between its parentheses, shortened.
+
+    The opcodes are interpreted symbolically, so nothing is imported or called. If the pickle is too long, cut off or
+    damaged, the result has the values that were read until then, and `…`.
+    """
     stacks: list[list[Any]] = [[]]  # one more for each mark
     memo: dict[int, Any] = {}
     try:
@@ -58,14 +61,18 @@ def call_text(data: bytes, *, outermost: bool = True) -> str:
 
 
 def _without_attachments(pieces: list[Any]) -> bytes:
-    """Returns the pickle of a call with large data (see shipping/pickling.py): a long text or bytes become their size,
-    and it ends where any other part is missing."""
+    """Rebuilds the pickle of a call whose large data travels as attachments (shipping/pickling.py).
+
+    `pieces` are the inline bytes of the pickle, and references to attachments. A long string or bytes object is
+    replaced by a placeholder with its size. At any other missing part the pickle is cut off.
+    """
     data = b""
     for piece in pieces:
         if isinstance(piece, bytes):
             data += piece
             continue
         size = piece.items[2] - piece.items[1]
+        # The opcode of a string or of bytes is followed by a length of 4 or 8 bytes, and then by the contents.
         width = next((width for width in (4, 8) if int.from_bytes(data[-width:], "little") == size), 0)
         if not width:
             break
@@ -74,6 +81,7 @@ def _without_attachments(pieces: list[Any]) -> bytes:
 
 
 def _step(stacks: list[list[Any]], memo: dict[int, Any], operation: pickletools.OpcodeInfo, value: Any) -> None:
+    """Applies one pickle opcode to the simulated stacks and memo. Each MARK opens a new stack."""
     name = operation.name
     if name == "MARK":
         stacks.append([])
@@ -91,6 +99,7 @@ def _step(stacks: list[list[Any]], memo: dict[int, Any], operation: pickletools.
 
 
 def _made(name: str, value: Any, operands: list[Any]) -> Any:
+    """Returns what the pickle opcode `name` would push: a plain value, or a `_Node` for a container or an object."""
     if name in _EMPTY:
         return _Node(_EMPTY[name][0], _EMPTY[name][1])
     if "TUPLE" in name:
@@ -150,6 +159,7 @@ def _shortest_number(layout: str, data: bytes) -> Any:
 
 
 def _text(node: _Node) -> str:
+    """Renders a node, and stops as soon as the text is longer than `MAX_CHARACTERS`."""
     text = ""
     for piece in _pieces(node, _MAX_DEPTH):
         text += piece
@@ -159,6 +169,7 @@ def _text(node: _Node) -> str:
 
 
 def _pieces(value: Any, depth: int) -> Iterator[str]:
+    """Yields the text of a value piece by piece. Values below `depth` levels, and huge integers, become `…`."""
     if not depth or (isinstance(value, int) and value.bit_length() > 4 * MAX_CHARACTERS):
         yield "…"
     elif not isinstance(value, _Node):
@@ -173,6 +184,6 @@ def _pieces(value: Any, depth: int) -> Iterator[str]:
 
 
 def shortened(text: str, most: int = MAX_CHARACTERS) -> str:
-    """Returns a text that can be encoded, and that ends with `…` if it was longer than `most`."""
+    """Cuts a text to `most` characters with a final `…`, and replaces surrogates, which UTF-8 cannot encode."""
     text = text.encode(errors="replace").decode()
     return text if len(text) <= most else text[: most - 1] + "…"

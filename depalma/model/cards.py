@@ -54,7 +54,7 @@ class CardFilter(NamedTuple):
 
     @property
     def names_cards(self) -> bool:
-        """Whether it asks for a model or for memory, which a host with only a number of GPUs cannot promise."""
+        """Whether the task asks for a model or for memory, which a host that only counts its GPUs cannot promise."""
         return bool(self.model or self.memory_bytes)
 
     def unmet_requirement(self, card: Card) -> DriverRequirement | None:
@@ -62,15 +62,15 @@ class CardFilter(NamedTuple):
         return next((each for each in self.drivers if card.driver is not None and each.rejects(card.driver)), None)
 
     def accepts(self, card: Card) -> bool:
-        """Returns whether the card would do if it were free."""
+        """Returns whether a card has the memory, driver and model that the task asks for, be it free or not."""
         if card.memory_bytes < self.memory_bytes or self.unmet_requirement(card):
             return False
-        # Whoever asks for an `a100` does not mean a seventh of one.
+        # A MIG instance matches only a model that names a MIG profile: `a100` does not mean a seventh of an A100.
         models = [each for each in self.model.split(",") if not card.is_instance or _MIG_PROFILE.search(each)]
         return not self.model or any(is_model(f"{card.vendor} {card.model}", each) for each in models)
 
     def described(self, gpus: str) -> str:
-        """Returns a request in words. `gpus` is its number in words, such as `2 GPUs`."""
+        """Returns the GPU request for messages, such as `2 GPUs of model a100`. `gpus` is the part `2 GPUs`."""
         model = f" of model {self.model}" if self.model else ""
         if self.shares:
             return f"{size_text(self.memory_bytes)} of a GPU{model}"
@@ -96,7 +96,10 @@ class GpuUse(Struct, frozen=True, array_like=True, gc=False):
 
 
 def recorded_use(measured: GpuUse | None, parts: int) -> GpuUse | None:
-    """Returns what is kept of an attempt that has ended. Figures that cannot be true are dropped."""
+    """Returns the GPU use to store for an ended attempt that held `parts` hundredths of a card.
+
+    The agent's measurements are dropped if one of them is negative, not a number, or absurdly large.
+    """
     if measured is None or not all(0 <= (each or 0) < _MOST for each in (measured.busy_s, measured.peak_memory_bytes)):
         return GpuUse(parts=parts) if parts else None
     return GpuUse(measured.busy_s, measured.peak_memory_bytes, parts)
@@ -115,5 +118,5 @@ def is_model(name: str, wanted: str) -> bool:
 
 
 def words_of(model: str) -> list[str]:
-    """Returns the words by which models are compared."""
+    """Splits the name of a GPU model into its runs of letters and digits, in lower case."""
     return re.findall("[a-z0-9]+", ascii_lower(model))

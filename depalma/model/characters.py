@@ -47,6 +47,8 @@ def ascii_int(text: str, base: int = 10) -> int:
 
 
 def _is_in(table: str, character: str) -> bool:
+    """Returns whether a character lies in one of the ranges of a table from unicode_tables.py."""
+    # Starts and ends alternate, so a code point is inside a range if an odd number of boundaries are at or below it.
     return bisect_right(_boundaries(table), ord(character)) % 2 == 1
 
 

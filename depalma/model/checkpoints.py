@@ -23,7 +23,7 @@ class WarningRequest(Struct, frozen=True, tag="warning"):
 
 
 class AgentAnswer(Struct, frozen=True):
-    """Answers either request."""
+    """The agent's answer to a `CommitRequest` or a `WarningRequest`."""
 
     problem: str = ""
     should_stop: bool = False

@@ -28,7 +28,7 @@ class HostRow(Struct, frozen=True, kw_only=True):
 class HostsFound(Struct, frozen=True):
     total: int
     offset: int
-    states: dict[str, int]  #: of all that match, whatever states were asked for
+    states: dict[str, int]  #: hosts by state, counted before the filter by state
     hosts: list[HostRow]
 
 
@@ -84,7 +84,7 @@ class CodeRow(Struct, frozen=True, kw_only=True):
     added_at: float
     added_by: str
     rollback_of: int
-    hosts: int  #: that have it
+    hosts: int  #: hosts that have the entry
     missing: int  #: live hosts that do not
 
 
@@ -101,7 +101,7 @@ class FileChange(Struct, frozen=True):
     added: int = 0  #: lines
     removed: int = 0
     diff: str = ""  #: hunks in the unified format
-    note: str = ""  #: why there are none
+    note: str = ""  #: why there are no hunks
 
 
 class CodeDiff(Struct, frozen=True):

@@ -24,7 +24,7 @@ class CodeEntry(Struct, frozen=True, kw_only=True):
     index: int
     name: str
     kind: str  #: `module` (one file), `folder`, `wheel`; or `command`
-    digest: str  #: SHA-256 of the archive; of a command: of what it is
+    digest: str  #: SHA-256 of the archive; for a command, its `command_digest`
     size_bytes: int
     added_at: float
     added_by: str
@@ -80,7 +80,8 @@ def tree_digests(entries: Sequence[CodeEntry], first: int, last: int) -> dict[in
 
 
 def _line(name: str, entry: CodeEntry) -> str:
-    # Entries without requirements have the line that they had before there were any.
+    """Returns what one entry contributes to the digest of a code tree."""
+    # The field is omitted if empty, so that the digests of trees without requirements stay as they are stored.
     needs = f"\0{entry.requirements}" if entry.requirements else ""
     return f"{name}\0{entry.digest}{needs}\n"
 
@@ -96,5 +97,8 @@ def command_digest(argv: Sequence[str], timeout_s: float) -> str:
 
 
 def sign(key: str, host: str, index: int, digest: str) -> str:
-    """Returns the signature with which a host acknowledges the tree `digest` at `index`, hex; `key`: the agents'."""
+    """Returns the HMAC, in hex, with which a host acknowledges the code tree `digest` at `index`.
+
+    `key` is the token of the host's agent.
+    """
     return hmac.new(key.encode(), f"{host}\0{index}\0{digest}".encode(), hashlib.sha256).hexdigest()

@@ -1,7 +1,8 @@
-"""The headers by which a client says who runs it, and a master that its token ends soon. [pure]"""
+"""The HTTP headers by which a client names its login, and a master warns that a token expires soon. [pure]"""
 
-#: The names that the client fills in where no user is given: the masters can then tell one that was asked for.
+#: The names of the account that runs the client, which it fills in where no user is given. Masters can thus tell such a
+#: default from a user that was asked for explicitly.
 LOGIN_HEADER = "Depalma-Login"
-#: Seconds since the epoch; sent from WARN_S before.
+#: When the token expires, in seconds since the epoch. It is sent during the token's last `WARN_S`.
 EXPIRES_HEADER = "Depalma-Token-Expires"
 WARN_S = 14 * 86_400.0

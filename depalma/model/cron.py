@@ -66,7 +66,7 @@ class Cron(Struct, frozen=True):
         for _ in range(_SEARCH_DAYS):
             if self._has(day):
                 later = (at for at in self._ticks(day, zone) if at > after)
-                # On a day on which the clocks change, a later reading may be an earlier time.
+                # The ticks come in wall-clock order, which on a day of a clock change is not their order in time.
                 steady = zone.utcoffset(day) == zone.utcoffset(day.replace(hour=23, minute=59, fold=1))
                 found = next(later, None) if steady else min(later, default=None)
                 if found is not None:
@@ -75,16 +75,22 @@ class Cron(Struct, frozen=True):
         raise BadCron(f"cron: {self.text[:80]!r} given; allowed: a day that some time comes")
 
     def _ticks(self, day: datetime, zone: tzinfo) -> Iterator[float]:
+        """Yields the times at which the schedule fires on a day, in seconds since the epoch.
+
+        A wall-clock time that occurs twice fires twice for an interval, and once for a fixed time. One that a clock
+        change skips is dropped for an interval, and fires at the moment of the change for a fixed time.
+        """
         for hour in self.hours:
             for minute in self.minutes:
                 local = day.replace(hour=hour, minute=minute, tzinfo=zone)
                 first, second = local.timestamp(), local.replace(fold=1).timestamp()
                 if first <= second:
                     yield from (first, second) if self.is_interval else (first,)
-                elif not self.is_interval:  # the clock never reads so
+                elif not self.is_interval:  # a clock change skips this time
                     yield _jump_between(second, first, zone)
 
     def _has(self, day: datetime) -> bool:
+        """Returns whether the schedule's month, day and weekday fields match a date."""
         if day.month not in self.months:
             return False
         in_days, in_week = day.day in self.days, (day.weekday() + 1) % 7 in self.weekdays
@@ -92,13 +98,17 @@ class Cron(Struct, frozen=True):
 
 
 def _jump_between(earlier: float, later: float, zone: tzinfo) -> float:
+    """Returns the second between two times at which the zone's UTC offset changes, by binary search."""
     offset = datetime.fromtimestamp(later, zone).utcoffset()
     seconds = range(int(earlier), int(later) + 1)
     return earlier + bisect_left(seconds, True, key=lambda at: datetime.fromtimestamp(at, zone).utcoffset() == offset)
 
 
 def portable(text: str) -> str:
-    """Returns the schedule as `parse` takes it: a Sunday that ends a range, as in `fri-sun`, is day 7."""
+    """Rewrites a range that ends on Sunday, such as `fri-sun`, to end with day 7, which `parse` accepts.
+
+    The state machine calls `parse`, so that function cannot learn notations which other releases refuse.
+    """
     return re.sub(r"(?i)\b([1-6]|mon|tue|wed|thu|fri|sat)-(?:sun|0)\b(?=\S{0,200}\s*$)", r"\1-7", text)
 
 
@@ -123,6 +133,7 @@ def parse(text: str) -> Cron:
 
 
 def _field(text: str, name: str, least: int, most: int, words: tuple[str, ...]) -> set[int]:
+    """Returns the numbers that one field of a schedule selects, such as `1-5`, `*/10` or `mon,wed`. Errors: BadCron."""
     found: set[int] = set()
     for part in text.split(","):
         match = _PART.fullmatch(part)
@@ -149,6 +160,7 @@ def _field(text: str, name: str, least: int, most: int, words: tuple[str, ...]) 
 
 
 def _number(text: str, words: tuple[str, ...]) -> int:
+    """Returns the value of a number, or of a name such as `mon`; -1, which no field allows, for any other text."""
     if is_ascii_digits(text):
         return ascii_int(text)
     return words.index(ascii_lower(text)) if text and ascii_lower(text) in words else -1

@@ -55,13 +55,15 @@ def _own_line(attempt: RecordedAttempt) -> CurveLine:
 def _part_to_continue(earlier: CurveLine, later: CurveLine, *, has_checkpoint: bool) -> CurveLine | None:
     """Returns the earlier line without the steps that the later one repeats, or None if the later one starts afresh.
 
-    What the task reports decides if it can: a program may ignore its checkpoint, or resume from files of its own.
+    The reported steps or progress decide where both lines have them, because a program may ignore its checkpoint, or
+    resume from files of its own. Otherwise an attempt counts as resumed if it was given a checkpoint.
     """
     for axis in AXES:
         done, following = _positions(earlier, axis), _positions(later, axis)
         if not done or not following:
             continue
-        # Two fresh starts may first report at slightly different steps, so more is asked without a checkpoint.
+        # Two fresh starts may first report at slightly different steps. So without a checkpoint, an attempt counts as
+        # resumed only if it begins beyond the middle of the earlier line.
         resumed, threshold = min(following), min(done) if has_checkpoint else (min(done) + max(done)) / 2
         if resumed <= threshold:
             return None
@@ -80,16 +82,19 @@ def _position(reading: Reading, axis: str) -> float:
 
 
 def _positions(line: CurveLine, axis: str) -> list[float]:
+    """Returns the steps or the progress values of all readings of a line that have one."""
     positions = (_position(reading, axis) for readings in line.curves.values() for reading in readings)
     return [position for position in positions if position > -inf]
 
 
 def _length_s(line: CurveLine) -> float:
+    """Returns the time of the last reported value or memory sample of a line."""
     reported_s = [readings[-1].seconds for readings in line.curves.values() if readings]
     return max([*reported_s, line.memory_bytes[-1][0] if line.memory_bytes else 0.0])
 
 
 def _continued(earlier: CurveLine, later: CurveLine, after_s: float) -> CurveLine:
+    """Appends the line of a resumed attempt to the earlier line, with its times shifted by `after_s`."""
     curves = dict(earlier.curves)
     for name, readings in later.curves.items():
         curves[name] = thinned(curves.get(name, []) + _shifted_readings(readings, after_s))

@@ -19,7 +19,7 @@ class DataSet(Struct, frozen=True, kw_only=True):
     files: int
     size_bytes: int  #: of its files together
     added_at: float  #: of this version
-    user: str  #: whose it is; empty if it was first added with the shared token, and so is there for all users
+    user: str  #: its owner; empty if it was first added with the shared token, and so is open to all users
 
 
 class DataSetView(DataSet, frozen=True, kw_only=True):

@@ -1,6 +1,7 @@
-"""What a container image requires of NVIDIA's driver, and whether a driver meets that (docs/images.md). [pure]
+"""What a container image requires of NVIDIA's driver, and whether a driver meets that. [pure]
 
 The variables are those of NVIDIA's container toolkit, and the expressions those of libnvidia-container's `dsl.c`.
+docs/reference/images.md has the rules for users.
 """
 
 from __future__ import annotations
@@ -65,11 +66,11 @@ class DriverRequirement(NamedTuple):
     public_cuda: str  #: the oldest CUDA that will do, if everybody may know it
 
     def rejects(self, driver: DriverFacts) -> bool:
-        """Returns whether the image must not run on a card."""
+        """Returns whether a driver fails one of the expressions, on a host of the machine type that they are for."""
         return driver.machine == self.machine and not all(evaluate(each, driver) for each in self.expressions)
 
     def described(self, rejected: DriverFacts) -> str:
-        """Returns what is needed instead of a driver, in words that everybody may read."""
+        """Returns what the job needs instead of the `rejected` driver, without quoting its variables' values."""
         if any(evaluate(each, rejected) is None for each in self.expressions):
             return f"{_DISABLE}=1 because a variable {_PREFIX}* is malformed"
         if _is_older(rejected.cuda, self.public_cuda):
@@ -117,6 +118,10 @@ def evaluate(expression: str, driver: DriverFacts) -> bool | None:
 
 
 def _evaluate_condition(condition: str, driver: DriverFacts) -> bool | None:
+    """Returns whether one condition, such as `cuda>=12.4`, holds; None if it is malformed.
+
+    A fact that the driver has not reported meets every condition.
+    """
     match = _CONDITION.fullmatch(condition)
     if match is None or match[2] not in _SIGNS:
         return None
@@ -132,10 +137,12 @@ def _evaluate_condition(condition: str, driver: DriverFacts) -> bool | None:
 
 
 def _is_disabled(platform: PlatformImage, job_variables: Mapping[str, str]) -> bool:
+    """Returns whether NVIDIA_DISABLE_REQUIRE turns the check off. The job's value overrides the image's."""
     return job_variables.get(_DISABLE, platform.env.get(_DISABLE)) in _TRUE_IN_GO
 
 
 def _requirement(platform: PlatformImage, job_variables: Mapping[str, str]) -> DriverRequirement:
+    """Collects the NVIDIA_REQUIRE_* expressions of one platform of an image, which the job's variables override."""
     variables = {**platform.env, **job_variables}
     names = [name for name in sorted(variables) if name.startswith(_PREFIX) and not name.startswith(_JETPACK_PREFIX)]
     expressions = [variables[name] for name in names if name != _REQUIRE_CUDA]
@@ -144,6 +151,7 @@ def _requirement(platform: PlatformImage, job_variables: Mapping[str, str]) -> D
         expressions.append(job_variables[_REQUIRE_CUDA])
     else:
         expressions += _cuda_expressions(platform.env)
+        # Layers that the client has uploaded are private, so messages must not name the CUDA of such an image.
         if not any(layer.blob for layer in platform.layers):
             public_cuda = _oldest_compatible(_cuda_of(platform.env))
     return DriverRequirement(platform.machine, tuple(filter(None, expressions)), public_cuda)
@@ -177,12 +185,12 @@ def _oldest_compatible(cuda: str) -> str:
 
 
 def _is_older(version: str, other: str) -> bool:
-    """Returns False unless both texts are versions."""
+    """Returns whether `version` is lower than `other`; False unless both texts are dotted version numbers."""
     return bool(_VERSION.fullmatch(version) and _VERSION.fullmatch(other)) and _numbers(version) < _numbers(other)
 
 
 def _numbers(version: str) -> list[int]:
-    """Leaves out trailing zeros, so that 12 equals 12.0."""
+    """Returns the components of a version without trailing zeros, so that 12 equals 12.0."""
     numbers = [ascii_int(part) for part in version.split(".") if part]
     while numbers and not numbers[-1]:
         numbers.pop()

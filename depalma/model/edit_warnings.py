@@ -1,4 +1,4 @@
-"""Warns where the edited command of a job's copy can succeed without the work that its user meant. [pure]"""
+"""Warns when the edited command of a job's copy may succeed without doing what its user meant. [pure]"""
 
 from __future__ import annotations
 
@@ -42,9 +42,11 @@ _BEFORE_LINE = r"--[a-z]+|-[abd-z]+|pipefail|errexit|nounset"
 
 
 def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> str:
-    """Says how an edited command was read, if its user may have meant it otherwise. It is for jobs with an entry point.
+    """Returns a warning that says how an edited command was parsed, if its user may have meant it otherwise.
 
-    A text does not always show whether it is a shell line or arguments, and the wrong one may succeed without work.
+    This is for jobs whose image has an entry point. The text does not always show whether it is a shell line or
+    arguments for the entry point, and the wrong guess may succeed without doing any work. `command` is what the text
+    was parsed as, and `earlier` the job that is copied.
     """
     text = text.strip()
     has_same_start = start_of(text) == start_of(command_line(earlier))
@@ -61,9 +63,9 @@ def warning_of_reading(earlier: JobSpec, text: str, command: TypedCommand) -> st
 
 
 def warnings_of_edit(earlier: JobSpec, text: str | None, copy: JobSpec) -> Iterator[str]:
-    """Yields a sentence for each way in which a new command can succeed without the work that was meant.
+    """Yields a warning for each way in which the edited command of a job's copy may succeed without doing its work.
 
-    `text` is the edited `command_line`; None if the command came as words.
+    `text` is the edited `command_line` of the `earlier` job; None if the new command was given as words.
     """
     if name := _script_name(earlier):
         words = rough_words(" ".join(shown_argv(copy)) if text is None else text.strip())

@@ -26,7 +26,7 @@ class Platform(NamedTuple):
 
     @property
     def conda_name(self) -> str:
-        """The name that conda has for it, such as `linux-64`."""
+        """The platform's name in conda, such as `linux-64`."""
         return "linux-64" if self.machine == "x86_64" else f"linux-{self.machine}"
 
 
@@ -71,7 +71,7 @@ def image_key(image: Image, user: str) -> str:
 
 
 def is_image(key: str) -> bool:
-    """Returns whether an environment is a container image."""
+    """Returns whether an environment's key is that of a container image."""
     return digest_of(key).startswith(_IMAGE_MARK)
 
 
@@ -81,10 +81,10 @@ def python_of(spec: JobSpec, *, authenticated: bool) -> str:
 
 
 def user_of(key: str) -> str:
-    """Returns in whose sandbox an environment is; empty if it is in none."""
+    """Returns the user in an environment's key, whose sandbox holds the environment; empty for the shared token."""
     return key.rpartition("@")[0]
 
 
 def digest_of(key: str) -> str:
-    """Returns the digest of an environment's description."""
+    """Returns the part of an environment's key, `USER@DIGEST`, that identifies its contents."""
     return key.rpartition("@")[2]

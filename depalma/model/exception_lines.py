@@ -22,7 +22,11 @@ _OF_A_LAUNCHER = "torch.distributed.elastic.multiprocessing.errors.ChildFailedEr
 
 
 def exception_in(stderr: str) -> str:
-    """Returns the first line of the last exception; empty if the text does not end with one."""
+    """Returns the first line of the last exception in a command's stderr.
+
+    The result is empty if there is none, or if so much output follows that the program must have survived it. Colour
+    codes and the rank prefixes of PyTorch are ignored.
+    """
     found, lines_after = "", 0
     in_traceback = is_ignored = False
     for raw in stderr.split("\n"):

@@ -59,7 +59,7 @@ class Data(ExecFrame, frozen=True, tag="data"):
 
 
 class Credit(ExecFrame, frozen=True, tag="credit"):
-    """So many bytes of data have been consumed."""
+    """The receiver has consumed so many bytes of data, and the sender may send as many again."""
 
     size_bytes: int
 
@@ -98,7 +98,6 @@ _from_task: msgspec.msgpack.Decoder[FromTask] = msgspec.msgpack.Decoder(FromTask
 
 
 def encode(message: FromUser | FromTask) -> bytes:
-    """Returns the message's bytes."""
     return _encoder.encode(message)
 
 
@@ -124,6 +123,7 @@ def from_task(data: bytes | memoryview, sizes: Sizes = SMALL) -> FromTask:
 
 
 def _decoded(decoder: msgspec.msgpack.Decoder[Any], data: bytes | memoryview, sizes: Sizes) -> Any:
+    """Decodes a message after checking its size. Errors: ProtocolViolation."""
     most_bytes = sizes.chunk_bytes + _ENVELOPE_BYTES
     if len(data) > most_bytes:
         raise ProtocolViolation(f"a message of {len(data)} bytes; allowed: up to {most_bytes}")
@@ -142,7 +142,7 @@ class InFlight:
 
     @property
     def room_bytes(self) -> int:
-        """Returns how much more may be sent now."""
+        """How many more bytes may be sent before the flow-control window is full."""
         return self._window - self.size_bytes
 
     def add(self, size_bytes: int) -> None:
@@ -152,7 +152,10 @@ class InFlight:
         self.size_bytes += size_bytes
 
     def consumed(self, size_bytes: int) -> None:
-        """Counts bytes that were consumed. Errors: ProtocolViolation, if they were never in flight."""
+        """Frees room in the window for bytes that the receiver has consumed.
+
+        Errors: ProtocolViolation, if they were never in flight.
+        """
         if not 0 <= size_bytes <= self.size_bytes:
             raise ProtocolViolation(f"{size_bytes} bytes are called consumed, and {self.size_bytes} are on the way")
         self.size_bytes -= size_bytes

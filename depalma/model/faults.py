@@ -1,4 +1,4 @@
-"""What has stopped an attempt that was not the doing of its program, in a form by which masters can decide. [pure]"""
+"""Why an attempt was stopped through no fault of its program, as data on which masters can decide. [pure]"""
 
 from __future__ import annotations
 

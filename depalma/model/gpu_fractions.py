@@ -16,8 +16,10 @@ ALLOWED = f"a whole number up to {MOST}, or a part of one GPU in hundredths: 0.0
 
 
 def normal(gpus: int | float) -> int | float:
-    """Returns whole numbers as integers, and hundredths without rounding errors, so that equal requests are equal in
-    the log. Other values are returned as they are."""
+    """Returns a GPU request in canonical form, so that equal requests have equal bytes in the log.
+
+    Whole numbers become integers, and hundredths lose their rounding errors. Other values are returned as they are.
+    """
     if not 0 <= gpus <= MOST:
         return gpus
     parts = round(gpus * WHOLE)
@@ -26,7 +28,7 @@ def normal(gpus: int | float) -> int | float:
 
 def parts_of(gpus: int | float) -> int:
     """Returns the request in hundredths. Errors: ValueError with what is allowed."""
-    if 0 <= gpus <= MOST:  # so it is finite
+    if 0 <= gpus <= MOST:  # This also excludes NaN and infinity, which `round` refuses.
         parts = round(gpus * WHOLE)
         if parts / WHOLE == gpus and (parts < WHOLE or parts % WHOLE == 0):
             return parts
@@ -34,15 +36,15 @@ def parts_of(gpus: int | float) -> int:
 
 
 def gpus_of(parts: int) -> int | float:
-    """Returns how many GPUs these hundredths are, for humans."""
+    """Converts hundredths of a GPU to GPUs: an integer if they are whole, and otherwise a fraction."""
     return parts / WHOLE if parts % WHOLE else parts // WHOLE
 
 
 def given(gpus: Iterable[int], share: float) -> str:
-    """Returns in words what a task has: these GPUs, or its part of one (0: it has them to itself)."""
+    """Returns `GPU 0, 1` for a task that has whole GPUs (`share` is 0), or `0.5 of GPU 0` for one that has a part."""
     return f"{share} of GPU {next(iter(gpus))}" if share else f"GPU {', '.join(map(str, gpus))}"
 
 
 def in_words(parts: int) -> str:
-    """Returns the same with the word."""
+    """Returns hundredths of a GPU as a text such as `0.5 GPUs` or `1 GPU`."""
     return f"{gpus_of(parts)} GPU{'s' * (parts != WHOLE)}"

@@ -30,7 +30,7 @@ class HostProblem(Struct, frozen=True, gc=False):
 
     @property
     def reason(self) -> str:
-        """The reason of a host that gets no work for it."""
+        """The `reason` of a host that gets no work because of this problem. `failed_check` parses it."""
         return f"unhealthy ({self.check}): {self.text[:_MAX_TEXT]}"
 
 
@@ -43,6 +43,6 @@ class HealthReport(Struct, frozen=True, array_like=True, gc=False):
 
 
 def failed_check(reason: str) -> str:
-    """Returns the check that a host's reason names; empty for every other reason."""
+    """Returns `disk` for a host's reason such as `unhealthy (disk): …`; empty for every other reason."""
     found = _REASON.match(reason)
     return found[1] if found else ""

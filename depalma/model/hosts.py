@@ -39,7 +39,7 @@ class HostFacts(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def feature_level(self) -> int:
-        """What the agent understands. It follows from the version, which masters of every release store."""
+        """The agent's feature level. It is derived from the version, which masters of every release store."""
         return level_of_release(self.release)
 
 
@@ -134,5 +134,5 @@ class MasterAddress(Struct, frozen=True, array_like=True, gc=False):
 
 
 def host_and_port(host: str, port: int) -> str:
-    """Returns an address as URLs have it: one of IPv6 in brackets."""
+    """Returns `HOST:PORT` for a URL, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -53,7 +53,7 @@ class Repository(NamedTuple):
 
     @property
     def cache_name(self) -> str:
-        """The name of its directory in a cache of `huggingface_hub`."""
+        """The name of the repository's directory in a cache of `huggingface_hub`."""
         return f"{self.kind}s--{self.id.replace('/', '--')}"
 
     def data_set_name(self, pin: HubPin) -> str:
@@ -93,6 +93,7 @@ def readings_of(address: str) -> list[tuple[Repository, str]]:
 
 
 def _parsed(address: str, pattern: str) -> Repository | None:
+    """Returns the repository of an address that ends with `/PATTERN`, or has no pattern; None if it is malformed."""
     if pattern and not (address.endswith(f"/{pattern}") and _is_pattern(pattern)):
         return None
     match = _ADDRESS.fullmatch(address[: -len(pattern) - 1] if pattern else address)
@@ -103,5 +104,6 @@ def _parsed(address: str, pattern: str) -> Repository | None:
 
 
 def _is_pattern(text: str) -> bool:
+    """Returns whether a text may select files of a repository: a short, printable relative path without `.` or `..`."""
     parts = text.removesuffix("/").split("/")
     return len(text) <= _MAX_PATTERN_CHARACTERS and is_printable(text) and {"", ".", ".."}.isdisjoint(parts)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from itertools import groupby
 
 MAX_RANGE = 100_000
-#: Word processors make dashes of hyphens.
+#: An en dash is accepted too, because word processors turn hyphens into dashes.
 _RANGE = r"([0-9]{1,18})(?:[-–]|\.\.)([0-9]{1,18})"
 
 
@@ -32,6 +32,6 @@ def parse_ids(text: str) -> list[str]:
 
 
 def ids_text(ids: Iterable[int]) -> str:
-    """Returns rising ids as `parse_ids` reads them: `3 7-9`."""
+    """Formats ascending ids with ranges for consecutive ones, as `parse_ids` reads them: `3 7-9`."""
     runs = ([job for _, job in run] for _, run in groupby(enumerate(ids), lambda pair: pair[1] - pair[0]))
     return " ".join(f"{run[0]}-{run[-1]}" if run[1:] else str(run[0]) for run in runs)

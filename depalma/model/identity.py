@@ -23,7 +23,7 @@ class MasterCertificate(Struct, frozen=True):
 
     master: str
     expires_at: float
-    renews_until: float  #: for so long it needs nobody
+    renews_until: float  #: until then the master renews its certificate by itself
     authorities: tuple[str, ...]  #: SHA-256 of those that the master trusts
 
 

@@ -13,7 +13,7 @@ from functools import lru_cache
 from depalma.errors import ConfigError
 from depalma.model.names import normalised
 
-#: Always left out, unless the file takes it back.
+#: Left out, unless the ignore file includes them again with `!`.
 JUNK = ("__pycache__/", "*.pyc", "*.pyo", "*.egg-info", ".*")
 #: pathspec also applies a pattern to everything below a directory that it matches, so `!src` would take back
 #: `src/.git`. But it prefers a pattern that matches the path itself, and this one matches every path.
@@ -42,7 +42,7 @@ class IgnoreRules:
         self._directories = GitIgnoreSpec.from_lines(map(_without_final_slash, patterns), backend="simple")
 
     def leaves_out(self, path: str, *, is_directory: bool) -> bool:
-        """Returns whether a relative path is left out. The directories above it are for the caller to check."""
+        """Returns whether a relative path is ignored. The caller has to check the directories above the path itself."""
         spec = self._directories if is_directory else self._files
         # pathspec finds nothing below a directory with a line break in its name, not even hidden files.
         return spec.match_file(normalised(path).replace("\n", "\0"))
@@ -81,7 +81,7 @@ class IgnoreFile:
         self._could_match = re.compile("|".join(globs)).match
 
     def leaves_out(self, path: str, is_directory: bool) -> bool | None:
-        """Returns what the last matching pattern says of a relative path; None if no pattern matches it."""
+        """Returns whether the last pattern that matches a relative path ignores it; None if no pattern matches."""
         if not path.isascii():
             path = normalised(path)
         name = path.rpartition("/")[2]
@@ -92,6 +92,8 @@ class IgnoreFile:
 
 
 class _Pattern:
+    """One line of an ignore file, with cheap tests that spare most paths the slow match by pathspec."""
+
     def __init__(self, line: str) -> None:
         self.takes_back = line.startswith("!")
         self.is_for_directories = _is_for_directories(line)
@@ -104,7 +106,11 @@ class _Pattern:
         self._depth = None if "**" in parts else len(parts) - 1
 
     def matches(self, path: str, name: str) -> bool:
-        """Returns whether it matches this very path. For pathspec alone, a directory above it would do too."""
+        """Returns whether the pattern matches this very path, whose last part is `name`.
+
+        pathspec alone would also accept a match of a directory above the path. It is slow, so it is asked only after
+        the literal parts, the depth and the name have matched.
+        """
         if "/" not in self._body:
             path = name
         for part in self._plain_parts:
@@ -120,6 +126,7 @@ class _Pattern:
 
 @lru_cache(maxsize=4096)
 def _matcher(pattern: str) -> Callable[[str], bool] | None:
+    """Compiles one gitignore pattern into a test for paths; returns None if the pattern is invalid."""
     from pathspec import GitIgnoreSpec
 
     try:

@@ -24,7 +24,7 @@ HOST_CWD = "DEPALMA_HOST_CWD"
 REQUIRED_CWD = "/."
 #: A variable of the job: the host's directories, one on each line, that a Slurm script's prologue has to reach.
 OUTSIDE_DIRECTORIES = "DEPALMA_OUTSIDE_DIRECTORIES"
-#: Beside it: the id of the submit directory (submit_directory.py), a space, and its path.
+#: Set together with OUTSIDE_DIRECTORIES: the id of the submit directory (submit_directory.py), a space, and its path.
 OUTSIDE_SUBMIT_DIR = "DEPALMA_OUTSIDE_SUBMIT_DIR"
 #: The Python of an image, unless the user names another one.
 IMAGE_PYTHON = "python3"
@@ -81,7 +81,7 @@ class Image(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True)
         return (self.reference, self.interpreter, *self.packages, *(each.machine for each in self.platforms))
 
     def summary(self) -> Image:
-        """Returns what views show. The variables of an image may hold secrets."""
+        """Returns the image as views show it: without its layers, commands and variables, which may hold secrets."""
         machines = tuple(PlatformImage(platform.machine) for platform in self.platforms)
         return Image(self.reference, self.digest, machines, self.packages, self.interpreter)
 
@@ -102,9 +102,9 @@ class ImageAnswer(Struct, frozen=True):
 
 
 def outside_prefix(directory: str) -> str:
-    """Returns what precedes the path of one of the `OUTSIDE_DIRECTORIES` in the image.
+    """Returns the directory in the image below which one of the host's `OUTSIDE_DIRECTORIES` is mounted.
 
-    Each depth has its own prefix, so that none is mounted within another, whose links might lead anywhere.
+    Each depth has its own prefix, so that no directory is mounted within another, whose links might lead anywhere.
     """
     return f"/.depalma/outside/{directory.count('/'):02}"
 
@@ -140,7 +140,7 @@ def python_problem(image: Image, found: str) -> str:
 
 
 def image_problem(image: Image) -> str:
-    """Returns why a job cannot have this image; empty if it can. That of a dry run need not be pinned."""
+    """Returns why a job cannot have this image; empty if it can. An unpinned image, as in a dry run, is accepted."""
     if (image.digest or image.platforms) and not (re.fullmatch(DIGEST, image.digest) and image.platforms):
         return "a pinned image needs both its digest and its platforms"
     if len(msgspec.json.encode(image)) > MAX_DESCRIPTION_BYTES:

@@ -17,5 +17,5 @@ OUTPUT_NOT_WRITTEN = "its output could not be written"
 
 
 def report_file_name(attempt: Iterable[int | str]) -> str:
-    """Returns the name of that file, for a job, a task and an attempt."""
+    """Returns the name of an attempt's file in REPORT_DIRECTORY, such as `42.7.1.report`."""
     return ".".join(map(str, attempt)) + REPORT_SUFFIX

@@ -1,4 +1,7 @@
-"""How a host keeps users apart, as a part of its text `limits`, which masters of every release keep. [pure]"""
+"""How a host isolates users from each other. [pure]
+
+This is encoded in the text `HostFacts.limits`, which masters of every release store.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ from typing import NamedTuple
 
 
 class Isolation(NamedTuple):
-    """What an agent says of itself."""
+    """An agent's report of how its host isolates users."""
 
     method: str  #: accounts, namespaces, landlock or none; empty = its release has no sandboxes
     is_root: bool
@@ -20,14 +23,14 @@ class Isolation(NamedTuple):
         return (self.weaker_method or self.method) in ("landlock", "none")
 
     def text(self) -> str:
-        """Returns `people: namespaces, account: root, keys: token ca.key`."""
+        """Returns the form for `HostFacts.limits`, such as `people: namespaces, account: root, keys: token ca.key`."""
         parts = {"people": self.method, "account": "root" if self.is_root else "", "keys": " ".join(self.keys)}
         parts["without accounts"] = self.weaker_method
         return ", ".join(f"{name}: {value}" for name, value in parts.items() if value)
 
     @classmethod
     def of(cls, limits: str) -> Isolation:
-        """Returns what a host's text says."""
+        """Parses the isolation out of a host's `limits`, into which `text` has written it."""
         parts = dict(part.partition(": ")[::2] for part in limits.split(", "))
         keys = tuple(parts.get("keys", "").split())
         return cls(parts.get("people", ""), parts.get("account") == "root", keys, parts.get("without accounts", ""))

@@ -41,7 +41,7 @@ class JobChanges(_ChangeableFields, frozen=True, omit_defaults=True, forbid_unkn
 
 
 def changed_spec(spec: JobSpec, changes: dict[str, Any]) -> JobSpec:
-    """Returns a specification with new values. An option that these make meaningless is dropped."""
+    """Returns a job's specification with the changes applied, and without options that they make meaningless."""
     spec = _with_consistent_gpus(replace(spec, **changes), changes, had_gpus=wants_gpus(spec))
     if "memory_max_bytes" not in changes and not 0 < spec.memory_bytes <= spec.memory_max_bytes:
         spec = replace(spec, memory_max_bytes=0)
@@ -51,12 +51,16 @@ def changed_spec(spec: JobSpec, changes: dict[str, Any]) -> JobSpec:
 
 
 def _with_consistent_gpus(spec: JobSpec, changes: dict[str, Any], *, had_gpus: bool) -> JobSpec:
+    """Adjusts the GPU fields that a change has not named, so that they do not contradict those that it has.
+
+    `spec` already has the changes. `had_gpus` says whether the job asked for GPUs before them.
+    """
     names_cards = "gpu_memory_bytes" in changes or "gpu_model" in changes
     if changes.get("gpus") == 0 and not names_cards:
         spec = replace(spec, gpu_memory_bytes=0, gpu_model="")
     elif had_gpus and "gpus" not in changes and not wants_gpus(spec):
-        spec = replace(spec, gpus=1)  # any card will do now, which is not the same as none
-    elif spec.gpu_memory_bytes and 0 < spec.gpus < 1:  # of two ways to name a part, the new one counts
+        spec = replace(spec, gpus=1)  # Dropping the model or the memory means any card, not none.
+    elif spec.gpu_memory_bytes and 0 < spec.gpus < 1:  # A part is named by fraction or by memory: the changed one wins.
         spec = replace(spec, gpus=changes.get("gpus", 0), gpu_memory_bytes=changes.get("gpu_memory_bytes", 0))
     if spec.idle_gpu_s and "idle_gpu_s" not in changes and not any(map(wants_gpus, requests_of(spec))):
         spec = replace(spec, idle_gpu_s=0.0)
@@ -64,12 +68,15 @@ def _with_consistent_gpus(spec: JobSpec, changes: dict[str, Any], *, had_gpus: b
 
 
 def requests_of(spec: JobSpec) -> tuple[Alternative, ...]:
-    """Returns all that an attempt may be given: the first request, then its alternatives or steps of memory."""
+    """Returns all resource requests of a job: the first one, then its alternatives or its steps of memory."""
     return (first_request(spec), *further_requests(spec))
 
 
 def spec_of_attempt(spec: JobSpec, earlier_requests: tuple[Alternative, ...], number: int) -> JobSpec:
-    """Returns the specification with the resources of an attempt that has the request of this number."""
+    """Returns the job's specification with the resources of request `number`, which an attempt was given.
+
+    The requests from before changes of the job are numbered first, and the present ones follow them.
+    """
     if number < len(earlier_requests):
         return replace(spec, **asdict(earlier_requests[number]))
     return spec_as(spec, number - len(earlier_requests))

@@ -19,7 +19,7 @@ Line = tuple[int, str]
 class JobsFound(Struct, frozen=True):
     total: int
     offset: int
-    states: dict[str, int]  #: of all that match, whatever states were asked for
+    states: dict[str, int]  #: jobs by state, counted before the filter by state
     newest: int  #: the highest job id so far
     jobs: list[JobView]
     notes: list[str]  #: what the archive lacks
@@ -29,7 +29,7 @@ class JobsFound(Struct, frozen=True):
 class BulkAction(Struct, frozen=True, forbid_unknown_fields=True):
     action: Literal["cancel", "hold", "release", "suspend", "resume", "retry"]
     search: dict[str, str]  #: the query of a search
-    newest: int  #: from its answer: jobs that were submitted since are left alone
+    newest: int  #: from the search's response; jobs that were submitted since are left alone
     without: tuple[int, ...] = ()
     by: str = ""
 
@@ -63,7 +63,7 @@ class FailureGroup(Struct, frozen=True):
     message: str  #: of the first of them
     state: str
     count: int
-    hosts: dict[str, int]  #: those with the most
+    hosts: dict[str, int]  #: failed tasks by host, for the hosts with the most
     error: str  #: of the first: its traceback, or the end of its stderr
     examples: list[FailedTask]
 
@@ -183,7 +183,7 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     waiting: int
     reason: str  #: what holds the whole job, whatever the hosts have
     needs: str
-    asked: dict[str, str | int | float]  #: what can be tried otherwise, as it is in this answer
+    asked: dict[str, str | int | float]  #: the options that a what-if query can vary, with their values in this answer
     what_if: bool
     obstacles: list[Obstacle]
     ahead_total: int

@@ -77,7 +77,7 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
 
     @property
     def takes_some_files(self) -> bool:
-        """Whether it brings files although the other job need not have succeeded as a whole."""
+        """Whether the dependency brings files although the other job need not have succeeded as a whole."""
         return bool(self.files) and (self.each or self.task is not None or self.when != "ok")
 
 
@@ -93,12 +93,12 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
 
     @property
     def needs_pin(self) -> bool:
-        """Whether it is an address on the Hugging Face Hub that no client has looked up yet."""
+        """Whether the name is an address on the Hugging Face Hub that no client has resolved to a commit yet."""
         return self.hub is None and is_hub_address(self.name)
 
     @property
     def pattern(self) -> str:
-        """What selects its files in a repository of the hub; empty if it has all of them."""
+        """The glob that selects files in a repository of the hub; empty if the job takes all files."""
         return self.hub.pattern if self.hub else ""
 
     @property
@@ -354,6 +354,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     def __post_init__(self) -> None:
         if self.gpus.__class__ is float:
             force_setattr(self, "gpus", normal(self.gpus))
+        # `hosts` implies gangs of that size.
         if self.hosts and not self.gang:
             force_setattr(self, "gang", self.hosts)
 
@@ -383,7 +384,10 @@ def spec_level(spec: JobSpec) -> int:
 
 
 def _level_of_parts(spec: JobSpec) -> int:
-    """Returns the level that the values inside of options need. The newest are checked first."""
+    """Returns the feature level that nested values of a specification need, such as the fields of a `Dependency`.
+
+    The table of options knows only the level of each whole field. The newest capabilities are checked first.
+    """
     if spec.after and any(one.takes_some_files for one in spec.after):
         return Capability.TASK_FILES
     if spec.data and any(data.pattern or QUOTED_SLASH in data.name for data in hub_data(spec)):
@@ -429,7 +433,7 @@ def fixed_gpus(spec: JobSpec | Alternative) -> int | float:
 
 
 def shown_argv(spec: JobSpec) -> tuple[str, ...]:
-    """Returns the command as its user wrote it."""
+    """Returns the command as its user wrote it, without the shell wrapper that starts a script."""
     return spec.argv[len(SCRIPT_START) :] if spec.argv[: len(SCRIPT_START)] == SCRIPT_START else spec.argv
 
 
@@ -437,7 +441,7 @@ def has_staged_files(spec: JobSpec) -> bool:
     """Returns whether the scratch directory of each task is prepared for it, instead of being empty."""
     if spec.inputs is not None or spec.checkpoint or spec.data or takes_job_outputs(spec):
         return True
-    # Other calls of functions share their worker's copy of the source, so that they stay fast.
+    # Function calls without outputs share their worker's copy of the project's source, so that they stay fast.
     has_project_files = spec.project is not None and spec.project.source is not None
     return has_project_files and (spec.kind == "command" or bool(spec.outputs))
 
@@ -458,7 +462,7 @@ def checkpoint_dependency(spec: JobSpec) -> Dependency | None:
 
 
 def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
-    """Joins the dependencies on one job or task, which may be named only once.
+    """Merges the dependencies that name the same job or task, since a job may name each only once.
 
     An input implies that its job has to succeed, unless the user has stated another condition for that job.
     """
@@ -469,6 +473,10 @@ def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
 
 
 def _on_stated_condition(taken: Dependency, stated: dict[tuple[int, bool], Dependency]) -> Dependency:
+    """Returns the dependency `taken`, which brings files, with the condition that the user has stated for its job.
+
+    `stated` has the dependencies of `--after` and `--after-each`, by their job and their `each`.
+    """
     of_job, of_each_task = stated.get((taken.job, False)), stated.get((taken.job, True))
     if taken.task is not None:  # That a job is to fail says nothing about one of its tasks.
         return replace(taken, when="any") if of_job and of_job.when != "ok" else taken
@@ -477,6 +485,7 @@ def _on_stated_condition(taken: Dependency, stated: dict[tuple[int, bool], Depen
 
 
 def _with_checkpoint_joined(after: list[Dependency]) -> tuple[Dependency, ...]:
+    """Folds the dependency that brings a checkpoint into another dependency on the same job or task, if any."""
     for origin in (one for one in after if one.checkpoint and not one.files):
         for other in after:
             if (other.job, other.task) == (origin.job, origin.task) and not (other.each or other.checkpoint):
@@ -500,9 +509,10 @@ def first_request(spec: JobSpec) -> Alternative:
 
 
 def further_requests(spec: JobSpec) -> tuple[Alternative, ...]:
-    """Returns what an attempt may have instead of the job's first request; its `alternative` counts these from 1.
+    """Returns the resource requests that an attempt may get instead of the job's first one.
 
-    They are the job's alternatives, or else the steps of its range of memory. A job cannot have both.
+    They are the job's alternatives, or else the doubling steps of its range of memory. A job cannot have both. An
+    attempt's `alternative` counts them from 1.
     """
     steps = []
     memory_bytes = spec.memory_bytes

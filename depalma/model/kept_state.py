@@ -9,6 +9,6 @@ END_SPARE_S = 15.0
 
 
 def private_name(variables: dict[str, str]) -> str:
-    """Returns the name of the workers that only the job with these variables and its executor use; or nothing."""
+    """Returns the job's value of KEEP_STATE if its workers belong to one executor or one map; otherwise empty."""
     name = variables.get(KEEP_STATE, "")
     return name if name.startswith(PRIVATE) else ""

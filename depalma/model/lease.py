@@ -17,7 +17,7 @@ from depalma.model.jobs import JobSpec
 
 #: How far the rate of a clock may be off. A clock that NTP steers is off by at most 0.05 %.
 DRIFT = 0.05
-#: `heartbeat_s` that is not given is this part of the lease.
+#: Heartbeats in one lease, unless `heartbeat_s` is given.
 RENEWALS = 10
 #: While some tasks outlive the host's lease, the watchdog gives the monitor this long to kill the others.
 CONFIRM_WITHIN_S = 1.0
@@ -34,7 +34,11 @@ class SurvivalRule(Struct, frozen=True, array_like=True, gc=False):
     max_s: float
 
     def lease_s(self, survive_s: float, age_s: float, current_s: float) -> float:
-        """Returns the lease that an attempt should have; `survive_s` is its job's. A lease never shrinks."""
+        """Returns the lease for an attempt that has run for `age_s`, and has a lease of `current_s`. It never shrinks.
+
+        `survive_s` is the job's option. If that is negative, the lease grows with the attempt's age. It grows in steps,
+        because each change takes a log entry.
+        """
         if survive_s >= 0:
             return max(current_s, survive_s)
         if self.share * age_s <= current_s:
@@ -43,7 +47,7 @@ class SurvivalRule(Struct, frozen=True, array_like=True, gc=False):
 
 
 def outlives_agent(spec: JobSpec) -> bool:
-    """Returns whether the running tasks of a job wait for the next agent when theirs has ended."""
+    """Returns whether a job's running tasks keep running when their agent ends, for the next agent to adopt."""
     return spec.kind == "command" and spec.survive_s != 0
 
 
@@ -56,7 +60,10 @@ class LeaseTimes(Struct, frozen=True):
     move_s: float
 
     def problem(self, drift: float = DRIFT) -> str:
-        """Returns which order does not hold if clocks are off by `drift`; empty if all hold."""
+        """Returns why these timeouts are unsafe if the rates of clocks are off by `drift`; empty if they are safe.
+
+        An agent must have three tries to renew its lease, and must stop its tasks before a leader moves them.
+        """
         slow, fast = 1 - drift, 1 + drift
         if self.renew_s * 3 > self.stop_s:  # both by the agent's clock
             return f"an agent that asks every {self.renew_s:g} s has fewer than three tries in {self.stop_s:g} s"

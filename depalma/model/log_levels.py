@@ -10,13 +10,13 @@ _MOST_LOGGERS = 100
 
 
 def format_levels(levels: dict[str, int]) -> str:
-    """Returns the value of the variable. Loggers whose names cannot stand in it are left out."""
+    """Returns the value of DEPALMA_LOG_LEVELS. Loggers with a comma or an unprintable name are left out."""
     entries = [f"{name}={level:d}" for name, level in levels.items() if name.isprintable() and "," not in name]
     return ",".join(entries[:_MOST_LOGGERS])
 
 
 def parse_levels(text: str) -> dict[str, int]:
-    """Returns the levels by the names of their loggers. Errors: ValueError."""
+    """Parses a value of DEPALMA_LOG_LEVELS into levels by the names of their loggers. Errors: ValueError."""
     levels = {}
     for entry in filter(None, text.split(",")):
         name, _, level = entry.rpartition("=")

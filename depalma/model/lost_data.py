@@ -8,7 +8,7 @@ _NAMED_HOSTS = 5
 
 
 def where_it_may_be(absent_hosts: Sequence[str]) -> str:
-    """Returns the advice, given the hosts that may have the blob and are not connected."""
+    """Returns advice about a blob that no connected machine has. `absent_hosts` are those that may still have it."""
     if not absent_hosts:
         return "the data is lost: send or compute it again, or restore a snapshot that was saved with --blobs"
     names = ", ".join(absent_hosts[:_NAMED_HOSTS]) + (", …" if len(absent_hosts) > _NAMED_HOSTS else "")

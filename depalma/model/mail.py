@@ -22,18 +22,18 @@ TYPES = (
 
 
 def is_address(text: str) -> bool:
-    """Returns whether mail can go there; the domain may be left out."""
+    """Returns whether a text is a mail address. The domain may be left out."""
     return bool(re.fullmatch(r"[\w+'-]+(\.[\w+'-]+)*(@[\w-]+(\.[\w-]+)*)?", text, re.ASCII))
 
 
 def types_of(text: str) -> frozenset[str]:
-    """Returns the words of a list, with those that `all` stands for."""
+    """Parses a value of `--mail-type` into its words in lower case, and adds those that `all` stands for."""
     words = frozenset(ascii_lower(text).replace(",", " ").split())
     return words.union(_OF_ALL) if "all" in words else words
 
 
 def recipients_of(text: str) -> list[str]:
-    """Returns the addresses of a list. Errors: ValueError."""
+    """Parses a comma-separated list of mail addresses. Errors: ValueError."""
     found = [one.strip() for one in text.split(",")]
     if len(found) > MAX_RECIPIENTS or not all(len(one) < 255 and is_address(one) for one in found):
         raise ValueError(f"{text[:200]!r} given; allowed: up to {MAX_RECIPIENTS} addresses such as ann@example.org")

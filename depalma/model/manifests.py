@@ -46,7 +46,7 @@ class Chunk(NamedTuple):
 
 
 def chunk_hash(data: Bytes) -> bytes:
-    """Returns the name of a chunk."""
+    """Returns the BLAKE3 hash by which a manifest identifies a chunk."""
     return blake3(data).digest()
 
 
@@ -54,7 +54,7 @@ class Manifest:
     """The chunks of a blob, numbered from 0. They stay packed, since there may be millions."""
 
     def __init__(self, encoded: bytes, digest: str = "") -> None:
-        """Errors: BadBlob if the bytes are no manifest, or not that of `digest`."""
+        """Parses and validates an encoded manifest. Errors: BadBlob if it is malformed, or does not have `digest`."""
         self.encoded = encoded
         self.digest = blake3(encoded).hexdigest()[: -len(CHUNKED_SUFFIX)] + CHUNKED_SUFFIX
         if digest and digest != self.digest:
@@ -96,7 +96,7 @@ class Manifest:
         return map(self.__getitem__, range(len(self)))
 
     def offsets_of(self, hashes: Container[bytes]) -> dict[bytes, int]:
-        """Returns where those of the chunks with these hashes begin that the blob has."""
+        """Returns the offset in this blob of each chunk whose hash is among `hashes`."""
         entries = _ENTRY.iter_unpack(memoryview(self.encoded)[len(_MAGIC) :])
         return {name: offset for (name, _), offset in zip(entries, self._offsets, strict=False) if name in hashes}
 
@@ -105,7 +105,7 @@ class Manifest:
         return sum(self._offsets[number + 1] - self._offsets[number] for number in numbers)
 
     def covering(self, begin: int, end: int) -> range:
-        """Returns the chunks that hold the bytes from `begin` up to, but without, `end`."""
+        """Returns the numbers of the chunks that hold the bytes from `begin` up to, but without, `end`."""
         return range(bisect_right(self._offsets, begin) - 1, bisect_left(self._offsets, end))
 
     def batches(self, numbers: Iterable[int], most_bytes: int = BATCH_BYTES) -> Iterator[list[int]]:
@@ -123,7 +123,7 @@ class Manifest:
             yield batch
 
     def check_batch(self, numbers: list[int]) -> None:
-        """Errors: BadBlob unless these chunks exist and fit into one request."""
+        """Checks that these chunks exist and fit into one request. Errors: BadBlob."""
         if not all(0 <= number < len(self) for number in numbers):
             raise BadBlob(f"blob {self.digest[:12]} has only {len(self)} chunks, numbered from 0", code="bad_field")
         if len(numbers) > BATCH_CHUNKS or self.size_of(numbers) > BATCH_BYTES:
@@ -151,7 +151,7 @@ def format_numbers(numbers: Iterable[int]) -> str:
 
 
 def parse_numbers(text: str) -> list[int]:
-    """The inverse of `format_numbers`. Errors: BadBlob."""
+    """Parses the numbers of chunks in a URL, such as `0,1,5`. Errors: BadBlob."""
     if not _NUMBERS.fullmatch(text):
         raise BadBlob(f"numbers: {text[:40]!r} given; allowed: numbers of chunks, such as 0,1,5", code="bad_field")
     return [int(number) for number in text.split(",")]

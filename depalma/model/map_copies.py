@@ -11,7 +11,10 @@ from depalma.model.typed_commands import TypedCommand
 
 
 def drops_values(command: TypedCommand, earlier_argv: tuple[str, ...], argument: str) -> bool:
-    """Returns whether only the earlier command says where the values of a task go. Errors: TemplateError."""
+    """Returns whether the earlier command of a map has replacement strings, such as `{}`, and the new one has none.
+
+    `argument` is that of one task of the earlier map. Errors: TemplateError.
+    """
     if not any(map(REPLACEMENT.search, earlier_argv)):
         return False
     row, headings = row_in(earlier_argv, argument)[0], headings_of(earlier_argv, argument)
@@ -37,7 +40,11 @@ def plain_argv(command: TypedCommand) -> tuple[str, ...] | None:
 def mapped_again(
     command: TypedCommand, earlier_argv: tuple[str, ...], arguments: Sequence[str], indices: Sequence[int]
 ) -> tuple[tuple[str, ...], list[str]]:
-    """Returns the new `argv` and arguments for the tasks with these indices. Errors: TemplateError."""
+    """Returns the `argv` and the tasks' arguments with which a new command runs on the rows of an earlier map.
+
+    The rows are recovered from the earlier `arguments`, which belong to the tasks with these `indices`. Errors:
+    TemplateError.
+    """
     stored = [row_in(earlier_argv, argument) for argument in arguments]
     rows = [row for row, _ in stored]
     widest = arguments[rows.index(max(rows, key=len))]
@@ -57,12 +64,14 @@ def headings_of(argv: tuple[str, ...], argument: str) -> Sequence[str]:
 def _template(
     command: TypedCommand, rows: Sequence[Row], headings: Sequence[str] = (), *, literal_braces: bool = False
 ) -> Template:
+    """Returns the template of a typed command for these rows, which may differ in their numbers of columns."""
     widths = min(map(len, rows)), max(map(len, rows))
     words, is_word = _words(command, headings), not isinstance(command, str)
     return Template(words, *widths, literal_braces=literal_braces, is_word=is_word, headings=headings)
 
 
 def _words(command: TypedCommand, headings: Sequence[str]) -> list[str]:
+    """Returns a command's words without a script's wrapper, and with positions (`{2}`) for column names (`{lr}`)."""
     words = (command,) if isinstance(command, str) else command[len(_starter(command)) :]
     # The earlier command is shown with positions, so `{2}` stays one even beside a column that is named `2`.
     names = ["" if REPLACEMENT.fullmatch(f"{{{heading}}}") else heading for heading in headings]
@@ -70,4 +79,5 @@ def _words(command: TypedCommand, headings: Sequence[str]) -> list[str]:
 
 
 def _starter(command: TypedCommand) -> tuple[str, ...]:
+    """Returns the shell wrapper with which a script's command begins; empty for any other command."""
     return SCRIPT_START if command[: len(SCRIPT_START)] == SCRIPT_START else ()

@@ -1,8 +1,13 @@
 """The command of `map` and its replacement strings: `{}`, `{.}`, `{2/}`, `{#}`. [pure]
 
-A host knows one argument a task, and puts it in for `{}`. Where that is not enough, the argument is a list of quoted
-assignments (`_1=a.txt _1_noext=a`), and the command a shell line with these variables. No value is ever pasted into a
-shell line, so none can break out of its quotes.
+The command may be a shell line, and the values may be file names with any characters. A value that was pasted into the
+line could break out of its quotes and run as code. Besides, an agent knows only one argument for each task, which it
+puts in place of `{}`, while a map may have several columns and derived values such as `{.}`.
+
+So no value is ever pasted into a line that runs. Each replacement string becomes a reference to a shell variable,
+quoted as its place needs; `_ShellText` tracks which quotes are open there. A single value reaches the shell as `$1`.
+Where that is not enough, the task's argument is a list of quoted assignments (`_1=a.txt _1_noext=a`), which the line
+evaluates first. Agents of all releases can run that.
 """
 
 from __future__ import annotations
@@ -43,6 +48,7 @@ def _without_extension(value: str) -> str:
 
 
 def _directory(value: str) -> str:
+    """Returns the value for `{//}`: the directory of a path, or `.` if it names none."""
     return posixpath.dirname(value.rstrip("/")).rstrip("/") or ("/" if value.startswith("/") else ".")
 
 
@@ -69,9 +75,10 @@ class Template:
         is_word: bool = False,
         headings: Sequence[str] = (),
     ) -> None:
-        """`is_word`: the first word is a file or an argument, and no shell line even if it looks like one.
+        """Parses the command, and appends `{}` if it has no replacement string.
 
-        `headings` name the columns. They travel in each argument, which agents of all releases accept.
+        With `is_word`, the first word is a file or an argument, and no shell line even if it looks like one. `headings`
+        name the columns. They travel in each argument, which agents of all releases accept.
         """
         self._headings = dict(enumerate(headings, 1))
         self._fewest, self._most = fewest, most
@@ -108,7 +115,10 @@ class Template:
         return [shell, "-c", line, "sh", "{}"]
 
     def argument(self, row: Row, number: int) -> str:
-        """Returns the argument of the task for a row; `number` counts rows from 1."""
+        """Returns the argument of the task for a row: its only value, or else shell assignments such as `_1=a _2=b`.
+
+        `number` is the value of `{#}`, and counts rows from 1.
+        """
         if self.is_plain:
             return row[0]
         variables = {}
@@ -121,9 +131,10 @@ class Template:
         return " ".join(f"{name}={shlex.quote(value)}" for name, value in variables.items())
 
     def shown(self, row: Row, number: int) -> str:
-        """Returns a shell line that does what the task does."""
+        """Returns a shell line for display that does what the task of a row does, with the values written out."""
 
         def quoted(match: re.Match[str], quote: str) -> str:
+            """Returns the values of a replacement string, escaped for the quote that is open at its place."""
             if match[0] == "{%}":
                 return self._reference(match, quote)
             values = _values(match, row, number).values()
@@ -136,32 +147,35 @@ class Template:
         return self._line(quoted)
 
     def _replacements(self, word: str) -> list[re.Match[str]]:
+        """Returns the replacement strings in a word. Errors: TemplateError if one names a column that no row has."""
         found = []
         for match in REPLACEMENT.finditer(word):
             if self._literal_braces and match[0] != "{}":
                 continue
             if abs(int(match["position"] or 0)) <= self._most:
                 found.append(match)
-            elif not word.endswith(("]", ")", r"\d", r"\w", r"\s"), 0, match.start()):  # else a count: [0-9]{4}
+            elif not word.endswith(("]", ")", r"\d", r"\w", r"\s"), 0, match.start()):  # else a regex: [0-9]{4}
                 raise TemplateError(
                     f"{match[0]}: the input has only {counted(self._most, 'column')}; see --colsep ({_AS_THEY_ARE})"
                 )
         return found
 
     def _reference(self, match: re.Match[str], quote: str) -> str:
-        """Returns the variables for a replacement string, quoted as their place needs."""
+        """Returns the shell variables for a replacement string, quoted for the `quote` that is open at its place."""
         if match[0] == "{%}":
             names = [_SLOT]
         else:
             names = ["1"] if self.is_plain else list(_values(match, ("",) * self._most, 0))
         references = ["$1" if name == "1" else f"${{{name}}}" for name in names]
         if quote:
+            # Single quotes expand nothing, so they are closed before the variables and opened again after them.
             return f'\'"{" ".join(references)}"{quote}' if quote.endswith("'") else " ".join(references)
         if self._fewest < self._most and match[0] != "{%}":  # a column that a row lacks is no word, not an empty one
             return " ".join(f'${{{name}+"${name}"}}' for name in names)
         return " ".join(f'"{reference}"' for reference in references)
 
     def _line(self, replace: Callable[[re.Match[str], str], str]) -> str:
+        """Returns the command as a shell line, with `replace(match, open_quote)` for each replacement string."""
         lines = []
         for word in self._words:
             literal = _ShellText() if self._is_shell_line else _PlainWord()
@@ -175,6 +189,7 @@ class Template:
 
 
 def _ends_in_document(line: str) -> bool:
+    """Returns whether a word that is appended to a shell line would fall into a here-document."""
     shell = _ShellText()
     shell.before_value(f"{line} ")
     return shell.is_in_document
@@ -194,7 +209,10 @@ def _has_other_arguments(line: str, position: int) -> bool:
 
 
 def original_line(line: str, *, has_one_column: bool) -> str:
-    """Returns the shell line of a map with replacement strings in place of its variables; empty if that is unsure."""
+    """Recovers the line that the user typed for a map, by turning its variables back into replacement strings.
+
+    The result is checked by translating it again, and is empty unless that gives exactly `line`.
+    """
     reference = rf"{VARIABLE}|\$\{{{re.escape(_SLOT)}\}}" if line.startswith(ASSIGN) else r"\$1"
     forms = {"": f'"(?:{reference})"|{reference}', '"': reference, "'": f"'\"(?:{reference})\"'"}
     rest, text, shell = line.removeprefix(ASSIGN), "", _ShellText()
@@ -215,7 +233,10 @@ def original_line(line: str, *, has_one_column: bool) -> str:
 
 
 def _line_like(earlier: str, text: str) -> str:
-    """Returns the shell line for a text, with the columns of an earlier line. Errors: TemplateError."""
+    """Translates a typed line into the shell line of a map that has the same columns as the `earlier` shell line.
+
+    Errors: TemplateError.
+    """
     columns = _columns(earlier)
     # The blank makes a shell line even of a single word.
     template = Template([f" {text}"], 0 if '+"$_' in earlier else columns, columns)
@@ -230,6 +251,10 @@ def _columns(line: str) -> int:
 
 
 def _replacement_for(reference: str, *, is_numbered: bool) -> str:
+    """Returns the replacement string that a variable stands for: `{2.}` for `${_2_noext}`.
+
+    Without `is_numbered`, a column that counts from the start is not named, as in `{.}`.
+    """
     match = re.search(VARIABLE, reference)
     if match is None:
         return "{%}" if _SLOT in reference else "{}"
@@ -251,7 +276,7 @@ def with_positions(text: str, headings: Sequence[str]) -> str:
 
 
 def filled(text: str, row: Row, number: int) -> str:
-    """Returns a text that is no command with its replacement strings replaced."""
+    """Returns a text with a row's values in place of its replacement strings, unquoted. It is not for commands."""
     return REPLACEMENT.sub(lambda match: " ".join(_values(match, row, number).values()), text)
 
 
@@ -274,6 +299,7 @@ class _PlainWord:
     quote = ""
 
     def before_value(self, text: str) -> str:
+        """Returns literal text, quoted so that the shell leaves it as it is."""
         return shlex.quote(text) if text else ""
 
 
@@ -312,6 +338,11 @@ class _ShellText:
         return {"'": "'", "$'": "$'", '"': '"', "((": '"', _DOCUMENT: '"'}.get(self._open[-1], "")
 
     def before_value(self, text: str) -> str:
+        """Scans the next literal piece of a shell line, and tracks its quotes, comments and here-documents.
+
+        Afterwards `quote` says how a value that follows the piece has to be quoted. Returns the piece. A final
+        backslash or dollar sign is escaped or dropped, because it would act on the variable that is inserted next.
+        """
         position, is_at_start, self._is_at_start = 0, self._is_at_start, False
         while position < len(text):
             sign, inner = text[position], self._open[-1]
@@ -355,6 +386,7 @@ class _ShellText:
         return text
 
     def _may_begin_document(self, text: str, position: int) -> bool:
+        """Returns whether the `<<` at `position` announces a here-document, and is neither quoted nor a bit shift."""
         is_bit_shift = text.rfind("((", 0, position) > text.rfind(")", 0, position)
         return self._open[-1] in _CODE and not is_bit_shift
 

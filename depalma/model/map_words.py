@@ -1,7 +1,8 @@
-"""Gives back the words of a map's task that has only been made a shell line to fill in its values. [pure]
+"""Recovers the words of a map's task whose command was made a shell line only to fill in its values. [pure]
 
 `map fit {1} {2}` travels as `sh -c 'eval "$1"; exec fit "${_1}" "${_2}"'` (map_template.py). The entry point of an
-image has to get `fit 1 2`, though. Only the quoting that `Template` writes is read here; any other line stays one.
+image has to get `fit 1 2`, though. Only the quoting that `Template` writes is parsed here; any other line is left to
+the shell.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ _PIECE = re.compile(
 
 
 def words_of_task(argv: Sequence[str], slot: str) -> Sequence[str]:
-    """Returns what the shell would execute, given a command with its task's argument. Other commands stay the same."""
+    """Returns the words that the shell wrapper of a map's task would execute; any other command as it is.
+
+    `argv` already has the task's argument. `slot` is the value of `{%}`.
+    """
     match argv:
         case ["/bin/sh", "-c", line, "sh", argument] if line.startswith(_START):
             assignments = _split(argument, {})
@@ -39,7 +43,7 @@ def words_of_task(argv: Sequence[str], slot: str) -> Sequence[str]:
 
 
 def _split(text: str, values: Mapping[str, str]) -> list[str] | None:
-    """Returns the words of a text; None if that needs a real shell."""
+    """Splits a text that `Template` has quoted into words, and expands `values`; None if that needs a real shell."""
     words: list[list[str]] = [[]]
     for piece in _PIECE.finditer(text):
         kind = piece.lastgroup or "other"

@@ -21,7 +21,10 @@ _ADD_COMMANDS = {
 
 
 def member_advice(members: Sequence[str], *, in_python: bool) -> str:
-    """Returns such a sentence as `advice` does, for a module that these directories of a workspace have."""
+    """Returns how to add a missing module that these members of the user's workspace provide.
+
+    The sentence has no capital and no full stop. With `in_python`, it names keywords of the client instead of flags.
+    """
     if in_python:
         add = f"pass packages={json.dumps(list(members), ensure_ascii=False)}"
     else:
@@ -30,7 +33,11 @@ def member_advice(members: Sequence[str], *, in_python: bool) -> str:
 
 
 def advice(requirement: str, project: Mapping[str, Any] | None, *, in_python: bool) -> str:
-    """Returns a sentence without its capital and full stop. `project` is the JSON of the job's `Project`."""
+    """Returns how to give a job the missing package `requirement`, depending on where its packages come from.
+
+    The sentence has no capital and no full stop. `project` is the JSON of the job's `Project`. With `in_python`, the
+    sentence names keywords of the client instead of flags.
+    """
     package = requirement.partition("==")[0]
     add = f'pass packages=["{requirement}"]' if in_python else f"submit with --with {shlex.quote(requirement)}"
     if project is None:

@@ -27,12 +27,12 @@ def normalised(name: str) -> str:
 
 
 def spellings(name: str) -> tuple[str, ...]:
-    """Returns the forms under which a name may be stored: earlier releases kept it as it came."""
+    """Returns the Unicode forms under which a name may be stored, since release 0.1 did not normalise names."""
     return tuple(dict.fromkeys((normalised(name), unicodedata.normalize("NFD", name), name)))
 
 
 def with_normalised_names(value: T) -> T:
-    """Returns a struct with its names normalised; itself if they are."""
+    """Returns a struct whose fields with names are in Unicode NFC; the same object if nothing has to change."""
     if not isinstance(value, Struct):
         return value
     changes = {}
@@ -49,6 +49,7 @@ def _fields_with_names(fields: tuple[str, ...]) -> frozenset[str]:
 
 
 def _normalised(value: Any) -> Any:
+    """Normalises all texts in a value, through lists, dictionaries and the name fields of structs."""
     if isinstance(value, str):
         return normalised(value)
     if isinstance(value, tuple | list):

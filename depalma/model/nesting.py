@@ -40,7 +40,7 @@ def own_attempt(environ: Mapping[str, str]) -> list[str]:
 
 
 def parent_variables(environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variables for a job that a process with this environment submits; none unless it is of a task."""
+    """Returns the variable that marks a job as submitted by the task with this environment; none outside of a task."""
     if AGENT_SOCKET not in environ:
         return {}
     return {PARENT: ".".join([*own_attempt(environ), environ.get("DEPALMA_FENCE", "")])}

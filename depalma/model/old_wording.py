@@ -26,7 +26,7 @@ _NOT_READY = ("its environment has to be installed again", "the code at index ")
 
 
 def fault_in_words(report: Report) -> Fault | None:
-    """Returns the fault that an older agent means by its report."""
+    """Derives the fault from the error text of a report, for agents before 0.5, which send no `Report.fault`."""
     error = report.error
     if report.outcome == "returned":
         return _fault_of_return(error)
@@ -45,6 +45,7 @@ def fault_in_words(report: Report) -> Fault | None:
 
 
 def _fault_of_return(error: str) -> Fault | None:
+    """Derives the fault from the error text of an attempt that an older agent has returned without starting it."""
     if error.startswith(BLOB_IS_LOST):
         return Fault(faults.MISSING_BLOB, error.removeprefix(BLOB_IS_LOST))
     if not _NEED.match(error):

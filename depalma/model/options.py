@@ -42,7 +42,7 @@ class Option(NamedTuple):
 
     @property
     def flags(self) -> list[str]:
-        """Its names on the command line."""
+        """The option's names on the command line, such as `-j` and `--max-running`."""
         return [word for word in self.usage.split() if word.startswith("-")]
 
     def is_used_by(self, spec: object) -> bool:

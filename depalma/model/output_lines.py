@@ -23,7 +23,11 @@ class _Line(NamedTuple):
 
 
 def last_lines(data: bytes, *, cut: bool) -> bytes:
-    """Returns the end of a piece. `cut`: it may begin within a line, which is left out unless it is the only one."""
+    """Returns at most the last MAX_LINES lines of a piece of output.
+
+    With `cut`, the piece may begin within a line. That line is dropped, unless it is the only one; then only the
+    remains of a UTF-8 character are.
+    """
     if cut:
         data = data.partition(b"\n")[2] or (data[:3].lstrip(_CONTINUATION) + data[3:]) or data
     parts = data.rsplit(b"\n", MAX_LINES)
@@ -31,7 +35,11 @@ def last_lines(data: bytes, *, cut: bool) -> bytes:
 
 
 def first_lines(data: bytes, *, cut: bool) -> bytes:
-    """Returns the start of a piece. `cut`: it may end within a line, which is left out unless it is the only one."""
+    """Returns at most the first MAX_LINES lines of a piece of output.
+
+    With `cut`, the piece may end within a line. That line is dropped, unless it is the only one; then only its last
+    UTF-8 character is, which may be incomplete.
+    """
     if cut:
         data = data[: data.rfind(b"\n") + 1] or (data[:-3] + data[-3:].rstrip(_CONTINUATION))[:-1] or data
     parts = data.split(b"\n", MAX_LINES)
@@ -67,8 +75,11 @@ def numbered_by_stream(data: bytes, offset: int, runs: Iterable[int]) -> tuple[l
 
 
 def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[list[tuple[int, str]], int]:
-    """Returns the lines of a piece that have the text, and the offset of the next piece. Unless it is the `last` one,
-    a piece must be longer than the text. A line that is longer than a piece counts as several."""
+    """Returns the lines of a piece of output that contain a text, and the offset at which the next piece must begin.
+
+    `data` begins at `offset`. Unless the piece is the `last` one, it must be longer than the text, and its unfinished
+    last line is left to the next piece. A line that is longer than a piece counts as several.
+    """
     text, case, most = wanted
     end = len(data) if last else data.rfind(b"\n") + 1
     following = end if end or last else max(1, len(data) - len(text) + 1)
@@ -79,7 +90,8 @@ def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[lis
     folded, text = data, text if case else text.lower()
     capitals = b"" if case else bytes(letter for letter in set(text.upper()).difference(text) if letter in data)
     if capitals:
-        # Folding takes longer than all else. The parts of the text without these letters are found without it.
+        # Case folding is the slowest step. The longest part of the text that lacks these letters must occur as it is,
+        # so a piece without that part is ruled out first.
         parts = text.translate(bytes.maketrans(capitals.lower(), b"\n" * len(capitals))).split(b"\n")
         if max(parts, key=len) not in data:
             return hits, offset + following
@@ -97,5 +109,8 @@ def search(data: bytes, offset: int, wanted: Search, *, last: bool) -> tuple[lis
 
 
 def _may_have(data: bytes, text: bytes) -> bool:
-    """Looking for one byte is many times faster than folding the case, and rules out most pieces of uniform output."""
+    """Returns False if `data` lacks one of the bytes of `text` in both cases, and so cannot contain the text.
+
+    Looking for one byte is many times faster than folding the case, and rules out most pieces of uniform output.
+    """
     return all(lower in data or upper in data for lower, upper in set(zip(text.lower(), text.upper(), strict=True)))

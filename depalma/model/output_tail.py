@@ -13,7 +13,7 @@ from msgspec import Struct
 TAIL_BYTES = 64 * 1024
 #: Up to this size, both streams of an attempt together are kept in the log and the state.
 INLINE_TAIL_BYTES = 256
-#: Longest reason why there is none.
+#: Longest reason why a tail was not kept.
 _MAX_REASON = 300
 
 
@@ -28,7 +28,7 @@ class OutputTail(Struct, frozen=True, array_like=True, omit_defaults=True, gc=Fa
 
     @property
     def is_due(self) -> bool:
-        """Returns whether it is still to be uploaded."""
+        """Whether the agent has yet to upload the tail."""
         return not (self.inline or self.digest or self.lost)
 
 
@@ -49,7 +49,10 @@ class AttemptTail(Struct, frozen=True, array_like=True, gc=False):
         return data, size_bytes - len(data)
 
     def shows_damage(self, stream: str, piece: bytes, offset: int, size_bytes: int) -> bool:
-        """Returns whether another copy of a stream, which has this size and this piece, is short or was zeroed."""
+        """Returns whether this tail shows another copy of a stream to be truncated, or overwritten with zeros.
+
+        That copy has `size_bytes` in all, and `piece` at `offset`.
+        """
         data, begin = self.of(stream)
         if size_bytes != begin + len(data):
             return size_bytes < begin + len(data)
@@ -62,12 +65,11 @@ _decode = msgspec.msgpack.Decoder(AttemptTail).decode
 
 
 def pack(tail: AttemptTail) -> bytes:
-    """Returns the bytes of a tail."""
     return _encode(tail)
 
 
 def unpack(data: bytes) -> AttemptTail:
-    """Returns the tail. Errors: ValueError if that is none."""
+    """Decodes and validates a tail. Errors: ValueError if the bytes are damaged."""
     try:
         tail = _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -40,7 +40,7 @@ class OwnerPolicy(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
     @property
     def watches(self) -> bool:
-        """Returns whether the machine must be observed."""
+        """Whether the policy has any condition, so that the agent must monitor the machine."""
         return bool(self.idle_s or self.cpu_percent or self.gpu_percent or self.hours)
 
 
@@ -52,12 +52,12 @@ class HostPause(Struct, frozen=True):
     by: str = ""
 
     def is_over(self, wall: float) -> bool:
-        """Returns whether it has ended by itself."""
+        """Returns whether the pause has expired at the wall-clock time `wall`."""
         return self.until is not None and wall >= self.until
 
     @property
     def words(self) -> str:
-        """Returns it in words."""
+        """The pause for messages: `paused`, or `paused by NAME`."""
         return f"paused{' by ' + self.by if self.by else ''}"
 
 
@@ -81,10 +81,12 @@ def changed(policy: OwnerPolicy, changes: Mapping[str, object]) -> OwnerPolicy:
 
 
 def _plain(value: object) -> object:
+    """Converts an integer to a float, which is the type of the policy's numbers. Booleans stay as they are."""
     return float(value) if isinstance(value, int) and not isinstance(value, bool) else value
 
 
 def _check_type(field: str, value: object) -> None:
+    """Raises BadOwnerPolicy unless the policy has this field, and the value has the field's type."""
     if field not in OwnerPolicy.__struct_fields__:
         raise BadOwnerPolicy("owner", field, ", ".join(OwnerPolicy.__struct_fields__))
     number = isinstance(value, int | float) and not isinstance(value, bool)
@@ -156,7 +158,7 @@ def _days(word: str) -> list[int] | None:
 
 
 def _times(word: str, part: str) -> tuple[int, int]:
-    """Returns begin and length of `18:00-08:00`: what ends before it begins ends on the next day."""
+    """Returns the start and the length of a window such as `18:00-08:00`, in minutes. It may run past midnight."""
     match = _TIMES.fullmatch(word)
     if match is None:
         raise BadOwnerPolicy("owner.hours", part.strip(), _HOURS_RULE)
@@ -168,9 +170,9 @@ def _times(word: str, part: str) -> tuple[int, int]:
 
 
 def is_open(hours: str, weekday: int, minute: int) -> bool:
-    """Returns whether the hours allow work on a weekday (Monday is 0) at a minute of the day, as the clock there shows.
+    """Returns whether an owner's `hours` allow work on a weekday (Monday is 0) at a minute of the local day.
 
-    When clocks are changed it is what they show that counts: an hour that is skipped is no part of a window, one that
+    Wall-clock time counts when the clocks change: an hour that is skipped is no part of a window, and an hour that
     comes twice is in it twice. Errors: BadOwnerPolicy.
     """
     now = weekday * _DAY_MINUTES + minute
@@ -192,6 +194,7 @@ def described(policy: OwnerPolicy) -> str:
 
 
 def _time(seconds: float) -> str:
+    """Formats a duration in the largest of hours, minutes and seconds that divides it evenly."""
     for unit_s, unit in ((3600, "h"), (60, "min")):
         if seconds >= unit_s and seconds % unit_s == 0:
             return f"{seconds / unit_s:g} {unit}"

@@ -20,7 +20,11 @@ _INLINE_METADATA = re.compile(rb"(?m)^# /// script\r?\n(?:#(?! ///).*\n)*")
 
 
 def decides_packages(path: str, built: Collection[str]) -> bool:
-    """`built` has the import names of the packages that were sent as files."""
+    """Returns whether editing this file of a project may change its installed packages.
+
+    That holds for locks and lists of requirements, and for the sources of the packages in `built`, which has the import
+    names of the packages that were sent as files.
+    """
     if _DEPENDENCY_FILE.search(path):
         return True
     if not built or path.startswith(f"{OWN_PACKAGES}/"):

@@ -1,8 +1,12 @@
 """The claims of a job on paths of its scratch directory, and what it means when two of them overlap. [pure]
 
-The API refuses what the specification alone shows to be impossible. The names inside archives are known only to the
-agent, which applies the other rules (agent/scratch/scratch_layout.py). docs/files.md has the table for users.
+The project snapshot, inputs, data sets, the checkpoint, outputs and the files for stdout and stderr all share one
+directory, and any two of them may overlap. Without a rule, files are lost in silence: a data set inside the checkpoint
+directory vanishes when the task resumes, or a step of a pipeline takes the previous step's checkpoint for its own. So
+one table, `RULES`, gives each pair of kinds a meaning in each position, or refuses the pair.
 
+The API refuses what the specification alone shows to be impossible. The names inside archives are known only to the
+agent, which applies the other rules (agent/scratch/scratch_layout.py). docs/reference/files.md has the table for users.
 The state machine must not use this module: a changed rule would change how stored logs are replayed.
 """
 
@@ -129,7 +133,7 @@ def position_of(path: str, other: str) -> Position | None:
 
 
 def meaning_of(claim: Claim, other: Claim) -> Meaning | None:
-    """Returns the meaning of two claims, in either order; None if they do not overlap."""
+    """Returns what `RULES` says about two claims, which may be given in either order; None if they do not overlap."""
     position = position_of(claim.path, other.path)
     if position is None:
         return None
@@ -206,7 +210,7 @@ def linked_in_checkpoint(spec: JobSpec) -> frozenset[str]:
 
 
 def claims_problem(spec: JobSpec) -> str:
-    """Returns why the claims of an otherwise valid specification are refused; empty if they all have a meaning."""
+    """Returns why a valid specification is refused because two of its paths overlap; empty if no rule refuses it."""
     if not (spec.data or spec.checkpoint):  # Every refusal involves one of these, and most calls have neither.
         return ""
     # A job may have over a thousand claims, so each is compared only with one claim of each kind at or above its path.

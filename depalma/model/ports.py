@@ -31,7 +31,7 @@ def port_number(text: str) -> int | None:
 
 
 def unmet_rule(names: Sequence[str], argv: Sequence[str]) -> str:
-    """Returns what is allowed, if a job with this command cannot have these ports; otherwise nothing."""
+    """Checks the names of a job's ports against its command. Returns the rule that they break; empty if none."""
     if not names:
         return ""
     if len(names) > MAX_PORTS:

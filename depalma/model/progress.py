@@ -75,7 +75,7 @@ class AttemptCurves(Struct, array_like=True, gc=False):
         return [Reading(*point, *position) for point, position in zip(points, positions, strict=False)]
 
     def extend(self, name: str, added: list[Reading]) -> None:
-        """Appends to a curve, and thins the curve if it has become too long."""
+        """Appends readings to the curve `name`, and downsamples the curve if it has become too long."""
         readings = thinned(self.readings(name) + added)
         self.curves[name] = [(reading.seconds, reading.value) for reading in readings]
         self.positions[name] = [(reading.step, reading.progress) for reading in readings]
@@ -158,9 +158,10 @@ class JobCurves(Struct, frozen=True):
 
 
 def thinned(points: list[_AnyPoint], most: int = MAX_POINTS) -> list[_AnyPoint]:
-    """Returns at most so many points of a curve: both ends, and the lowest and highest point of equal spans of time.
+    """Downsamples a curve to at most `most` points.
 
-    So a spike stays visible however often a growing curve is thinned.
+    It keeps both ends, and the lowest and the highest point in each of equal spans of time. So a spike stays visible
+    however often a growing curve is thinned.
     """
     if len(points) <= most:
         return points

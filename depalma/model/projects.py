@@ -1,4 +1,4 @@
-"""What a job brings of its user's project: a snapshot of the source, and a locked environment. [pure]
+"""What a job brings of its user's project: a project snapshot, and a locked environment. [pure]
 
 The two are separate, so that editing code never builds anything. Both are made once, at submission
 (`client/project/`); hosts only install what they are given.
@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-#: The directory in a snapshot for what the project's own packages need: `bin`, `metadata`, and `source` from elsewhere.
+#: The directory in a project snapshot for what the project's own packages need: `bin`, `metadata`, and `source` from
+#: elsewhere.
 OWN_PACKAGES = ".depalma-packages"
-#: In a snapshot, a JSON list of the files that builds have added to it.
+#: In a project snapshot, a JSON list of the files that builds have added to it.
 PRODUCTS_LIST = f"{OWN_PACKAGES}/products.json"
 #: The lock in the fetched code of a job. It comes before every other source of packages.
 FETCHED_LOCK = "pylock.depalma.toml"

@@ -87,7 +87,7 @@ class AskLeases(Frame, frozen=True, tag="ask_leases"):
 
 
 class WorkersEnded(Frame, frozen=True, tag="workers_ended"):
-    """Answers EndWorkers, once no process of these is left."""
+    """Answers EndWorkers, once no process of these workers is left."""
 
     workers: tuple[AttemptRef, ...]
 
@@ -138,7 +138,7 @@ class Installed(Frame, frozen=True, tag="installed"):
 
 
 class PrivateWorkersEnded(Frame, frozen=True, tag="private_workers_ended"):
-    """Answers EndPrivateWorkers, with why each of them that has not exited in order has ended."""
+    """Answers EndPrivateWorkers, with the cause for each worker that has not exited cleanly."""
 
     request: int
     problems: tuple[str, ...]
@@ -179,7 +179,7 @@ class OwnerReport(Frame, frozen=True, tag="owner"):
 
     reason: str = ""
     step: str = ""  #: lowered, suspended, warned, requeued; the last one that was taken
-    suspended: bool = False  #: what was not told to end stands still
+    suspended: bool = False  #: the tasks that were not told to end are suspended
 
 
 class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
@@ -222,7 +222,10 @@ class CardList(Frame, frozen=True, tag="cards"):
 
 
 class InstallationFailed(Frame, frozen=True, tag="installation_failed"):
-    """Comes before the list that lacks this environment. The last line of `error` is its summary."""
+    """An installation has failed. The last line of `error` is its summary.
+
+    It is sent before the `EnvironmentList` that lacks this environment.
+    """
 
     key: str
     kind: FailureKind
@@ -289,7 +292,7 @@ class Welcome(Frame, frozen=True, tag="welcome"):
 
 
 class MastersChanged(Frame, frozen=True, tag="masters"):
-    """Other masters than the welcome named: base URLs of all."""
+    """The masters have changed since the `Welcome`. It has the base URLs of all of them."""
 
     masters: tuple[str, ...]
 
@@ -416,7 +419,7 @@ class RendezvousStep(Frame, frozen=True, tag="rendezvous_step"):
 
 
 class AskMember(Frame, frozen=True, tag="ask_member"):
-    """How a member of a job over several hosts fares."""
+    """Asks for the state of one member of a job over several hosts."""
 
     request: int
     attempt: AttemptRef
@@ -469,7 +472,7 @@ class Waiting(Frame, frozen=True, tag="waiting"):
 
 
 class ReportsCommitted(Frame, frozen=True, tag="committed"):
-    """A majority has these on disk (or they were stale): the agent may forget them."""
+    """The reports of these attempts are committed, or were stale, so the agent may stop resending them."""
 
     tasks: tuple[AttemptRef, ...]
 
@@ -645,7 +648,7 @@ class StreamClosed(Frame, frozen=True, tag="stream_closed"):
     is_revoked: bool
 
 
-#: What answers a question, and what is one.
+#: The agent's answers to the leader's questions, which a `request` number matches to them.
 Answer = (
     Processes
     | MemberState
@@ -698,12 +701,14 @@ _to_agent: msgspec.msgpack.Decoder[ToAgent] = msgspec.msgpack.Decoder(ToAgent)
 
 
 def encode(frame: FromAgent | ToAgent) -> bytes:
-    """Returns the frame's bytes."""
     return _encoder.encode(frame)
 
 
 def decode_from_agent(data: bytes) -> FromAgent:
-    """Errors: msgspec.ValidationError, msgspec.DecodeError; never another, whatever the bytes are."""
+    """Decodes a frame that an agent has sent.
+
+    Errors: msgspec.ValidationError, msgspec.DecodeError; never another, whatever the bytes are.
+    """
     try:
         return _from_agent.decode(data)
     except (UnicodeDecodeError, RecursionError) as error:
@@ -711,5 +716,5 @@ def decode_from_agent(data: bytes) -> FromAgent:
 
 
 def decode_to_agent(data: bytes) -> ToAgent:
-    """Errors: msgspec.ValidationError, msgspec.DecodeError."""
+    """Decodes a frame that the leader has sent. Errors: msgspec.ValidationError, msgspec.DecodeError."""
     return _to_agent.decode(data)

@@ -25,7 +25,7 @@ _NEXT_UNIT = {604_800.0: "d", 86_400.0: "h", 3600.0: "m"}
 
 
 class Ambiguous(ValueError):
-    """A text that has two readings; the message gives both, in forms that have one."""
+    """A text can be read in two ways. The message offers an unambiguous spelling of each."""
 
     def __init__(self, text: str, one: str, other: str) -> None:
         super().__init__(f"{text!r} is ambiguous: write {one} or {other}")
@@ -38,6 +38,7 @@ def parse_size(text: str) -> int:
         raise _refusal(text, "a size (such as 500M or 1.5G)")
     number, prefix = match.groups()
     factor = 1024 << 10 * "kmgtp".index(prefix) if prefix else 1
+    # In `1.500`, the point may separate thousands.
     if factor == 1 and re.fullmatch(r"[1-9][0-9]{0,2}\.[0-9]{3}", number):
         raise Ambiguous(text, number.replace(".", ""), f"{float(number):g} with a unit")
     return int(float(number) * factor)
@@ -76,17 +77,19 @@ def parse_duration(text: str, *, unit_s: float = 1.0) -> float:
 
 
 def _seconds(text: str, unit_s: float) -> float | None:
+    """Returns the seconds of a duration in any of its notations; None if the text is none. Errors: Ambiguous."""
     if re.fullmatch(_NUMBER, text):
         return float(text) * unit_s
     if ":" in text or "-" in text:
         return _clock_seconds(text)
+    # A capital M may mean minutes or months.
     if text.endswith("M") and text[:-1].isdecimal():
         raise Ambiguous(text, f"{text[:-1]}min", f"{int(text[:-1]) * 30}d")
     return _unit_seconds(text)
 
 
 def _clock_seconds(text: str) -> float | None:
-    """Slurm's forms: M:S, H:M:S, D-H, D-H:M, D-H:M:S."""
+    """Returns the seconds of a duration in one of Slurm's forms (M:S, H:M:S, D-H, D-H:M, D-H:M:S), or else None."""
     match = re.fullmatch(r"(?:([0-9]+)-)?([0-9]+(?::[0-9]+){0,2})", text)
     if not match:
         return None
@@ -96,7 +99,10 @@ def _clock_seconds(text: str) -> float | None:
 
 
 def _unit_seconds(text: str) -> float | None:
-    """Numbers with falling units: `1h30m`, `2 days, 3 hours`."""
+    """Returns the seconds of numbers with descending units, such as `1h30m` or `2 days, 3 hours`, or else None.
+
+    A last number without a unit is seconds after minutes. After larger units, as in `1h30`, it raises Ambiguous.
+    """
     rest, total_s, last_unit_s = text.lower(), 0.0, float("inf")
     while match := re.match(rf"({_NUMBER})\s*([a-z]+)(?:,?\s+(?:and\s+)?)?", rest):
         unit_s = _UNITS_S.get(match[2], last_unit_s)
@@ -113,6 +119,7 @@ def _unit_seconds(text: str) -> float | None:
 
 
 def _refusal(text: str, what: str) -> ValueError:
+    """Returns the error for a text that is not `what`, with a hint if the text has a comma within its number."""
     comma = re.fullmatch(r"[0-9]+,([0-9]+)\s*[A-Za-z]*", text)
     if comma and len(comma[1]) == 3:
         return Ambiguous(text, text.replace(",", ""), text.replace(",", "."))

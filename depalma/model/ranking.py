@@ -56,6 +56,9 @@ def caveat_of(state: str, values: Mapping[str, float | None], name: str) -> str:
 def standing(
     index: int, state: str, values: Mapping[str, float | None], name: str, *, descending: bool
 ) -> tuple[int, float]:
-    """Returns a key that is lowest for the best task. In either direction, failures, NaN and gaps come last."""
+    """Returns the sort key of a task in a ranking by the reported value `name`; the best task has the lowest.
+
+    In either direction, failed tasks, NaN and missing values come last.
+    """
     value = index if name == BY_INDEX else values.get(name) or 0.0
     return _TIERS[caveat_of(state, values, name)], -value if descending else value

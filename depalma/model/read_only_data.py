@@ -12,7 +12,7 @@ _OR_COPY = "or copy it into the scratch directory first"
 
 
 def advice(error_text: str, data_paths: Iterable[str] = ()) -> str:
-    """Returns what to do about an error, if it looks like that; else an empty text."""
+    """Returns advice if a task's error suggests that it has tried to write into a data set; otherwise empty."""
     if re.search(_SQLITE, error_text):
         how = 'sqlite3.connect("file:PATH?immutable=1", uri=True)'
         return f"if the database is in a data set, SQLite cannot make its lock files: open it with {how}, {_OR_COPY}"

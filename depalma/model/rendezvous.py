@@ -21,7 +21,7 @@ class Endpoint(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Offer(Struct, frozen=True, array_like=True, gc=False):
-    """What a member's agent knows."""
+    """The addresses and ports of one member of a gang, and the results of its agent's probes of the others."""
 
     endpoints: tuple[Endpoint, ...]  #: its own, the best first
     port: int  #: free for the member's program
@@ -53,7 +53,11 @@ Step = Probe | Roster | Unreachable
 
 
 def next_step(hosts: Sequence[str], offers: Sequence[Offer]) -> Step:
-    """Returns what follows from the offers of all members, which are in order of rank."""
+    """Returns the next step of a gang's rendezvous, given the offers of all members in order of rank.
+
+    Each member gets its best endpoint that no probe has failed to reach. The step is a `Probe` until all other members
+    have tried these endpoints, and then the `Roster`. It is `Unreachable` if a member has no endpoint left.
+    """
     tried = [dict(offer.tried) for offer in offers]
     chosen = []
     for rank, offer in enumerate(offers):
@@ -67,7 +71,10 @@ def next_step(hosts: Sequence[str], offers: Sequence[Offer]) -> Step:
 
 
 def _problem(hosts: Sequence[str], rank: int, offer: Offer, tried: list[dict[Endpoint, str]]) -> str:
-    """Names the pairs that fail at the address which most members reach."""
+    """Returns the error for the member `rank`, none of whose endpoints all other members reach.
+
+    It describes the endpoint with the fewest failures, and a loopback address only if there is no other.
+    """
     if not offer.endpoints:
         return f"{hosts[rank]} has no address to listen on"
     failures = {

@@ -1,4 +1,4 @@
-"""Requirements files that are sent to other machines: what would not mean the same there is refused. [pure]"""
+"""Checks requirements files that are sent to hosts, and refuses lines that refer to local files. [pure]"""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ def as_sent(data: bytes, where: str) -> bytes:
 
 
 def check(data: bytes, where: str) -> str:
-    """Returns the digest of a requirements file. Errors: BadRequirements."""
+    """Checks that a requirements file names packages and no local files, and returns its SHA-256.
+
+    Errors: BadRequirements.
+    """
     if len(data) > _MAX_BYTES:
         raise BadRequirements(f"{where}: {len(data)} bytes given; allowed: at most {_MAX_BYTES}")
     text = as_sent(data, where).decode()

@@ -20,7 +20,7 @@ class Restore(Struct, frozen=True, array_like=True, gc=False):
     at: float | None = None
 
     def after(self, seconds: float) -> float:
-        """Returns the time so long after the restore, which is never while no host is back."""
+        """Returns the time `seconds` after the first host came back from the restore; infinity while none has."""
         return inf if self.at is None else self.at + seconds
 
 
@@ -40,12 +40,12 @@ class CommitNote(Struct, frozen=True, gc=False):
 
     @property
     def owner(self) -> tuple[int, int, str]:
-        """The task, among those of all restores."""
+        """Identifies the note's task, even if a restore has given its job and task numbers to another one."""
         return self.job, self.task, self.identity
 
     @property
     def rank(self) -> tuple[int, float]:
-        """Orders the versions of a task by how far they have got."""
+        """A sort key for the checkpoints of one task: by version, then by the time of the commit."""
         return self.version, self.committed_at
 
 

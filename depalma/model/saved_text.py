@@ -57,7 +57,7 @@ def decode(data: bytes, where: object, *, keep_bytes: bool = False, latin_1: boo
 
 
 def lines(text: str) -> list[str]:
-    """Returns the lines of a decoded text. Unlike `str.splitlines`, it leaves form feeds and the like within them."""
+    """Splits a decoded text at LF only. `str.splitlines` would also split at form feeds and the like."""
     found = text.split("\n")
     return found if found[-1] else found[:-1]
 
@@ -68,7 +68,7 @@ def secret_of(data: bytes, where: object) -> str:
 
 
 def pasted_secret(text: str) -> str:
-    """Returns a secret of Depalma's making as it was before a mail wrapped, indented or quoted it.
+    """Returns a token that Depalma has made without the line breaks, indentation and quotes that a mail has added.
 
     Any other text is only trimmed: a token that somebody made up may have blanks and quotes of its own.
     """
@@ -80,13 +80,14 @@ def pasted_secret(text: str) -> str:
 
 
 def _with_lf(text: str) -> str:
+    """Converts the line endings of Windows and of classic Mac OS to LF."""
     if "\n" not in text:
         return text.replace("\r", "\n")  # as spreadsheets on a Mac save
     return text.replace("\r\r\n", "\n").replace("\r\n", "\n").removesuffix("\r")
 
 
 def _wide_or_marked(data: bytes) -> str:
-    """Returns the encoding that the mark names, or UTF-16 if the zero bytes tell it; else nothing."""
+    """Returns the encoding that a byte-order mark names, or UTF-16 if the zero bytes suggest it; otherwise empty."""
     for mark, encoding in _MARKS:
         if data.startswith(mark):
             return encoding

@@ -1,7 +1,12 @@
 """Chooses the shell for a line or script that names none: /bin/sh, or bash if only bash understands it. [pure]
 
-Asking `sh -n` would not do. dash accepts much of bash's syntax with another meaning: `work &> log` starts `work` in
-the background and succeeds at once. Always taking bash would change other lines, such as `echo 'a\\tb'`.
+Users write bash's syntax without saying so, and /bin/sh is often dash, which accepts much of that syntax with another
+meaning: `work &> log` starts `work` in the background and succeeds at once. So the text is searched for constructs that
+only bash has, after its quoted parts, comments and here-documents are masked. Only such a construct selects bash.
+Asking `sh -n` would not do, since dash finds no error in these lines. Always taking bash would change other lines, such
+as `echo 'a\\tb'`.
+
+The same masking tells whether a text is a shell line at all, or only arguments for the entry point of an image.
 """
 
 from __future__ import annotations
@@ -57,12 +62,12 @@ _QUOTED = "\0"
 
 
 def is_argument(word: str) -> bool:
-    """Returns whether a lone word is an option or a setting, as for the entry point of an image, and no shell line."""
+    """Returns whether a command of one word is an option or a `key=value` for an entry point, and no shell line."""
     return bool(re.fullmatch(_OPTION_OR_SETTINGS, word))
 
 
 def is_several_arguments(word: str) -> bool:
-    """Returns whether a lone word is an option with its value after a blank, or a shell line of mere settings."""
+    """Returns whether one word holds several arguments, as `--lr 0.1` and `lr=0.1 wd=0` do."""
     if re.match(r"[-+][^\s=]+\s", word):
         return True
     return bool(re.match(rf"\s*{_ASSIGNMENT}", word)) and not is_argument(word) and names_no_program(word.strip())
@@ -84,10 +89,16 @@ def names_no_program(line: str) -> bool:
 
 
 def split_words(line: str) -> tuple[str, ...]:
-    """Returns the words of a line without `shell_syntax`. Errors: ValueError for an open quote."""
+    """Splits a line as a shell would, provided that `shell_syntax` finds nothing in it.
+
+    Errors: ValueError for an open quote.
+    """
 
     def for_shlex(part: re.Match[str]) -> str:
-        """`shlex` keeps a continued line's break, and within double quotes the backslash before `$` or a backtick."""
+        """Removes the escapes that a shell drops and `shlex` keeps.
+
+        These are line continuations, and within double quotes the backslash before `$` or a backtick.
+        """
         if part[0].startswith('"'):
             return re.sub(r"(?s)\\([$`])|\\\n|(\\.)", r"\1\2", part[0])
         return "" if part[0] == "\\\n" else part[0]
@@ -96,7 +107,10 @@ def split_words(line: str) -> tuple[str, ...]:
 
 
 def may_need_expanding(line: str) -> bool:
-    """Returns whether a line without `shell_syntax` has several commands, or patterns that are no part of a setting."""
+    """Returns whether a line in which `shell_syntax` finds nothing may still be meant for a shell.
+
+    That is so if a further line has a command, or if it has a glob, tilde or brace list that is no part of a setting.
+    """
     code, _ = _without_literal_text(line)
     _first, *further_lines = code.split("\n")
     has_second_command = not all(names_no_program(further.strip()) for further in further_lines)
@@ -127,7 +141,7 @@ def shell_syntax(line: str) -> str:
 
 
 def shell_for(text: str) -> str:
-    """Returns the program that is to run a shell line or script."""
+    """Returns `bash` if a shell line or script uses syntax that only bash has, and otherwise `/bin/sh`."""
     code, expanded = _without_literal_text(text)
     syntax = "|".join([*_OPERATORS, f"{_COMMAND_START}(?:{'|'.join(_COMMANDS)})"])
     # Arithmetic is in sh too, and must not pass for bash's command `((`.
@@ -137,7 +151,12 @@ def shell_for(text: str) -> str:
 
 
 def _without_literal_text(text: str) -> tuple[str, str]:
-    """Returns the part of a text that is outside of all quotes, and the part in which the shell expands `$`."""
+    """Returns two views of a shell text, in which patterns can look for syntax without matching literal text.
+
+    The first has only what is outside of all quotes. The second also has what is in double quotes and in unquoted
+    here-documents, where the shell expands `$`. Both lack escaped characters, and the contents of comments and of
+    single quotes.
+    """
     code: list[str] = []
     expanded: list[str] = []
     closers = [""]  # what ends each of the quotes and parentheses that are open

@@ -12,7 +12,7 @@ _BY_NUMBER = {
     19: "STOP", 20: "TSTP", 21: "TTIN", 22: "TTOU", 23: "URG", 24: "XCPU", 28: "WINCH",
 }  # fmt: skip
 SIGNALS = tuple(_BY_NUMBER.values())
-#: A program cannot handle the other two.
+#: The signals that can warn a task. A program cannot handle KILL and STOP.
 WARNING_SIGNALS = tuple(name for name in SIGNALS if name not in ("KILL", "STOP"))
 #: Before a name, as in `main:USR1`, these choose the processes as Slurm does (agent/monitor/task_signals.py).
 _TARGETS = ("main", "steps", "all")
@@ -28,7 +28,7 @@ class SignalOption(NamedTuple):
 
 
 def signal_named(text: str, allowed: tuple[str, ...] = SIGNALS) -> str:
-    """Returns `USR1` for `USR1`, `sigusr1` or `10`; a target before it stays. Errors: ValueError."""
+    """Returns `USR1` for `USR1`, `sigusr1` or `10`. A prefix such as `main:` is kept. Errors: ValueError."""
     target, colon, name = text.strip().rpartition(":")
     name = name.upper().removeprefix("SIG")
     if name.isdecimal() and len(name) <= 2:

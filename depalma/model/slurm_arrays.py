@@ -40,6 +40,9 @@ def tagged_indices(tags: Iterable[str], count: int) -> Sequence[int]:
 
 
 def tagged_nodes(tags: Iterable[str], count: int) -> int:
-    """Returns how many of the `count` tasks of a job make one job of Slurm, with one task on each node."""
+    """Returns the number of nodes that `sbatch` has put into the tags of a job with `count` tasks; 1 if none fits.
+
+    So many tasks, one on each node, make one job of Slurm.
+    """
     numbers = (int(match[1]) for tag in tags if (match := re.fullmatch(f"{NODES_TAG}([1-9][0-9]{{0,5}})", tag)))
     return next((nodes for nodes in numbers if count % nodes == 0), 1)

@@ -49,14 +49,14 @@ class StoredItem(Struct, frozen=True, kw_only=True):
     kind: Literal["job", "data set", "schedule"]
     id: str  #: the number of a job, or a name
     size_bytes: int  #: what removing it alone frees
-    command: str  #: frees it
+    command: str  #: the command line that frees the item
     is_active: bool = False  #: a job that has to end before it can be removed
     #: What others have too, such as an image. It is listed only once for each user.
     shared_bytes: int = 0
     shared_with: tuple[str, ...] = ()  #: the first of these others, such as `job 28`, and `others` if there are more
 
     def described(self) -> str:
-        """Returns a line for a list."""
+        """Returns a line that says how much room the item takes, and which command line frees it."""
         when = "once it has ended, " if self.is_active else ""
         takes = f"{self.kind} {self.id} takes {size_text(self.size_bytes)}"
         if not self.shared_bytes:

@@ -8,7 +8,8 @@ from typing import NamedTuple
 OVER_QUOTA = "over_quota"
 #: Ended tasks wait for room. Jobs that may store something do not go on.
 RESULTS_WAIT = "results_wait"
-#: They wait while tasks wait for their own jobs. Further such parents would only take slots, so no outer job goes on.
+#: Ended tasks wait for room while other tasks wait for the jobs that they have submitted. Further such parents would
+#: only take slots, so no outer job goes on.
 PARENTS_WAIT = "parents_wait"
 CAUSES = (RESULTS_WAIT, PARENTS_WAIT, OVER_QUOTA)
 

@@ -1,10 +1,13 @@
 """One end of a resumable stream: messages that arrive once and in order over a series of connections. [pure]
 
-Each frame has a kind and two offsets, which count the bytes of messages: how far its sender has sent, and how far it
-has received. A message is kept until the other end has received it. Each connection begins with HELLO from both ends,
-and each end then goes on from the offset that the other one has reached.
+A shell or a tunnel into a task has to outlast a lost connection and a change of the leader, and when a connection
+breaks, neither end knows what the other has received. So only the two ends keep state, and each keeps a message until
+the other has acknowledged it. A new leader needs nothing of the old one. QUIC would need UDP and a route to the host,
+and ssh does not resume (ADR 0050).
 
-Messages are taken as they come. What uses a stream has windows of its own, which bound what is kept here.
+Each frame has a kind and two offsets, which count the bytes of messages: how far its sender has sent, and how far it
+has received. Each connection begins with HELLO from both ends, and each end then goes on from the offset that the other
+one has reached. There is no flow control here. What a stream carries has windows of its own, which bound what is kept.
 """
 
 from __future__ import annotations
@@ -74,11 +77,15 @@ class StreamEnd:
         self._owes_hello = self._owes_end = True
 
     def heartbeat(self) -> None:
-        """Has a frame sent even if there is nothing to say."""
+        """Makes `next_frame` return a frame even if no message waits, to show that the connection is alive."""
         self._owes_ack = True
 
     def next_frame(self) -> bytes | None:
-        """Returns the next frame for this connection, if there is one."""
+        """Returns the next frame to send over this connection; None if there is none yet.
+
+        HELLO comes first. Messages wait for the other end's HELLO, which says from where to resend. END follows the
+        last message, and a bare ACK is sent only if no other frame carries the acknowledgement.
+        """
         if self._owes_hello:
             self._owes_hello = False
             return self._frame(HELLO, self._written)
@@ -97,6 +104,7 @@ class StreamEnd:
         return None
 
     def _frame(self, kind: int, sent: int, body: bytes = b"") -> bytes:
+        """Builds a frame. Every frame acknowledges all that was received, so no ACK is due afterwards."""
         self._told, self._owes_ack = self._received, False
         return _HEADER.pack(kind, sent, self._received) + body
 
@@ -106,6 +114,7 @@ class StreamEnd:
             raise ProtocolViolation(f"a frame of {len(frame)} bytes, which is shorter than its header")
         kind, sent, received = _HEADER.unpack_from(frame)
         body = memoryview(frame)[_HEADER.size :]
+        # HELLO must be the first frame of a connection, and only the first.
         if kind > END or (kind == HELLO) == self.is_greeted:
             raise ProtocolViolation(f"a frame of kind {kind} is not expected now")
         self._acknowledge(received)
@@ -122,6 +131,10 @@ class StreamEnd:
         return None
 
     def _acknowledge(self, offset: int) -> None:
+        """Drops the sent messages up to `offset`, which the other end has received.
+
+        Errors: ProtocolViolation if the offset is not the end of a sent message, or if too much stays unacknowledged.
+        """
         while self._acknowledged < offset and self._unacknowledged:
             self._acknowledged += len(self._unacknowledged.popleft())
         if self._acknowledged != offset:
@@ -130,6 +143,10 @@ class StreamEnd:
             raise ProtocolViolation(f"more than {MAX_KEPT_BYTES} bytes were not acknowledged")
 
     def _rewind(self, announced: int) -> None:
+        """Handles the other end's HELLO: queues all unacknowledged messages to be sent again, before the new ones.
+
+        `announced` is how many bytes the other end has written so far.
+        """
         self.is_greeted = self.was_greeted = True
         self._announced = announced
         self._unsent.extendleft(reversed(self._unacknowledged))

@@ -11,4 +11,6 @@ class TaskAccess(Struct, frozen=True):
     masters: tuple[str, ...]
     token: str  #: acts as the user of the task's job until that ends; empty = the leader is too old to give one
     authority: str  #: PEM; empty = plain http
-    inherited: dict[str, str]  #: the agent's own CLUSTER_VARIABLES, which say nothing about what the task wants
+    #: The values of CLUSTER_VARIABLES in the agent's own environment. A task that has the same values has only
+    #: inherited them, and has not chosen another cluster.
+    inherited: dict[str, str]

@@ -1,6 +1,6 @@
 """Finds the named parameters of a task in its command and its argument: `--lr {1}` makes `lr`. [pure]
 
-The names are derived, not stored, so jobs of earlier releases have them too. docs/map.md lists the rules.
+The names are derived, not stored, so jobs of earlier releases have them too. docs/reference/map.md lists the rules.
 """
 
 from __future__ import annotations
@@ -113,6 +113,7 @@ def edited_argument(argv: tuple[str, ...], argument: str, edit: Callable[[str, I
     columns = sum(bool(_COLUMN.fullmatch(variable)) for variable in variables)
 
     def column_of(variable: str) -> str:
+        """Returns the variable of the column from which a variable is derived: `_2` for `_2_stem`."""
         match = _FROM_COLUMN.match(variable)
         if match is None or variable.endswith(HEADING):
             return variable
@@ -132,7 +133,10 @@ def edited_argument(argv: tuple[str, ...], argument: str, edit: Callable[[str, I
 
 
 def _by_name(parameters: Sequence[_Parameter]) -> dict[str, str]:
-    """A name that is given different values gets all, in their order, since only the program knows which count."""
+    """Returns the parameters as a dictionary.
+
+    A name that has different values gets all of them, in the command's order, since only the program knows which count.
+    """
     values: dict[str, list[str]] = {parameter.name: [] for parameter in parameters}
     for _, name, value in sorted(parameters, key=lambda parameter: parameter.place):
         values[name].append(value)
@@ -145,12 +149,14 @@ def has_assignments(argv: Sequence[str]) -> bool:
 
 
 def _variables(argv: Sequence[str], argument: str) -> dict[str, str]:
+    """Returns a task's values by the names of their shell variables. A plain argument is `_1`."""
     if not has_assignments(argv):
         return {"_1": argument} if argument else {}
     return _assigned(argument)
 
 
 def _assigned(argument: str) -> dict[str, str]:
+    """Parses the argument of a map, such as `_1=a _2='b c'`, into unquoted values by name. It may be cut off."""
     return {
         name: value.removeprefix("'").removesuffix("'").replace("'\"'\"'", "'")
         for name, value in _ASSIGNMENT.findall(argument)
@@ -158,7 +164,10 @@ def _assigned(argument: str) -> dict[str, str]:
 
 
 def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = True) -> list[_Parameter]:
-    """Returns the task's own parameters, followed by those that are the same in the whole job."""
+    """Returns the parameters of a command's task: its own, and then those that are the same in the whole job.
+
+    A column is named by its heading, or else by the option that takes it, or else by its position.
+    """
     variables = _variables(argv, argument)
     columns = list(filter(_COLUMN.fullmatch, variables))
     headed = [column for column in columns if column + HEADING in variables]
@@ -210,6 +219,7 @@ def _with_further_numbers(option: _Option, variables: dict[str, str]) -> _Option
 
 
 def _may_be_number(word: str) -> bool:
+    """Returns whether a word is a number, if the task's variables in it are numbers."""
     return bool(_NUMBER.fullmatch(_REFERENCE.sub("0", word)))
 
 
@@ -270,6 +280,10 @@ def _without_printed_values(words: Iterable[str]) -> Iterator[str]:
 
 
 def _options_among(words: Sequence[str]) -> Iterator[_Option]:
+    """Yields the options (`--lr 0.1`) and settings (`lr=0.1`) among the words of a command.
+
+    An option without a value gets SWITCHED_ON. Several numbers after an option make one value.
+    """
     for place, word in enumerate(words):
         if setting := _SETTING.fullmatch(word):
             yield _Option(place, _normal_name(setting[1]), setting[2])
@@ -292,6 +306,10 @@ def _normal_name(name: str) -> str:
 
 
 def _of_call(text: str) -> Iterator[tuple[str, str]]:
+    """Yields the names and values of the parameters in the text of a function call's arguments.
+
+    Keywords give their names, also within a dictionary or an object. Other arguments are named by their positions.
+    """
     items = _items(text)
     for place, item in enumerate(items, 1):
         record = _RECORD.fullmatch(item)

@@ -23,7 +23,10 @@ class Part(IntEnum):
 
 
 def parts_of(*, has_checkpoint: bool, has_outputs: bool, has_left: bool, everything: bool) -> list[Part]:
-    """Returns the parts of a task, the oldest first. Without `everything`, named outputs stand for the whole."""
+    """Returns the parts that hold a task's files, the oldest first.
+
+    Without `everything`, a task that has named outputs gives only those.
+    """
     if has_outputs and not everything:
         return [Part.OUTPUTS]
     present = {Part.CHECKPOINT: has_checkpoint, Part.OUTPUTS: has_outputs, Part.LEFT: has_left}
@@ -31,12 +34,16 @@ def parts_of(*, has_checkpoint: bool, has_outputs: bool, has_left: bool, everyth
 
 
 def place_of(part: Part, checkpoint_directory: str) -> str:
-    """Returns the directory, among the files of the task, from which the names in a part count."""
+    """Returns the directory, relative to the task's scratch directory, to which the names in a part are relative."""
     return checkpoint_directory if part is Part.CHECKPOINT else "."
 
 
 def task_directories(tasks: range, indices: tuple[int, ...], tags: tuple[str, ...]) -> Callable[[int], str]:
-    """Returns what names the directory of each task among the files of a job with these fields of `JobSpec`."""
+    """Returns a function that gives the name of each task's directory among the files of a job.
+
+    The name is the task's array index, or `INDEX/RANK` if an index runs on several hosts. `indices` and `tags` are the
+    fields of `JobSpec`.
+    """
     return _listed_directories(indices).__getitem__ if indices else _tagged_directories(tasks, tags)
 
 
@@ -52,7 +59,10 @@ def slurm_index(tasks: range, tags: tuple[str, ...], task: int) -> int | None:
 
 @lru_cache(maxsize=16)
 def _tagged_directories(tasks: range, tags: tuple[str, ...]) -> Callable[[int], str]:
-    """The array of a Slurm script has its gaps and its number of nodes only in the tags."""
+    """Returns a function that gives the name of each task's directory, for a job without `JobSpec.indices`.
+
+    The array of a Slurm script has its gaps and its number of nodes only in the tags.
+    """
     nodes = tagged_nodes(tags, len(tasks))
     count = len(tasks) // nodes
     indices = tagged_indices(tags, count)
@@ -72,7 +82,10 @@ def _tagged_directories(tasks: range, tags: tuple[str, ...]) -> Callable[[int], 
 
 @lru_cache(maxsize=4)
 def _listed_directories(indices: tuple[int, ...]) -> list[str]:
-    """An index that runs on several hosts is listed once for each, and gets a subdirectory for each rank."""
+    """Returns the name of each task's directory, given the `JobSpec.indices` of an array.
+
+    An index that runs on several hosts is listed once for each, and gets a subdirectory for each rank.
+    """
     members = Counter(indices)
     ranks: Counter[int] = Counter()
     directories = []

@@ -28,7 +28,7 @@ _DAY_AND_CLOCK = (
 
 
 def parse_moment(text: str, now: float, zone: tzinfo | None = None) -> float:
-    """Returns a time to come, in seconds since the epoch: `03:00` is the next one.
+    """Parses a future time into seconds since the epoch. `03:00` means the next such time.
 
     Errors: ValueError, also for a date that has passed, which is most often a slip in the year.
     """
@@ -49,7 +49,7 @@ def parse_moment(text: str, now: float, zone: tzinfo | None = None) -> float:
 
 
 def parse_past(text: str, now: float, zone: tzinfo | None = None) -> float:
-    """Returns a time that was, in seconds since the epoch: `2d` ago, the last `03:00`, a date. Errors: ValueError."""
+    """Parses a past time into seconds since the epoch: `2d` ago, the last `03:00`, or a date. Errors: ValueError."""
     words = " ".join(text.split())
     if re.fullmatch(_EPOCH, words):
         return float(words.lstrip("@"))
@@ -73,7 +73,11 @@ def is_compact_date(text: str) -> bool:
 
 
 def _calendar_time(text: str, now: float, zone: tzinfo | None, direction: int) -> float | None:
-    """Returns the time of a day, a clock time or both, None for other texts. Errors: Ambiguous."""
+    """Parses a day, a time of day or both into seconds since the epoch; returns None for other texts.
+
+    A weekday or a bare time of day means the next one if `direction` is 1, and the last one if it is -1. Errors:
+    Ambiguous.
+    """
     words = text.lower()
     if words == "now":
         return now
@@ -99,12 +103,14 @@ def _calendar_time(text: str, now: float, zone: tzinfo | None, direction: int) -
 
 
 def _at_change_of_clocks(local: datetime) -> tuple[str, str]:
+    """Returns the two readings, with their UTC offsets, of a local time that a clock change repeats or skips."""
     readings = sorted(local.replace(fold=fold).timestamp() for fold in (0, 1))
     one, other = (datetime.fromtimestamp(at, UTC).astimezone(local.tzinfo).isoformat() for at in readings)
     return one, f"{other} (the clocks change then)"
 
 
 def _clock(text: str) -> time:
+    """Parses a time of day such as `15:30`, `3pm` or `noon`. Errors: ValueError."""
     text = {"noon": "12:00", "midnight": "0:00"}.get(text, text)
     hours, colon, rest = text.rstrip(" apm").partition(":")
     hour = int(hours)
@@ -129,6 +135,10 @@ def _days(text: str | None, today: date, direction: int) -> list[date]:
 
 
 def _date(text: str) -> date | None:
+    """Parses a date in one of the usual notations; returns None for other texts.
+
+    Errors: Ambiguous if day and month could be swapped, as in `3/4/2026`; ValueError if there is no such day.
+    """
     if match := re.fullmatch(r"(\d{4})[-/.](\d\d?)[-/.](\d\d?)", text) or re.fullmatch(r"(\d{4})(\d\d)(\d\d)", text):
         return date(int(match[1]), int(match[2]), int(match[3]))
     if match := re.fullmatch(r"(\d\d?)\. ?(\d\d?)\. ?(\d{4})", text):

@@ -61,6 +61,10 @@ def shell_line(spec: JobSpec) -> str:
 
 @lru_cache(maxsize=1024)
 def _unwrapped(argv: tuple[str, ...], *, has_one_column: bool) -> str:
+    """Returns the line that was typed for a command of the form `SHELL -c LINE`; empty if it cannot be recovered.
+
+    A `bash -c` around a line that needs no bash is the user's own, and is not removed.
+    """
     shell, _, line, *map_arguments = argv
     if map_arguments:
         typed = original_line(line, has_one_column=has_one_column)
@@ -91,9 +95,10 @@ def has_script(spec: JobSpec) -> bool:
 
 
 def edited_command(spec: JobSpec, text: str, *, has_image: bool) -> TypedCommand:
-    """Returns the command for a copy of a job, given an edited form of its `command_line`. Errors: ValueError.
+    """Returns the command for a copy of a job, given an edited form of the job's `command_line`.
 
-    `has_image` is said of the copy.
+    The text is read as words or as a shell line, where possible as the earlier command was. `has_image` says whether
+    the copy runs in an image, whose entry point takes words. Errors: ValueError.
     """
     text, earlier = text.strip(), command_line(spec)
     if not text:
@@ -121,9 +126,10 @@ def is_shown_with_shell(spec: JobSpec) -> bool:
 
 
 def check_shell_of_map(earlier: JobSpec, command: TypedCommand) -> None:
-    """Refuses a map's new command if that keeps parts of the map's shell, but breaks it. Errors: ValueError.
+    """Refuses the edited command of a map if it keeps the map's shell wrapper in a form that cannot work.
 
-    Such a shell works only if it is whole: `sh -c 'eval "$1"; LINE' sh {}`. Its line can take no replacement string.
+    The wrapper works only if it is whole: `sh -c 'eval "$1"; LINE' sh {}`. Its line can take no new replacement string.
+    Errors: ValueError.
     """
     text = command if isinstance(command, str) else " ".join(command)
     shell_and_line = text.rpartition(" " + " ".join(_MAP_ARGUMENTS))[0]
@@ -172,7 +178,10 @@ def start_of(text: str) -> str:
 
 
 def command_in(argv: tuple[str, ...]) -> TypedCommand:
-    """Undoes `argv_of`. Clients send a shell line that has replacement strings as a text, so this is never one."""
+    """Returns the typed command for an `argv`: the line if `argv_of` has wrapped one, and otherwise the words.
+
+    A line with replacement strings stays wrapped, because clients send such a line as a text and never as an `argv`.
+    """
     line = argv[-1]
     is_wrapped = argv[:-1] in _SHELLS and argv == argv_of(line)
     return line if is_wrapped and not REPLACEMENT.search(line) else argv
@@ -187,7 +196,7 @@ def argv_of(command: TypedCommand, edited: tuple[str, ...] = ()) -> tuple[str, .
 
 
 def _plain_words(text: str) -> tuple[str, ...]:
-    """Returns the words of a text that needs no shell; otherwise nothing."""
+    """Returns the words of a text that is only a quoted program with arguments; empty if the text needs a shell."""
     try:
         words = tuple(shlex.split(text))
     except ValueError:  # The shell has forms of quoting that `shlex` lacks.

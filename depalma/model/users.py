@@ -62,7 +62,7 @@ class Identity(Struct, frozen=True, kw_only=True):
     others: str  #: what users may do with other users' jobs: change, read, list
     submits_for: tuple[str, ...]
     hosts: tuple[str, ...]
-    has_people: bool  #: of the cluster
+    has_people: bool  #: whether the cluster has any users
 
 
 class AuditView(Struct, frozen=True, gc=False):

@@ -48,7 +48,7 @@ class Audience(IntEnum):
 
 
 def _seen_by(*, everybody: str = "", readers: str = "", owner: str = "", nobody: str = "") -> dict[str, Audience]:
-    """Each argument has the names of fields, separated by spaces."""
+    """Returns the audience of each field of a struct. Each argument has names of fields, separated by spaces."""
     groups = zip(Audience, (everybody, readers, owner, nobody), strict=True)
     return {field: audience for audience, fields in groups for field in fields.split()}
 

@@ -88,7 +88,7 @@ class Submission(Struct, frozen=True, array_like=True):
 
 
 class SubmissionAnswer(Struct, frozen=True):
-    """The fields of either response, and a version of the state that has the tasks."""
+    """The response to a `Submission` of either kind, with a version of the state that has the new tasks."""
 
     id: int
     first: int
@@ -104,7 +104,7 @@ _decoder = msgspec.msgpack.Decoder(ResultBatch)
 
 
 def frame(batch: ResultBatch) -> bytes:
-    """Returns the batch as a frame."""
+    """Encodes a batch of results as a frame of the result stream, with its length in front."""
     buffer = bytearray(_LENGTH.size)
     _encoder.encode_into(batch, buffer, _LENGTH.size)
     _LENGTH.pack_into(buffer, 0, len(buffer) - _LENGTH.size)

@@ -66,7 +66,7 @@ class JobDirectories(Struct, frozen=True):
 
 
 def left_files(report: DirectoryReport | None) -> LeftoverFiles | None:
-    """Returns what users see of the files; None if there are none."""
+    """Returns the view of the files that an attempt has left in its scratch directory; None if it has left none."""
     return (
         LeftoverFiles(report.files, report.files_bytes, report.names) if report is not None and report.files else None
     )

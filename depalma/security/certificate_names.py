@@ -35,9 +35,9 @@ def role_of(certificate: Any) -> str:
 
 
 def uri_hosts(cluster: str) -> tuple[str, str]:
-    """Returns the host part of a cluster's URIs, and the one that release 0.1 wrote.
+    """Returns the host part of a cluster's certificate URIs, and the form of it that release 0.1 wrote.
 
-    Go refuses a whole certificate if that part is no domain name, so other names stand there in hex.
+    Go's TLS library refuses a whole certificate if that part is no domain name, so other names are written in hex.
     """
     is_domain = re.fullmatch(r"[\w~-]+(\.[\w~-]+)*", cluster, re.ASCII)
     labels = [cluster] if is_domain else [*re.findall(".{1,62}", cluster.encode().hex()), "hex"]

@@ -198,6 +198,10 @@ class CertificateAuthority:
         now: datetime | None,
         days: float,
     ) -> x509.Certificate:
+        """Issues a certificate for a public key, with `uri` and `names` as its alternative names.
+
+        It is valid for `days`, but no longer than the CA.
+        """
         from cryptography import x509
 
         builder = _begin(public, common_name, cluster, now).issuer_name(self.certificate.subject)
@@ -227,7 +231,7 @@ def host_request(host: str) -> tuple[bytes, bytes]:
 def peer_identity(name: str) -> tuple[bytes, bytes]:
     """Returns a new key and a self-signed certificate, as PEM, by which other hosts recognise one agent process."""
     key = _new_key()
-    # The leader says for how long it counts, so the clocks of the hosts need not agree.
+    # The certificate never expires: the leader says for how long it is accepted, so the hosts' clocks need not agree.
     builder = _begin(key.public_key(), name, "", datetime(2000, 1, 1, tzinfo=UTC))
     builder = builder.issuer_name(_name(name, "")).not_valid_after(datetime(9999, 1, 1, tzinfo=UTC))
     return _key_pem(key), certificate_pem(_sign(builder, key, key.public_key()))
@@ -271,7 +275,10 @@ def sign_as_master(member: bytes, message: bytes) -> tuple[bytes, bytes]:
 
 
 def is_signed_by_master(message: bytes, signature: bytes, master: bytes, ca: bytes) -> bool:
-    """Returns whether a master of a CA (both DER) signed. Dates do not count: it may have been years ago."""
+    """Returns whether `signature` is by the certificate `master`, which `ca` has issued to a master. Both are DER.
+
+    Expiry is not checked, because the signature may have been made years ago.
+    """
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
     from cryptography.hazmat.primitives import hashes
@@ -310,7 +317,6 @@ def problem_of(
 
 
 def uris_of(certificate: x509.Certificate) -> list[str]:
-    """Returns the URIs in a certificate."""
     from cryptography import x509
 
     try:
@@ -321,7 +327,6 @@ def uris_of(certificate: x509.Certificate) -> list[str]:
 
 
 def certificate_pem(certificate: x509.Certificate) -> bytes:
-    """Returns the certificate as PEM."""
     from cryptography.hazmat.primitives.serialization import Encoding
 
     return certificate.public_bytes(Encoding.PEM)
@@ -361,6 +366,7 @@ def _key_pem(key: EllipticCurvePrivateKey) -> bytes:
 
 
 def _name(common_name: str, cluster: str) -> x509.Name:
+    """Returns an X.509 name, with each attribute cut to the 64 characters that the standard allows."""
     from cryptography import x509
     from cryptography.x509.oid import NameOID
 
@@ -373,6 +379,7 @@ def _name(common_name: str, cluster: str) -> x509.Name:
 def _begin(
     public: EllipticCurvePublicKey, common_name: str, cluster: str, now: datetime | None
 ) -> x509.CertificateBuilder:
+    """Returns a builder with what all certificates have: subject, key, serial number, and a backdated start."""
     from cryptography import x509
 
     return (
@@ -404,6 +411,7 @@ def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
 def _sign(
     builder: x509.CertificateBuilder, key: EllipticCurvePrivateKey, issuer: EllipticCurvePublicKey
 ) -> x509.Certificate:
+    """Signs a certificate with the issuer's `key`, after adding the identifier of the issuer's public key."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
 

@@ -1,7 +1,8 @@
-"""How those who trust an old CA come to trust the next one, even if the old one's key is lost.
+"""How agents and clients that trust an old CA come to trust the next one, even if the old one's key is lost.
 
-A master of the old CA signs the new one. That is a comment line of `ca.crt`, which masters hand to anybody:
-`# endorsed AUTHORITY MASTER SIGNATURE`, each in Base64. The lines of all replacements stay, oldest first.
+A master with a certificate of the old CA signs the new CA. The signature is a comment line of `ca.crt`, which masters
+hand to anybody: `# endorsed AUTHORITY MASTER SIGNATURE`, each in Base64. The lines of all replacements stay, oldest
+first.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from urllib.parse import urlsplit
 
 from depalma.security.certificates import is_signed_by_master, sign_as_master
 
-#: With this protocol a master sends its `ca.crt` unasked, so that a client says nothing to whom it cannot verify.
+#: With this protocol a master sends its `ca.crt` unasked, so a client sends nothing to a server that it cannot verify.
 ALPN = "depalma-authority/1"
 _LINE = re.compile(r"^# endorsed (\S+) (\S+) (\S+)$", re.M)
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
@@ -31,12 +32,15 @@ def cas_in(bundle: str) -> list[bytes]:
 
 
 def comments_of(bundle: str) -> str:
-    """Returns the lines of `ca.crt` that outlive its CAs."""
+    """Returns the comment lines of `ca.crt`, which are kept when its CAs are replaced."""
     return "".join(line + "\n" for line in bundle.splitlines() if line.startswith("#"))
 
 
 def cross_sign(new: str, bundle: str, master_files: Iterable[bytes]) -> str:
-    """Returns a line for each CA of the bundle that has issued one of these files."""
+    """Signs the `new` CA with the keys of masters, and returns the `# endorsed` lines for `ca.crt`.
+
+    There is one line for each CA of `bundle` that has issued the certificate in one of the `master_files`.
+    """
     (ca,) = cas_in(new)
     lines = {}
     for data in master_files:
@@ -50,8 +54,11 @@ def cross_sign(new: str, bundle: str, master_files: Iterable[bytes]) -> str:
 
 
 def successor(trusted: str, offered: str) -> str:
-    """Returns what to trust instead of `trusted`: those CAs of `offered`, which may come from anybody, to
-    which cross-signatures lead. Empty if they lead to none that is new."""
+    """Returns the `ca.crt` to use instead of `trusted`; empty if `offered` proves no new CA.
+
+    `offered` may come from anybody. Only those of its CAs are taken to which a chain of cross-signatures leads from a
+    trusted one.
+    """
     try:
         before, wanted = cas_in(trusted), cas_in(offered)
         reached, comments = list(before), comments_of(trusted)
@@ -68,7 +75,10 @@ def successor(trusted: str, offered: str) -> str:
 
 
 def offered_at(url: str) -> str:
-    """Returns the `ca.crt` of whoever answers at a base URL, who is told nothing; empty if nobody does (blocking)."""
+    """Fetches the `ca.crt` of the server at a base URL, unverified; empty if it offers none (blocking).
+
+    Nothing is sent but the TLS handshake, so an impostor learns no secret.
+    """
     unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
     unverified.set_alpn_protocols([ALPN])

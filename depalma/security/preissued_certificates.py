@@ -19,7 +19,10 @@ _MARGIN_S = 30 * 86_400
 
 
 def issue(ca: CertificateAuthority, cluster: str, master_id: str, address: str, now: datetime | None = None) -> bytes:
-    """Returns a master's file: a certificate with its key, and others, a year apart, for the CA's whole life."""
+    """Returns the contents of a master's file: its certificate and key, followed by a reserve of further ones.
+
+    The certificates of the reserve begin a year apart, and cover the CA's whole life.
+    """
     begin, last = now or datetime.now(UTC), ca.certificate.not_valid_after_utc
     parts: list[bytes] = []
     while True:
@@ -33,10 +36,13 @@ def issue(ca: CertificateAuthority, cluster: str, master_id: str, address: str, 
 
 
 def advanced(data: bytes, now: float) -> bytes:
-    """Returns the file with the certificate in front that fits the time. None is dropped: the clock may be wrong."""
+    """Returns a master's file with the newest due certificate of its reserve as the active one, at the top.
+
+    No certificate is dropped from the reserve, because the clock may be wrong.
+    """
     lines = list(_LINE.finditer(data))
     if not lines or base64.b64encode(data[: lines[0].start()]) not in (line[3] for line in lines):
-        return data  # somebody has put another one there
+        return data  # There is no reserve, or somebody has installed a certificate that is not from it.
     due = [line for line in lines if int(line[1]) + _MARGIN_S <= now] or lines[:1]
     return base64.b64decode(due[-1][3]) + data[lines[0].start() :]
 

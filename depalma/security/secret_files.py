@@ -50,7 +50,10 @@ class FileChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class NewSecrets(Struct, frozen=True):
-    """Files for a running master. The masters' token is no proof enough, as it may have crossed plain HTTP."""
+    """New secret files for a running master.
+
+    They come with a proof of their own, because the masters' bearer token may have crossed plain HTTP.
+    """
 
     files: dict[str, bytes]
     proof: str
@@ -58,7 +61,7 @@ class NewSecrets(Struct, frozen=True):
 
     @classmethod
     def of(cls, files: dict[str, bytes], raft_secret: bytes, *, is_last: bool = False) -> NewSecrets:
-        """Returns them with the proof that the sender has the master's present secret."""
+        """Returns the message for these files, with an HMAC that proves that the sender has the present Raft secret."""
         text = " ".join(f"{name}={data.hex()}" for name, data in sorted(files.items()))
         return cls(files, proof(raft_secret, f"secrets {text}"), is_last)
 
@@ -116,13 +119,14 @@ def keep_renewed(files: CertificateFiles, master_id: str) -> None:
         replace_file(files.member, due)
     elif not preissued_certificates.lasts_until(data) and (directory / CA_KEY_FILE).exists():
         ca, (present, *_) = CertificateAuthority.load(directory), certificates.load_certificates(files.member)
-        begin = present.not_valid_before_utc  # only age is mended: a wrong file is for a user to look at
+        # An expired certificate is renewed. Any other fault is left for a user to look at.
+        begin = present.not_valid_before_utc
         if not certificates.problem_of(present, [ca.certificate], files.cluster, master_id, now=begin):
             _issue(directory, ca, files.cluster, master_id, files.renew_for)
 
 
 def _is_whole(member: bytes, files: CertificateFiles) -> bool:
-    """Returns whether certificate, key and CA fit each other."""
+    """Returns whether the key in a master's file fits its certificate, and a trusted CA has issued that."""
     try:
         master, signature = certificates.sign_as_master(member, b"")
         cas = cross_signing.cas_in(files.ca_pem())
@@ -132,7 +136,7 @@ def _is_whole(member: bytes, files: CertificateFiles) -> bool:
 
 
 def cross_signed_bundle(directory: Path, ca: CertificateAuthority) -> bytes:
-    """Returns the `ca.crt` of a new CA, for which the masters' present files in the directory vouch."""
+    """Returns the `ca.crt` for a new CA, cross-signed with the masters' present keys in the directory."""
     new, members = ca.certificate_pem(), (file.read_bytes() for file in sorted(directory.glob(member_file("*"))))
     lines = cross_signing.cross_sign(new.decode(), read_pem(directory / CA_FILE), members)
     return _comments(directory) + lines.encode() + new
@@ -179,7 +183,7 @@ def drop_old_cas(directory: Path, cluster: str, master_ids: Iterable[str]) -> li
 
 
 def sync(directory: Path) -> None:
-    """Writes everything in the directory to disk (fsync)."""
+    """Syncs all files of the directory, and the directory itself, to disk."""
     for path in [*directory.iterdir(), directory]:
         sync_to_disk(path)
 
@@ -201,6 +205,7 @@ def _comments(directory: Path) -> bytes:
 
 
 def _prepare_ca(directory: Path, cluster: str, *, api_tls: bool) -> list[FileChange]:
+    """Creates the cluster's CA unless it exists, and reports its files. Errors: ConfigError if only its key exists."""
     file, key_file = directory / CA_FILE, directory / CA_KEY_FILE
     if not file.exists():
         if key_file.exists():
@@ -224,7 +229,7 @@ def _prepare_hosts(directory: Path, cluster: str) -> list[FileChange]:
     action = "kept" if file.exists() else "made"
     if action == "made":
         ca = CertificateAuthority.make(cluster)
-        replace_file(key_file, ca.key_pem())  # one without its certificate has issued nothing yet
+        replace_file(key_file, ca.key_pem())  # A key left without a certificate has issued nothing.
         _create(file, ca.certificate_pem())
     end = _end(certificates.load_certificates(file)[0])
     changes = [FileChange(file=HOSTS_FILE, action=action, expires_at=end)]
@@ -234,6 +239,10 @@ def _prepare_hosts(directory: Path, cluster: str) -> list[FileChange]:
 def _prepare_member(
     directory: Path, cluster: str, master_id: str, renew_within_days: float | None, address: str
 ) -> FileChange:
+    """Creates a master's certificate if it is missing, and otherwise reports whether masters would refuse it.
+
+    With `renew_within_days`, a certificate that is invalid or expires within that time is renewed.
+    """
     file = directory / member_file(master_id)
     if not file.exists():
         return _issue(directory, _ca(directory), cluster, master_id, address)
@@ -248,6 +257,7 @@ def _prepare_member(
 
 
 def _issue(directory: Path, ca: CertificateAuthority, cluster: str, master_id: str, address: str) -> FileChange:
+    """Writes a master's file anew, with a new key, certificate and reserve."""
     file = directory / member_file(master_id)
     action = "renewed" if file.exists() else "made"
     replace_file(file, preissued_certificates.issue(ca, cluster, master_id, address))
@@ -255,6 +265,7 @@ def _issue(directory: Path, ca: CertificateAuthority, cluster: str, master_id: s
 
 
 def _ca(directory: Path) -> CertificateAuthority:
+    """Loads the CA with its key. Errors: ConfigError, which says how to recover from a lost key."""
     if not (directory / CA_KEY_FILE).exists():
         raise ConfigError(
             f"{directory / CA_KEY_FILE}: is missing, and without it no certificate can be made; "
@@ -264,6 +275,7 @@ def _ca(directory: Path) -> CertificateAuthority:
 
 
 def _end(certificate: x509.Certificate) -> float:
+    """Returns when a certificate expires, in seconds since the epoch."""
     return certificate.not_valid_after_utc.timestamp()
 
 
@@ -275,7 +287,10 @@ def replace_files(directory: Path, files: Mapping[str, bytes]) -> None:
 
 
 def _create(file: Path, data: bytes) -> None:
-    """Writes a new file. Errors: ConfigError if another process has just created it."""
+    """Creates a file atomically, by a hard link, which unlike a rename never replaces an existing file.
+
+    Errors: ConfigError if another process has just created it.
+    """
     with synced_temporary(file, data) as temporary:
         try:
             os.link(temporary, file)

@@ -33,22 +33,23 @@ class TlsTunnel:
         self._receive = receive
 
     async def handshake(self) -> object:
-        """Returns the other side's certificate, verified by the context."""
+        """Performs the TLS handshake, and returns the other side's certificate, which the context has verified."""
         await self._step(self._tls.do_handshake)
         return self._tls.getpeercert()
 
     async def write(self, data: bytes) -> None:
-        """Sends one message."""
+        """Sends one message, prefixed with its length."""
         await self._step(lambda: self._tls.write(len(data).to_bytes(_LENGTH_BYTES, "big") + data))
 
     async def read(self) -> bytes:
-        """Returns one message."""
+        """Returns the next message, after checking its length prefix against the limit."""
         size = int.from_bytes(await self._exactly(_LENGTH_BYTES), "big")
         if size > MESSAGE_BYTES:
             raise TunnelFailed(f"a message of {size} bytes; allowed: {MESSAGE_BYTES}")
         return await self._exactly(size)
 
     async def _exactly(self, size: int) -> bytes:
+        """Reads exactly `size` decrypted bytes."""
         data = b""
         while len(data) < size:
             missing = size - len(data)
@@ -77,5 +78,6 @@ class TlsTunnel:
                 return value
 
     async def _flush(self) -> None:
+        """Sends the encrypted bytes that TLS has produced over the outer connection."""
         if data := self._outgoing.read():
             await self._send(data)

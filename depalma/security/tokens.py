@@ -19,18 +19,23 @@ def token_hash(token: str) -> str:
 
 
 def personal_token(secret: bytes, token_id: str, request: str) -> str:
-    """Returns the token that a request makes: the same again, at any master, if the first answer was lost."""
+    """Derives a user's token from the request that creates it.
+
+    If the response is lost, a retry of the request gets the same token from any master.
+    """
     return f"{PERSONAL}_{token_id}_{proof(secret, f'personal {token_id} {request}')}"
 
 
 def browser_token(secret: bytes, parent_id: str, parent_hash: str, expires_at: int) -> str:
-    """Returns a token that stands for another one until a time, and only as long as that one is valid."""
+    """Derives a browser's token, which acts as its parent token until `expires_at`, and only while that is valid."""
     return f"{BROWSER}_{parent_id}_{expires_at}_{proof(secret, f'browser {parent_hash} {expires_at}')}"
 
 
 def task_token(secret: bytes, job: int, submitted_at: float) -> str:
-    """Returns the token with which the tasks of a job act as its user. The time tells it from a job with the same id
-    in a cluster that began anew with the same secrets."""
+    """Derives the token with which the tasks of a job act as the job's user.
+
+    `submitted_at` tells the job from one with the same id in a cluster that began anew with the same secrets.
+    """
     return f"{TASK}_{job}_{proof(secret, f'task {job} {submitted_at:.6f}')}"
 
 
@@ -40,7 +45,7 @@ def master_token(raft_secret: bytes) -> str:
 
 
 def proof(secret: bytes, text: str) -> str:
-    """Returns what only holders of the secret can compute from a text, in hex."""
+    """Returns the HMAC-SHA256 of a text in hex, which only holders of the secret can compute."""
     keyed = _keyed(secret).copy()
     keyed.update(text.encode("utf-8", "surrogateescape"))
     return keyed.hexdigest()
@@ -48,5 +53,8 @@ def proof(secret: bytes, text: str) -> str:
 
 @lru_cache(maxsize=4)
 def _keyed(secret: bytes) -> hmac.HMAC:
-    """Each job needs a proof, and to set up the key takes longer than the rest."""
+    """Returns an HMAC that is set up with the secret, for callers to copy.
+
+    It is cached because each job needs a proof, and setting up the key takes longer than the rest.
+    """
     return hmac.new(secret, b"depalma proof ", "sha256")

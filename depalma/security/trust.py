@@ -29,6 +29,7 @@ class BadCA(Exception):
 
 
 def _check(certificate: Any) -> None:
+    """Raises NotAMaster unless a verified certificate names a master."""
     if role_of(certificate) != MASTER:
         names = ", ".join(names_in(certificate)) or "nobody"
         raise NotAMaster(1, f"the certificate there is for {names}, not for a master")
@@ -72,6 +73,10 @@ def context_of(ca: Path, *, own: Path | None = None) -> ssl.SSLContext:
 
 
 def _loaded(ca: Path, own: Path | None, pem: str = "") -> tuple[ssl.SSLContext, str]:
+    """Returns a client's TLS context, and the PEM text of the CAs that it trusts. Errors: BadCA.
+
+    `pem`, if given, is used instead of the file `ca`. `own` is the file with the client's certificate and key.
+    """
     from depalma.security.pem_files import read_pem
 
     try:
@@ -110,8 +115,10 @@ class Trust:
                 log.error("%s; the previous one stays in use", error)
 
     def follow(self, url: str) -> None:
-        """Trusts the CA of the master at a base URL if a master of ours has cross-signed it, and updates the file if
-        it can (blocking)."""
+        """Trusts the new CA of the master at a base URL, if a master of a trusted CA has cross-signed it (blocking).
+
+        The CA's file is updated if it can be written.
+        """
         from depalma.files.durable import replace_file
         from depalma.security import cross_signing
 
@@ -123,7 +130,8 @@ class Trust:
             self._followed = fingerprint(self.authority), pem
             self.context, self.pem = self._read()
             log.info("the cluster's CA was replaced; following it")
-            # Not half way through a replacement: nothing would ever take the old CA out again.
+            # While a replacement is under way there are two CAs. The file is not updated then, because nothing would
+            # ever take the old CA out again.
             if len(cross_signing.cas_in(pem)) == 1:
                 try:
                     file = self.authority.resolve()
@@ -132,9 +140,14 @@ class Trust:
                     log.warning("%s is out of date and cannot be replaced: %s", self.authority, error.strerror)
 
     def _look(self) -> object:
+        """Returns a value that changes whenever the TLS context has to be reloaded."""
         return fingerprint(self.authority), fingerprint(self.own), self.show_own
 
     def _read(self) -> tuple[ssl.SSLContext, str]:
+        """Builds the TLS context, and returns it with the PEM text of its CAs.
+
+        The CAs that `follow` has accepted take the place of the CA's file for as long as that file is unchanged.
+        """
         own = self.own if self.own is not None and self.show_own and self.own.exists() else None
         outdated, instead = self._followed
         context, pem = _loaded(self.authority, own, instead if outdated == fingerprint(self.authority) else "")

@@ -1,5 +1,7 @@
-"""Has a service started at boot, by all that the machine offers: systemd gives control groups, and cron does not need
-the home directory to be there in time."""
+"""Has a service started at boot, by both systemd and cron where the machine offers them.
+
+systemd gives control groups, and cron does not need the home directory to be mounted in time.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,10 @@ def is_account_home() -> bool:
 
 
 def add(unit: str, script: Path) -> str:
-    """Returns why the service will not start at boot and what to do, or nothing."""
+    """Registers a service with both systemd and cron, to be started at boot.
+
+    Returns an empty text if at least one of them works, and otherwise why the service will not start and what to do.
+    """
     if not is_account_home():
         return "does not start at boot: $HOME is not the account's home directory"
     refusals = []
@@ -45,7 +50,10 @@ def add(unit: str, script: Path) -> str:
 
 
 def remove(unit: str, script: Path) -> None:
-    """Removes the lines in this machine's crontab, and the unit if one is named. Lingering may serve others."""
+    """Removes a service's lines from this machine's crontab, and its unit if one is named.
+
+    Lingering stays enabled, because other services of the user may need it.
+    """
     if not is_account_home():
         return
     if unit and systemd.names(unit, script):
@@ -56,7 +64,7 @@ def remove(unit: str, script: Path) -> None:
 
 
 def ways(unit: str, script: Path) -> dict[str, bool]:
-    """Returns what could start the service at boot, the better first, and whether it will."""
+    """Returns which of systemd and cron are available, the better first, each with whether it starts the service."""
     found = {}
     if is_account_home():
         if systemd.lingers():
@@ -68,6 +76,9 @@ def ways(unit: str, script: Path) -> dict[str, bool]:
 
 
 def _sync(script: Path) -> None:
-    """The tools leave what they write in the kernel's cache, where a power cut loses it."""
+    """Flushes the file systems that hold the service, the crontab and the mark of lingering.
+
+    `systemctl`, `loginctl` and `crontab` leave their writes in the page cache, where a power cut loses them.
+    """
     with contextlib.suppress(tools.ToolFailed):
         tools.run("sync", "-f", str(script.parent), "/var/spool", "/var/lib", timeout_s=5.0)

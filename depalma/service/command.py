@@ -23,7 +23,7 @@ _VERBS = {
 
 
 def main() -> int:
-    """Arguments: the directory and a verb. Returns the exit code."""
+    """Runs the verb on the command line for the service directory that precedes it. Returns the exit code."""
     os.umask(0o077)
     directory, verb = ServiceDirectory(Path(sys.argv[1])), " ".join(sys.argv[2:])
     if verb not in _VERBS:
@@ -44,6 +44,10 @@ def main() -> int:
 
 
 def _change(directory: ServiceDirectory, definition: Definition, verb: str) -> None:
+    """Carries out `stop`, `start` or `boot`.
+
+    `boot` comes from cron, and leaves a daemon down that has ended for good.
+    """
     if verb == "stop":
         control.stop(directory)
         directory.note_ending(Ending(0, final=True))
@@ -52,6 +56,10 @@ def _change(directory: ServiceDirectory, definition: Definition, verb: str) -> N
 
 
 def _look(directory: ServiceDirectory, *, crash: bool) -> int:
+    """Prints whether the daemon runs under its supervisor, and returns the exit code.
+
+    With `crash`, kills the daemon.
+    """
     pid = directory.daemon_pid()
     if not (pid and directory.supervisor_pid()):
         _say(directory, "runs without its supervisor" if pid else status.why_down(directory))

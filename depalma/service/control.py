@@ -13,12 +13,15 @@ from depalma.service import autostart, log_file, systemd, tools
 from depalma.service.directory import Definition, Ending, ServiceDirectory
 
 _START_S = 20.0
-#: A daemon gets no more from the session that starts it than it will get at boot.
+#: The variables that cron sets. A daemon inherits only these, so that it gets the same environment by hand as at boot.
 _OF_CRON = ("HOME", "LOGNAME", "USER", "SHELL", "PATH")
 
 
 def start(directory: ServiceDirectory, definition: Definition, *, for_this_login: bool = False) -> None:
-    """Starts the supervisor unless it runs: in its unit where that outlives a logout, or else detached."""
+    """Starts the supervisor unless it runs, and waits until it has started or the daemon has ended.
+
+    It runs in its systemd unit if that outlives a logout, or with `for_this_login`. Otherwise it is a detached process.
+    """
     if directory.supervisor_pid():
         return
     directory.ending_file.unlink(missing_ok=True)
@@ -46,11 +49,11 @@ def start(directory: ServiceDirectory, definition: Definition, *, for_this_login
     wait(lambda: has_started() or process.poll() is not None, _START_S)
     if process.returncode:
         directory.note_ending(Ending(process.returncode, final=False))
-    process.returncode = 0  # it outlives this program, so nobody waits for it
+    process.returncode = 0  # The supervisor outlives this program, so `Popen` must not wait for it or warn.
 
 
 def stop(directory: ServiceDirectory, patience_s: float = systemd.STOP_S) -> bool:
-    """Stops supervisor and daemon, by force after the time; returns whether force was needed."""
+    """Stops the supervisor and its daemon, with SIGKILL after `patience_s`. Returns whether SIGKILL was needed."""
 
     def have_ended() -> bool:
         return not (directory.supervisor_pid() or directory.daemon_pid())
@@ -61,7 +64,7 @@ def stop(directory: ServiceDirectory, patience_s: float = systemd.STOP_S) -> boo
         send(find(), signal.SIGKILL)
         wait(have_ended, 2.0)
     if (definition := directory.definition()) and _has_unit(directory, definition):
-        systemd.stop(definition.unit)  # while systemd takes it to run, it would ignore a start
+        systemd.stop(definition.unit)  # While systemd regards the unit as active, it ignores a start.
     return forced
 
 
@@ -78,7 +81,7 @@ def send(pid: int | None, *numbers: int) -> None:
 
 
 def wait(holds: Callable[[], object], timeout_s: float) -> bool:
-    """Returns whether the condition came true in time."""
+    """Polls `holds` until it is true or the timeout has passed. Returns whether it became true."""
     deadline = time.monotonic() + timeout_s
     while not holds():
         if time.monotonic() > deadline:

@@ -16,8 +16,11 @@ _START = 'exec /bin/sh "$0" boot'
 
 
 def with_lines(table: str, script: Path) -> str:
-    """Returns the table with the service's lines. The second is for a home directory that comes very late, a cron that
-    runs nothing without the home directory, and a supervisor that was killed."""
+    """Returns a crontab with the service's two lines: one for the boot, and one for every five minutes.
+
+    The second is for a home directory that is mounted very late, a cron that runs nothing without the home directory,
+    and a supervisor that was killed.
+    """
     own = [f"@reboot /bin/sh -c '{_QUIET}{_AWAIT_HOME}", f"*/5 * * * * /bin/sh -c '{_QUIET}"]
     own = [line + _line_end(script) for line in own]
     if [line for line in table.split("\n") if line.endswith(_line_end(script))] == own:
@@ -32,17 +35,21 @@ def without_lines(table: str, script: Path) -> str:
 
 
 def _line_end(script: Path) -> str:
+    """Returns the end that both of a service's crontab lines have, and by which they are recognised."""
     return f"{_START}' " + shlex.quote(str(script)).replace("%", r"\%")  # cron takes % for a line end
 
 
 def has(script: Path) -> bool:
-    """Returns whether the lines are there. Errors: ToolFailed."""
+    """Returns whether the user's crontab has the service's lines. Errors: ToolFailed."""
     table = _read()
     return with_lines(table, script) == table
 
 
 def change(script: Path, *, wanted: bool) -> bool:
-    """Adds or removes the lines; returns whether that was necessary. Errors: ToolFailed."""
+    """Adds the service's lines to the user's crontab, or removes them. Returns whether the crontab has changed.
+
+    Errors: ToolFailed.
+    """
     if set(str(script)) & set("\n\\"):
         raise tools.ToolFailed(f"a crontab cannot name {str(script)!r}")
     with machine_lock(clusters_directory().with_name("crontab.lock")):
@@ -54,7 +61,7 @@ def change(script: Path, *, wanted: bool) -> bool:
 
 
 def runs() -> bool:
-    """Returns whether a cron daemon runs; where processes of others are hidden, it is taken to."""
+    """Returns whether a cron daemon runs. If /proc hides the processes of other users, it assumes that one does."""
     names = {}
     for process in Path("/proc").iterdir():
         with contextlib.suppress(OSError):
@@ -63,6 +70,7 @@ def runs() -> bool:
 
 
 def _read() -> str:
+    """Returns the user's crontab; empty if there is none. Errors: ToolFailed."""
     try:
         return tools.run("crontab", "-l")
     except tools.ToolFailed as error:

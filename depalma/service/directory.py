@@ -37,11 +37,11 @@ class Definition:
 
     @property
     def is_for_this_machine(self) -> bool:
-        """Whether it was made here."""
+        """Whether the service was set up on this machine, and not on another one that shares the directory."""
         return machine_marks.same_machine(self.machine, machine_marks.own())
 
     def awaited(self) -> str:
-        """Returns what has to be there before the daemon starts, or nothing."""
+        """Returns the missing directory or mount that the daemon must wait for, in words; empty if it may start."""
         if self.state and not os.path.isdir(self.state):
             return f"its data in {self.state}"
         # Looking into the directory wakes an automounter.
@@ -93,7 +93,7 @@ class ServiceDirectory:
         return Ending(stored["code"], stored["final"]) if stored.get("boot") == launch.boot_id() else None
 
     def note_ending(self, ending: Ending) -> None:
-        """Stores how the daemon ended, if the disk takes it."""
+        """Records how the daemon ended, for this boot. A failure to write is ignored."""
         with contextlib.suppress(OSError):
             write(self.ending_file, json.dumps({"boot": launch.boot_id(), **ending._asdict()}).encode())
 
@@ -108,7 +108,10 @@ class ServiceDirectory:
         return record["pid"] if runs else None
 
     def claim(self) -> bool:
-        """Makes this process the supervisor for the rest of its life; returns False if there is one."""
+        """Takes the supervisor's lock for the rest of this process's life.
+
+        Returns False if another process holds it.
+        """
         descriptor = os.open(self._supervisor_lock, os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, _own_byte())
@@ -118,7 +121,10 @@ class ServiceDirectory:
         return True
 
     def supervisor_pid(self) -> int | None:
-        """Returns the holder of the claim, as the kernel knows it. The holder must not ask: closing drops its lock."""
+        """Returns the pid of the process that holds the supervisor's lock; None if none does.
+
+        The supervisor itself must not call this: closing any descriptor of the file drops its POSIX lock.
+        """
         question = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, _own_byte(), 1, 0)
         try:
             with self._supervisor_lock.open("rb") as file:
@@ -128,21 +134,21 @@ class ServiceDirectory:
         return pid if kind != fcntl.F_UNLCK and pid > 0 else None
 
     def locked(self) -> contextlib.AbstractContextManager[None]:
-        """Keeps others on this machine from starting or stopping the daemon meanwhile."""
+        """Returns a lock that keeps other processes of this machine from starting or stopping the daemon."""
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         return machine_lock(self.path / "lock")
 
 
 @contextlib.contextmanager
 def machine_lock(file: Path) -> Iterator[None]:
-    """Excludes other processes of this machine."""
+    """Holds an exclusive lock against other processes of this machine. Machines that share the file are not blocked."""
     with file.open("ab") as stream:
         fcntl.lockf(stream, fcntl.LOCK_EX, 1, _own_byte())
         yield
 
 
 def write(file: Path, data: bytes, mode: int = 0o600) -> None:
-    """Replaces a file as a whole and on the disk, unless it is as it should be."""
+    """Replaces a file atomically and durably, unless it already has these contents and this mode."""
     if file.exists() and file.read_bytes() == data and file.stat().st_mode & 0o777 == mode:
         return
     replace_file(file, data, mode)
@@ -150,11 +156,15 @@ def write(file: Path, data: bytes, mode: int = 0o600) -> None:
 
 
 def _own_byte() -> int:
-    """Returns the byte that this boot locks: an NFS server keeps the locks of a machine that lost its power."""
+    """Returns the offset of the byte that processes lock in a lock file, which is derived from the boot id.
+
+    An NFS server keeps the locks of a machine that has lost its power, and they must not block the next boot.
+    """
     return zlib.crc32(launch.boot_id().encode()) >> 1
 
 
 def _read(file: Path) -> dict[str, Any]:
+    """Returns the JSON object in a file; an empty one if the file is missing or damaged."""
     try:
         stored = json.loads(file.read_bytes())
     except (FileNotFoundError, ValueError):  # a power cut leaves empty files

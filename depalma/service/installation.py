@@ -34,7 +34,7 @@ def install(directory: ServiceDirectory, definition: Definition) -> Definition:
     write(directory.launcher, Path(launch.__file__).read_bytes())
     write(directory.script, os.fsencode(script), 0o700)
     definition = dataclasses.replace(definition, unit=(before or definition).unit, obstacle="")
-    directory.define(definition)  # first, so that no unit or line is ever without it
+    directory.define(definition)  # First, so that no unit or crontab line is ever without a definition.
     if definition.autostart:
         definition = dataclasses.replace(definition, obstacle=autostart.add(definition.unit, directory.script))
         directory.define(definition)
@@ -44,7 +44,7 @@ def install(directory: ServiceDirectory, definition: Definition) -> Definition:
 
 
 def uninstall(directory: ServiceDirectory) -> bool:
-    """Sees to it that nothing starts the daemon on this machine again; returns whether something would have."""
+    """Removes a service, so that nothing starts its daemon on this machine again. Returns whether there was one."""
     definition = directory.definition()
     if definition is None or not (definition.is_for_this_machine or directory.ran_since_boot()):
         # the daemon may have moved from here to another machine with this home directory
@@ -78,7 +78,10 @@ def mount_of(data: str) -> str:
 
 
 def _program() -> bytes:
-    """Returns this package as a program for any Python, so that it can also run a release that does not have it."""
+    """Returns the bytes of `service.pyz`: this package and files/durable.py, as a program for any Python.
+
+    With its own copy, a service can also run a release that lacks this package, as after a rollback.
+    """
     files = {"__main__.py": _MAIN.encode()}
     for package in ("depalma", "depalma/files"):
         files[f"{package}/__init__.py"] = b""

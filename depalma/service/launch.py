@@ -26,7 +26,7 @@ def started(pid: int) -> int:
 
 
 def runs(pid: int, start: int) -> bool:
-    """Returns whether the process with this pid and start time lives."""
+    """Returns whether a process lives and is no zombie. Its start time tells it from a later one with the same pid."""
     try:
         fields = _stat(pid)
     except OSError:
@@ -35,19 +35,22 @@ def runs(pid: int, start: int) -> bool:
 
 
 def _stat(pid: int) -> list[bytes]:
+    """Returns the fields of `/proc/PID/stat` from the state on. The name before them may have blanks and brackets."""
     with open(f"/proc/{pid}/stat", "rb") as file:
         return file.read().rpartition(b")")[2].split()
 
 
 def brand(directory: str) -> int:
-    """Returns the mark of a daemon and of all that it starts: their value of RLIMIT_RSS, which Linux ignores.
+    """Returns the value of RLIMIT_RSS that marks the daemon of a directory, and all processes that it starts.
 
-    It stays with a process that has dropped its environment, or has written its title over it.
+    Linux ignores this limit, and children inherit it. Unlike a variable, it stays with a process that has dropped its
+    environment, or has written its title over it.
     """
     return 1 << 62 | int.from_bytes(hashlib.sha256(os.fsencode(directory)).digest()[:7])
 
 
 def _store(record: str, text: str) -> None:
+    """Writes the record of the daemon's process: atomically if possible, and otherwise in place."""
     temporary = f"{record}.new"
     try:
         with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
@@ -56,7 +59,7 @@ def _store(record: str, text: str) -> None:
             os.fsync(file.fileno())
         os.replace(temporary, record)
     except OSError:
-        # A full home directory must not keep a lab from starting: the last record has the room for this one.
+        # A full home directory must not keep the daemon from starting. Overwriting the last record needs no new space.
         with open(record, "r+") as file:
             file.write(text)
             file.truncate()
@@ -70,7 +73,7 @@ def main() -> None:
         {"pid": own, "started": started(own), "boot": boot_id(), "fingerprint": fingerprint, "argv": argv}
     )
     _store(record, text)
-    with contextlib.suppress(ValueError, OverflowError):  # there is a hard limit: the environment has to do
+    with contextlib.suppress(ValueError, OverflowError):  # Under a hard limit, only the environment marks the daemon.
         resource.setrlimit(resource.RLIMIT_RSS, (brand(os.path.dirname(record)), resource.RLIM_INFINITY))
     os.execv(argv[0], argv)
 

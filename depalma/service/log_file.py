@@ -17,12 +17,12 @@ _LAST_LINES = 40
 
 
 def appending(log: Path) -> BinaryIO:
-    """Opens the log so that writing goes on at its start after `trim`."""
+    """Opens the log with O_APPEND, so that writing goes on at the file's start after `trim` has truncated it."""
     return os.fdopen(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "ab", buffering=0)
 
 
 def say(log: Path, level: str, text: str) -> None:
-    """Adds a line like those of the daemon, if the disk takes it."""
+    """Appends a line to the log in the daemon's own format. A failure to write is ignored."""
     now = time.time()
     stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(now))
     with contextlib.suppress(OSError), appending(log) as stream:
@@ -30,9 +30,10 @@ def say(log: Path, level: str, text: str) -> None:
 
 
 def trim(log: Path) -> None:
-    """Moves the end of a log that is too long to `log.1`, and empties it, also on a full disk.
+    """Rotates a log that is too long: copies its end to `log.1`, and truncates it, even on a full disk.
 
-    The daemon keeps its file open: through a pipe it would depend on the life of the reader.
+    The file is not renamed, because the daemon keeps it open. Logging through a pipe instead would make the daemon
+    depend on the life of the reader.
     """
     with contextlib.suppress(OSError):
         if log.stat().st_size > LIMIT_BYTES:

@@ -11,7 +11,7 @@ Marks = dict[str, list[str]]
 
 
 def own() -> Marks:
-    """Returns the marks of this machine."""
+    """Returns the machine id, host name and hardware addresses of this machine."""
     cards = [card for card in Path("/sys/class/net").glob("*") if card.name != "lo"]
     # The addresses of bridges are derived from the machine id, so they count only where there is no hardware.
     cards = [card for card in cards if (card / "device").exists()] or cards
@@ -23,7 +23,7 @@ def own() -> Marks:
 
 
 def same_machine(recorded: Marks, found: Marks) -> bool:
-    """Returns whether at least half of the kinds that both have agree.
+    """Returns whether two sets of marks are of one machine: at least half of the kinds that both have must agree.
 
     No kind decides alone: clones share the id, machines are renamed, and network cards are replaced.
     """

@@ -8,7 +8,7 @@ from depalma.service.supervisor import describe
 
 
 def how_it_ended(directory: ServiceDirectory, ending: Ending) -> str:
-    """Returns exit code and last error."""
+    """Returns a phrase for how the daemon ended, with the last error in its log if it exited with a failure."""
     if ending.code == 0:
         return "was stopped"
     error = log_file.last_error(directory.log) if ending.code > 0 else ""
@@ -16,7 +16,7 @@ def how_it_ended(directory: ServiceDirectory, ending: Ending) -> str:
 
 
 def why_down(directory: ServiceDirectory) -> str:
-    """Returns the reason; nothing if the daemon was never started, or was taken down."""
+    """Returns why the daemon does not run, in words; empty if it was never started, or was taken down."""
     definition, ending = directory.definition(), directory.ending()
     if definition and not definition.is_for_this_machine:
         return f"was set up for another machine, {' '.join(definition.machine['name'])}"

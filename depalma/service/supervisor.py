@@ -13,9 +13,10 @@ from pathlib import Path
 from depalma.service import log_file
 from depalma.service.directory import MARK, Definition, Ending, ServiceDirectory
 
-#: Told to stop; removed from the cluster. Even a wrong configuration may be a file or a name that comes late.
+#: The exit codes after which a daemon is not restarted: it was told to stop, or was removed from the cluster. A wrong
+#: configuration is retried, since its cause may be a file or a name that appears late.
 FINAL_CODES = (0, 3)
-#: An agent was told to leave its commands to the next one.
+#: The exit code of an agent that leaves its commands to the next agent, which is started at once.
 HANDED_OVER = 6
 SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 0.5, 60.0
 #: A daemon that has run for so long had started well.
@@ -24,7 +25,10 @@ _TRIM_S, _ORPHAN_LOOK_S = 10.0, 1.0
 
 
 def pause_s(failing_s: float) -> float:
-    """Returns the pause before the next start: what comes late at boot is noticed within a quarter of its delay."""
+    """Returns the pause before restarting a daemon that has been failing for `failing_s`.
+
+    The pause grows with that time, so something that appears late at boot is noticed within a quarter of its delay.
+    """
     return min(LONGEST_PAUSE_S, max(SHORTEST_PAUSE_S, failing_s / 4))
 
 
@@ -47,7 +51,10 @@ class Supervisor:
             signal.signal(number, self._stop)
 
     def run(self) -> None:
-        """Returns when the daemon has ended for good; at once if it has a supervisor."""
+        """Runs the daemon, and restarts it with back-off until it ends for good or the supervisor is told to stop.
+
+        Returns at once if the daemon has another supervisor.
+        """
         if not self._directory.claim():
             return
         if self._in_unit:
@@ -81,7 +88,10 @@ class Supervisor:
             self._directory.note_ending(Ending(0, final=True))
 
     def _await_data(self) -> Definition | None:
-        """Returns what to run once it may; None if nothing should run here any more."""
+        """Waits until the daemon's data directory and mount are there, and returns its definition.
+
+        Returns None if the supervisor is told to stop, or if the service is no longer defined for this machine.
+        """
         told = ""
         while not self._stopping and (definition := self._directory.definition()) and definition.is_for_this_machine:
             if not (awaited := definition.awaited()):
@@ -93,6 +103,7 @@ class Supervisor:
         return None
 
     def _run_once(self, definition: Definition) -> int:
+        """Starts the daemon through launch.py, and returns its exit code. A stop of the supervisor terminates it."""
         directory = self._directory
         self._say("INFO", log_file.STARTING)
         launcher = [definition.argv[0], "-I", "-S", str(directory.launcher), str(directory.record_file)]
@@ -113,7 +124,10 @@ class Supervisor:
         return daemon.wait()
 
     def _watch_orphan(self) -> None:
-        """Returns when no daemon runs whose supervisor was killed."""
+        """Waits for the end of a daemon that has outlived an earlier supervisor, so that no second one is started.
+
+        If this supervisor is told to stop meanwhile, it passes SIGTERM on to that daemon.
+        """
         told = False
         while pid := self._directory.daemon_pid():
             if self._stopping and not told:
@@ -123,12 +137,13 @@ class Supervisor:
             self._wait(0.05 if told else _ORPHAN_LOOK_S)
 
     def _pause(self, duration_s: float) -> None:
+        """Sleeps for the duration, or until the supervisor is told to stop."""
         deadline = time.monotonic() + duration_s
         while not self._stopping and (left_s := deadline - time.monotonic()) > 0:
             self._wait(left_s)
 
     def _wait(self, timeout_s: float) -> None:
-        """Returns after a signal, or after the time."""
+        """Rotates the log if it is too long, and then sleeps until a signal arrives or the timeout has passed."""
         log_file.trim(self._directory.log)
         if select.select([self._woken], [], [], timeout_s)[0]:
             os.read(self._woken, 4096)
@@ -141,9 +156,10 @@ class Supervisor:
 
 
 def _leave_root_group() -> None:
-    """Moves below the unit's control group, which can pass limits on to tasks only while no process is in it.
+    """Moves this process from its unit's control group into a child group.
 
-    A monitor takes a group `depalma-…/agent` for one that lies two steps below its own root.
+    A control group can pass limits on to the groups of tasks only while no process is in it. The child is named
+    `depalma-…/agent` because a monitor takes such a group to lie two levels below its own root.
     """
     with contextlib.suppress(OSError):
         own = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()

@@ -38,7 +38,7 @@ WantedBy=default.target
 
 
 def quoted(word: str) -> str:
-    """Returns the word as systemd reads it: it unquotes, and expands % and $."""
+    """Quotes a word for a unit file, in which systemd would otherwise interpret quotes, backslashes, % and $."""
     for special, safe in (("\\", "\\\\"), ('"', '\\"'), ("%", "%%"), ("$", "$$"), ("\n", "\\n")):
         word = word.replace(special, safe)
     return f'"{word}"'
@@ -50,6 +50,7 @@ def unit_file(unit: str) -> Path:
 
 
 def _link(unit: str) -> Path:
+    """Returns the path of the symbolic link that enables a unit."""
     return unit_file("default.target.wants") / unit
 
 
@@ -64,7 +65,10 @@ def lingers() -> bool:
 
 
 def enable_lingering() -> None:
-    """Errors: ToolFailed, if the machine does not let users do that."""
+    """Has the user's systemd start at boot and outlive logouts.
+
+    Errors: ToolFailed, if the machine does not let users do that.
+    """
     if not runs():
         raise tools.ToolFailed("systemd does not run")
     if not lingers():
@@ -104,19 +108,22 @@ def remove(unit: str) -> None:
 
 
 def start(unit: str) -> None:
-    """Errors: ToolFailed."""
+    """Starts a unit of the user's systemd, after waiting for that to answer. Errors: ToolFailed."""
     _await_manager()
     _systemctl("start", unit)
 
 
 def stop(unit: str) -> None:
-    """Returns when nothing of the unit runs."""
+    """Stops a unit, and returns when none of its processes runs."""
     with contextlib.suppress(tools.ToolFailed):  # it is not loaded, or the user's systemd does not run
         tools.run("systemctl", "--user", "stop", unit, timeout_s=2 * STOP_S)
 
 
 def _await_manager() -> None:
-    """Has the user's systemd read its units, as the home directory may have come after it. It may still be starting."""
+    """Has the user's systemd reload its units, and retries for a while, since it may still be starting.
+
+    The reload is needed because the home directory may have been mounted after systemd had read the units.
+    """
     deadline = time.monotonic() + (_MANAGER_START_S if lingers() else 0)
     while True:
         try:

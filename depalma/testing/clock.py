@@ -74,7 +74,7 @@ class SkewedClock:
         self._jumped_s += seconds
 
     def leave_out(self, seconds: float) -> None:
-        """Remove true seconds in which the clock stood still; nobody may have read it meanwhile."""
+        """Take back `seconds` of true time during which this clock stood still. Nobody may have read it meanwhile."""
         self._jumped_s -= seconds * self._rate
 
 

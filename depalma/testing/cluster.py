@@ -56,7 +56,7 @@ class Answer:
     _listeners: list[Callable[[], None]] = field(default_factory=list)
 
     def give(self, value: object, error: BaseException | None) -> None:
-        """Set the result."""
+        """Set the result, and call the listeners that wait for it."""
         self.done, self.value, self.error = True, value, error
         listeners, self._listeners = self._listeners, []
         for listener in listeners:
@@ -223,7 +223,7 @@ class SimCluster(Generic[MachineT]):
         return self._ask(name, lambda core, callback: core.propose(command, callback))
 
     def members(self) -> tuple[str, ...]:
-        """The members by the replica with the most complete log."""
+        """The ids of the cluster's members, according to the running replica with the most complete log."""
         cores = [node.core for node in self.nodes.values() if node.core is not None]
         if not cores:
             return self.founders
@@ -265,7 +265,7 @@ class SimCluster(Generic[MachineT]):
         return f"at {self.clock.monotonic():.3f}: " + "; ".join(lines)
 
     def digest(self) -> str:
-        """Hash of all events so far."""
+        """A hash of all events so far, by which two runs can be shown to be identical."""
         return self._trace.hexdigest()
 
     def ensure_same(self) -> None:
@@ -279,6 +279,7 @@ class SimCluster(Generic[MachineT]):
             raise Violation(f"the replicas differ: {self.describe()}")
 
     def _ask(self, name: str, ask: Callable[[Core, Callable[[object, BaseException | None], None]], None]) -> Answer:
+        """Have a replica run the request `ask`, and return its pending answer. A stopped replica gives NotLeader."""
         answer = Answer(self.clock.monotonic())
         node = self.nodes[name]
 
@@ -353,6 +354,7 @@ class SimCluster(Generic[MachineT]):
             )
 
     def _note(self, text: str) -> None:
+        """Add an event, with its virtual time, to the hash that `digest` returns."""
         self._trace.update(f"{self.clock.monotonic():.6f} {text}\n".encode())
 
     def _trace_delivery(self, at: float, sender: str, receiver: str, frame: bytes) -> None:
@@ -366,6 +368,7 @@ def member(name: str) -> Member:
 
 
 def _hash_of_snapshot(machine: StateMachine) -> str:
+    """The machine's own `state_hash()` if it has one, and otherwise a hash of its snapshot."""
     own = getattr(machine, "state_hash", None)
     if callable(own):
         return str(own())

@@ -121,6 +121,7 @@ class SimDisk:
         return other
 
     def _forget_unsynced(self, content: _Content) -> None:
+        """Damage a file as a power cut may: zero ranges whose sync failed, and cut or tear its unsynced end."""
         data, first = content.data, content.synced
         for start, end in content.forsaken:
             if self._random.random() < 0.7:
@@ -135,6 +136,7 @@ class SimDisk:
         content.writes, content.forsaken, content.rewritten = [], [], []
 
     def _end(self) -> PowerCut:
+        """The exception with which the planned power cut, or kill, ends the writing process."""
         return Killed() if self.kills_only else PowerCut()
 
     def _operate(self) -> bool:
@@ -256,6 +258,7 @@ class SimDisk:
             raise self._end()
 
     def _now_synced(self, content: _Content) -> None:
+        """Mark a file's contents as durable, except for ranges whose sync failed and that were not rewritten."""
         content.synced = len(content.data)
         content.writes = []
         content.forsaken = [
@@ -266,6 +269,7 @@ class SimDisk:
         content.rewritten = []
 
     def _check(self, operation: str) -> None:
+        """Raise EIO if operations of this kind are set to fail."""
         if operation in self.failing:
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 
@@ -276,6 +280,7 @@ class SimDisk:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), self.path(name)) from None
 
     def _change(self, change: _NameChange) -> None:
+        """Apply a change of names, and remember it as one that a power cut may undo until `sync_dir`."""
         self._changes.append(change)
         _apply(self._files, change)
 
@@ -294,7 +299,7 @@ class SimFile:
         self._disk.write(self._content, data)
 
     def reserve(self, size: int) -> None:
-        """Put zeros behind the end."""
+        """Preallocate `size` zero bytes after the end. They become part of the file only if the writer dies."""
         self._content.reserved_to = len(self._content.data) + size
 
     def sync(self) -> None:
@@ -315,6 +320,7 @@ def _pieces(content: _Content) -> list[tuple[int, int]]:
 
 
 def _apply(names: dict[str, _Content], change: _NameChange) -> None:
+    """Apply the creation, renaming or removal of a file to a directory's table of names."""
     if change.content is None:
         names.pop(change.name, None)
         return

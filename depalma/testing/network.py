@@ -175,6 +175,7 @@ class SimNetwork:
                 self._dial(one, other)
 
     def _link(self, one: str, other: str) -> _Link:
+        """The link between two nodes, which is the same in both directions and is made at its first use."""
         link = self._links.get((one, other))
         if link is None:
             link = self._links[one, other] = self._links[other, one] = _Link()
@@ -190,6 +191,7 @@ class SimNetwork:
         return all(there in self._let_in.get(here, (there,)) for here, there in ((one, other), (other, one)))
 
     def _dial(self, one: str, other: str) -> None:
+        """Plan a connection between two nodes after a random delay, if they have none and can reach each other."""
         link = self._link(one, other)
         if link.up or link.dialling or not self._reachable(one, other):
             return
@@ -197,6 +199,7 @@ class SimNetwork:
         self._timeline.after(self._random.uniform(*self.weather.connect_s), lambda: self._connect(one, other))
 
     def _connect(self, one: str, other: str) -> None:
+        """Open the planned connection and tell both nodes, unless it has become impossible meanwhile."""
         link = self._link(one, other)
         link.dialling = False
         if link.up or not self._reachable(one, other):
@@ -209,11 +212,16 @@ class SimNetwork:
             self._nodes[other].on_connected(one)
 
     def _expire(self, one: str, other: str, number: int) -> None:
+        """Time out connection `number` of two nodes, if it is still open and they still cannot reach each other."""
         link = self._link(one, other)
         if link.up and link.number == number and not self._reachable(one, other):
             self.close(one, other)
 
     def _arrive(self, sender: str, receiver: str, number: int, frame: bytes) -> None:
+        """Deliver a frame that was sent over connection `number`.
+
+        If that has closed, the frame is lost or comes late.
+        """
         link = self._link(sender, receiver)
         if not link.up or link.number != number:
             if self._random.random() >= self.weather.late:

@@ -113,7 +113,7 @@ class SimNode(Generic[MachineT]):
         self._run_or_hold(f"client {self._asks}", lambda: self._take(action))
 
     def attempt(self, action: Callable[[], object]) -> None:
-        """Call the replica; an exception stops it."""
+        """Run an action of the replica, and crash the node if the action raises an exception."""
         if self.core is None:
             return
         try:
@@ -141,6 +141,7 @@ class SimNode(Generic[MachineT]):
         self._cluster.timeline.after(REACTION_S, lambda: self._tick(generation))
 
     def _run_or_hold(self, source: str, event: Callable[[], object]) -> None:
+        """Run an event now, or queue it if the node is frozen or earlier events of the same source still wait."""
         if self.frozen or source in self._missed:
             self._missed.setdefault(source, []).append(event)
         else:
@@ -161,11 +162,13 @@ class SimNode(Generic[MachineT]):
         )
 
     def _take(self, action: Callable[[Core], None]) -> None:
+        """Run an action on the replica if it is up, and plan a tick to process the effects."""
         if self.core is not None:
             action(self.core)
             self.plan_tick()
 
     def _on_connection(self, tell: Callable[[str], None], peer: str) -> None:
+        """Tell the replica that a peer has connected or disconnected, in order with that peer's frames."""
         self._run_or_hold(peer, lambda: self._take(lambda _: self.attempt(partial(tell, peer))))
 
     def _on_frame(self, peer: str, frame: bytes) -> None:
@@ -174,11 +177,13 @@ class SimNode(Generic[MachineT]):
             self.plan_tick()
 
     def _on_timer(self, generation: int, due_at: float | None) -> None:
+        """Tick when the replica's timer fires, unless a restart or a newer deadline has made this timer stale."""
         if generation == self.generation and due_at == self._timer_at:
             self._timer_at = None
             self._tick(generation)
 
     def _tick(self, generation: int) -> None:
+        """Run one tick of the replica, check its invariants, and set the timer for its next deadline."""
         if generation != self.generation or self.core is None:
             return
         self._tick_planned = False
