@@ -26,6 +26,7 @@ class _ThrottledLog:
         self._next_s = float("-inf")
 
     def __call__(self, error: BaseException | None) -> None:
+        """Counts an unreadable request, and logs it unless another one was logged within LOG_EVERY_S."""
         self._count += 1
         now_s = time.monotonic()
         if now_s >= self._next_s:

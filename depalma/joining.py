@@ -96,7 +96,7 @@ class JoinRequest(Struct, frozen=True):
     certificate_request: str = ""
 
     def __repr__(self) -> str:
-        """Leaves everything out."""
+        """Leaves out all fields, so that the secret gets into no log."""
         return "JoinRequest()"
 
 
@@ -148,7 +148,7 @@ class CredentialsAnswer(Struct, frozen=True):
     certificate: str
 
     def __repr__(self) -> str:
-        """Leaves everything out."""
+        """Leaves out all fields, so that the token gets into no log."""
         return "CredentialsAnswer()"
 
 

@@ -123,6 +123,7 @@ def _directory_members(root: Path) -> Iterator[tuple[str, Path]]:
 
 
 def _ignore_rules(file: Path) -> IgnoreRules:
+    """Returns the rules of a `.depalmaignore`, or only the default ones if it is missing. Errors: ArchiveError."""
     try:
         return IgnoreRules(saved_text.lines(saved_text.decode(whole_files.read(file), file)), file)
     except FileNotFoundError:
@@ -443,6 +444,7 @@ class _Inflater:
         return self._position
 
     def read(self, size: int) -> bytes:
+        """Returns the next `size` decompressed bytes, and fewer only at the end of the gzip. Errors: ArchiveError."""
         # The tar reader reads an extended header at once; those of our archives are small.
         if not 0 <= size <= _HEADER_BYTES:
             raise ArchiveError("an extended header is too large")

@@ -43,12 +43,12 @@ class Found(NamedTuple):
 
     @property
     def is_directory(self) -> bool:
-        """Whether it is a directory, and not just a link to one."""
+        """Whether the entry is a directory, and not just a link to one."""
         return stat.S_ISDIR(self.status.st_mode)
 
     @property
     def is_special(self) -> bool:
-        """Whether it is a pipe, a socket or a device."""
+        """Whether the entry is a pipe, a socket or a device."""
         return stat.S_IFMT(self.status.st_mode) in _SPECIAL_FILES
 
 

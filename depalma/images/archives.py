@@ -65,6 +65,7 @@ class _Files:
         return not name.startswith("/") and ".." not in name.split("/") and (self.path / name).is_file()
 
     def open(self, name: str) -> IO[bytes]:
+        """Opens a file of the archive or directory for reading. Errors: NotAtOrigin if it is missing."""
         missing = NotAtOrigin(f"{self.path} is incomplete: it lacks {name[:200]!r}")
         if not self.has(name):
             raise missing

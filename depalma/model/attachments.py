@@ -86,5 +86,5 @@ def attached_to(table: Table, position: int) -> Attached:
 
 
 def digests_in(table: Table) -> set[str]:
-    """Returns all attachments that a table names."""
+    """Returns the digests of all bundles of code and all data that a table of attachments names."""
     return {digest for _, attached in table for digest in (*attached.code, *attached.data)}

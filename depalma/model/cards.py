@@ -1,4 +1,7 @@
-"""GPUs as devices: what a card is, which cards a job accepts, and what tasks use of them (docs/gpus.md). [pure]"""
+"""GPUs as devices: what a card is, which cards a job accepts, and what tasks use of them. [pure]
+
+docs/reference/gpus.md has the rules for users.
+"""
 
 from __future__ import annotations
 

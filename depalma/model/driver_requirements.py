@@ -50,7 +50,7 @@ class DriverFacts(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def texts(self) -> tuple[str, ...]:
-        """All facts, for validation."""
+        """All of the driver's facts as a tuple, so that validation can check each text."""
         return self.machine, self.version, self.cuda, self.brand, self.arch
 
     def described(self) -> str:

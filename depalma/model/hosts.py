@@ -129,7 +129,7 @@ class MasterAddress(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def url(self) -> str:
-        """Returns the base URL of its API."""
+        """The base URL of the master's API."""
         return f"http://{host_and_port(self.host, self.port)}"
 
 

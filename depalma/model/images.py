@@ -72,12 +72,11 @@ class Image(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True)
 
     @property
     def layers(self) -> list[Layer]:
-        """The layers of all platforms."""
         return [layer for platform in self.platforms for layer in platform.layers]
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The texts that have to be printable."""
+        """The reference, interpreter, packages and machines: the texts that have to be printable."""
         return (self.reference, self.interpreter, *self.packages, *(each.machine for each in self.platforms))
 
     def summary(self) -> Image:

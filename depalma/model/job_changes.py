@@ -36,7 +36,7 @@ class JobChanges(_ChangeableFields, frozen=True, omit_defaults=True, forbid_unkn
         return max([Capability.JOB_CHANGES, *(option.since for option in OPTIONS.values() if option.field in given)])
 
     def given(self) -> dict[str, Any]:
-        """Returns the fields that are to change."""
+        """Returns the new value of each field that is to change."""
         return {name: value for name, value in asdict(self).items() if value is not None}
 
 

@@ -1,4 +1,7 @@
-"""Tasks of any number of jobs side by side, and their order by a reported value (docs/progress.md). [pure]"""
+"""Tasks of any number of jobs side by side, and their order by a reported value. [pure]
+
+docs/reference/progress.md has the rules for users.
+"""
 
 from __future__ import annotations
 

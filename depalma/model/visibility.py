@@ -176,5 +176,5 @@ PUBLIC_DETAILS = frozenset(
 
 
 def audience_of(struct: type, field: str) -> Audience:
-    """Returns who may see a field."""
+    """Returns who may see a field of a struct. A field that `AUDIENCES` does not name is shown to nobody."""
     return AUDIENCES.get(struct, {}).get(field, Audience.NOBODY)

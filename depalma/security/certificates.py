@@ -250,7 +250,6 @@ def load_certificates(file: Path) -> list[x509.Certificate]:
 
 
 def was_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
-    """Returns whether the CA signed the certificate."""
     from cryptography.exceptions import InvalidSignature
 
     try:
@@ -317,6 +316,7 @@ def problem_of(
 
 
 def uris_of(certificate: x509.Certificate) -> list[str]:
+    """Returns the URIs among a certificate's alternative names, by which it names a master or a host."""
     from cryptography import x509
 
     try:
@@ -393,6 +393,7 @@ def _begin(
 
 
 def _usage(*, signs_certificates: bool) -> x509.KeyUsage:
+    """Returns the key usage of a CA, which signs only certificates and CRLs, or else that of a TLS peer."""
     from cryptography import x509
 
     return x509.KeyUsage(

@@ -30,7 +30,6 @@ def with_lines(table: str, script: Path) -> str:
 
 
 def without_lines(table: str, script: Path) -> str:
-    """Returns the table without the service's lines."""
     return "\n".join(line for line in table.split("\n") if not line.endswith(_line_end(script)))
 
 

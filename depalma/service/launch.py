@@ -66,7 +66,7 @@ def _store(record: str, text: str) -> None:
 
 
 def main() -> None:
-    """Writes the record, and executes the daemon."""
+    """Records this process's pid, start time and boot, marks it with `brand`, and replaces it by the daemon."""
     record, fingerprint, *argv = sys.argv[1:]
     own = os.getpid()
     text = json.dumps(

@@ -193,7 +193,6 @@ class SimCluster(Generic[MachineT]):
         self.nodes[name].disk = SimDisk(Random(self.random.random()), name=name)
 
     def run_for(self, seconds: float) -> None:
-        """Let virtual time pass."""
         self.timeline.run_for(seconds)
 
     def wait_until(self, condition: Callable[[], bool], *, within_s: float, what: str) -> None:

@@ -110,7 +110,6 @@ class SimDisk:
         self.capacity_bytes = None
 
     def flip_bit(self, name: str, offset: int, bit: int = 0) -> None:
-        """Flip one bit of a file."""
         self._files[name].data[offset] ^= 1 << bit
 
     def clone(self) -> SimDisk:
@@ -163,7 +162,6 @@ class SimDisk:
         return bytes(self._content(name).data)
 
     def size(self, name: str) -> int:
-        """How many bytes the file has."""
         return len(self._content(name).data)
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
@@ -307,7 +305,7 @@ class SimFile:
         self._disk.sync(self._content)
 
     def close(self) -> None:
-        """Nothing to do."""
+        """Do nothing: a simulated file holds no descriptor."""
 
 
 def _pieces(content: _Content) -> list[tuple[int, int]]:

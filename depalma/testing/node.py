@@ -60,7 +60,6 @@ class SimNode(Generic[MachineT]):
         return isinstance(self.stopped_by, (JournalDamaged, SnapshotDamaged))
 
     def start(self) -> None:
-        """Start a replica on the disk."""
         self.generation += 1
         self.machine = self._cluster.make_machine()
         self._tick_planned = False
@@ -127,7 +126,7 @@ class SimNode(Generic[MachineT]):
             self._cluster.crash(self.name, power=False)
 
     def send(self, peer: str, frame: bytes) -> None:
-        """Send a frame over the network."""
+        """Send a frame over the simulated network, after the cluster's check that the journal was flushed in time."""
         self._cluster.check_sent(self, frame)
         self._cluster.on_send(self.name, peer, frame)
         self._cluster.network.send(self.name, peer, frame)
