@@ -275,7 +275,7 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     Dependencies that bring files or a checkpoint stay.
     """
     # Hosts prefer the directory of the submission to any other, so a copy that needs another one has to forget it.
-    moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data")))
+    moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data", "scratch_bytes")))
     dropped = (PARENT, SUBMIT_DIR, SUBMIT_DIR_ID) if moves else (PARENT,)
     env = {name: value for name, value in earlier.env.items() if name not in dropped}
     spec = replace(earlier, **_NOT_COPIED)

@@ -142,6 +142,14 @@ async def test_a_script_that_is_named_again_runs_where_its_job_ran(lab: Lab, ctl
     assert (SUBMIT_DIR_ID in lab.newest().env) == (not options)
 
 
+async def test_a_copy_with_a_limit_for_scratch_leaves_the_users_directory(lab: Lab, ctl: Ctl) -> None:
+    await write_script()
+    await ctl("submit t.sh")
+    assert SUBMIT_DIR_ID in lab.newest().env
+    await ctl("submit --like 2 --scratch 1G")
+    assert SUBMIT_DIR_ID not in lab.newest().env
+
+
 async def test_a_copy_says_when_it_leaves_the_scratch_directory(lab: Lab, ctl: Ctl) -> None:
     await write_script()
     await ctl("submit --in-scratch t.sh")
