@@ -107,7 +107,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     environments_kept: int = 3  #: unused Python environments that an agent keeps
     blob_grace_s: float = 600.0  #: large values that nothing references are kept this long
     api_tls: str | bool = "auto"  #: auto, off, allow, prefer, on: whether the masters' API uses TLS
-    run_as: str = "agent"  #: agent or user: under whose account tasks run
+    run_as: str = "agent"  #: `agent` or `person`: under whose account tasks run
     shared_folders: tuple[str, ...] = ()  #: in the home directory of the agent's account, and not hidden from tasks
     smtp: str = ""  #: HOST[:PORT] of a mail server that relays for the masters; empty = no mail
     mail_from: str = ""  #: the sender; its domain is also that of recipients without one
@@ -361,7 +361,7 @@ def _settings_problem(settings: Settings) -> str:
     if settings.api_tls not in API_TLS:
         return f"settings.api_tls: {settings.api_tls!r} given; allowed: {', '.join(API_TLS)}"
     if settings.run_as not in ("agent", "person"):
-        return f"settings.run_as: {settings.run_as!r} given; allowed: agent, user"
+        return f"settings.run_as: {settings.run_as!r} given; allowed: agent, person"
     if settings.smtp and mail.server_of(settings.smtp) is None:
         return f"settings.smtp: {settings.smtp!r} given; allowed: HOST or HOST:PORT"
     if settings.mail_from and not ("@" in settings.mail_from and mail.is_address(settings.mail_from)):

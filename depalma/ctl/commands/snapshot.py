@@ -272,7 +272,7 @@ def _tell_blobs(session: CliSession, value: dict[str, Any]) -> None:
     missing = len(value["blobs_missing"])
     if missing:
         session.narrate(
-            f"{count(missing, 'blob')} that the state names are not in the file: "
+            f"{count(missing, 'blob')} that the state names {'is' if missing == 1 else 'are'} not in the file: "
             "keep a copy of one master's directory `blobs`, or save with --blobs"
         )
 

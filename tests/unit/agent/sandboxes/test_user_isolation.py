@@ -99,6 +99,11 @@ def test_a_directory_that_becomes_a_link_while_outputs_are_packed_is_refused(tmp
         task_files.write_archive(members, io.BytesIO(), str(scratch))
 
 
+def test_the_refusal_of_an_account_names_the_values_that_work() -> None:
+    with pytest.raises(ConfigError, match=r"allowed: agent, person$"):
+        config.parse(f"{CLUSTER}settings: {{run_as: user}}")
+
+
 @pytest.mark.parametrize("setting", ["run_as: root", "shared_folders: [data]"])
 def test_a_wrong_setting_is_named(setting: str) -> None:
     with pytest.raises(ConfigError, match=f"settings.{setting.split()[0]} '.*' given; allowed"):
