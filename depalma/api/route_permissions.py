@@ -1,4 +1,4 @@
-"""`Permission`: who may use a route. The table in docs/operations/users.md is made from these."""
+"""`Permission`: who may use a route. The table in docs/reference/permissions.md is made from these."""
 
 from __future__ import annotations
 

@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any, TypeVar
+from collections.abc import Mapping
 
-import msgspec
 from msgspec import Struct
 
 from depalma.client import deadlocks
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.display import Rows
-from depalma.client.http.transport import JSON, Request, with_query
 from depalma.client.routes import history as history_routes
 from depalma.client.routes import job_control, job_output
 from depalma.client.routes import jobs as job_routes
@@ -23,14 +20,10 @@ from depalma.model import FINAL_STATES, JobView, TaskView
 from depalma.model.accounting import AccountingPage
 from depalma.model.views import EventPage
 
-T = TypeVar("T")
-
 #: Long waits are split into requests of this length, so that a master that froze is noticed.
 SLICE_S = 2.0
 #: Most jobs or tasks that one request cancels.
 CANCEL_AT_ONCE = 10_000
-#: Code of a refusal: not all masters can do this yet.
-OLD_MASTERS = "old_masters"
 
 
 class OutputChunk(Struct, frozen=True):
@@ -41,55 +34,6 @@ class OutputChunk(Struct, frozen=True):
     ended: bool
     attempt: int
     note: str = ""  #: which output is missing, and why
-
-
-# ---------------------------------------------------------------- plain requests
-
-
-def get(path: str, params: Mapping[str, object]) -> ApiCall[Any]:
-    """Returns the decoded JSON."""
-    values = dict(params)
-    wait_s = _seconds(values.get("wait"))
-    if wait_s:
-        values["wait"] = f"{wait_s:g}s"
-    answer = yield Request("GET", with_query(path, values), wait_s=wait_s)
-    return answer.json()
-
-
-def send(method: str, path: str, body: object, key: str = "", *, wait_s: float = 0.0) -> ApiCall[Any]:
-    """Sends JSON (or nothing) and returns the decoded JSON."""
-    data = b"" if body is None else msgspec.json.encode(body)
-    answer = yield Request(method, path, data, JSON if data else "", wait_s=wait_s, key=key)
-    return answer.json()
-
-
-def typed(path: str, kind: type[T], params: Mapping[str, object] | None = None, wait_s: float = 0.0) -> ApiCall[T]:
-    """Returns the answer to `GET path`, decoded as this type."""
-    answer = yield Request("GET", with_query(path, params or {}), wait_s=wait_s)
-    return msgspec.json.decode(answer.body, type=kind)
-
-
-def listed(path: str, key: str, kind: type[T], params: Mapping[str, object] | None = None) -> ApiCall[list[T]]:
-    """Returns the list that the answer to `GET path` has under `key`."""
-    answer = yield from typed(path, dict[str, msgspec.Raw], params)
-    return Rows(msgspec.json.decode(answer[key], type=list[kind]))  # type: ignore[valid-type]
-
-
-def _seconds(wait: object) -> float:
-    return float(str(wait).removesuffix("s")) if wait else 0.0
-
-
-# ---------------------------------------------------------------- jobs
-
-
-def cancel(jobs: list[int]) -> ApiCall[list[int]]:
-    """Cancels jobs and returns those that were not over."""
-    return job_control.cancel(jobs)
-
-
-def cancel_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
-    """Cancels tasks, named like `42.7`, and returns those that were not over."""
-    return job_control.cancel_tasks(tasks)
 
 
 def change(action: str, jobs: list[int], changes: Mapping[str, object] = {}) -> ApiCall[list[int]]:
@@ -152,9 +96,6 @@ def output_chunk(
         attempt=int(answer.headers.get("depalma-attempt") or 0),
         note=answer.headers.get("depalma-note", ""),
     )
-
-
-# ---------------------------------------------------------------- cluster
 
 
 def events_page(after: int | None, wait_s: float = 0.0, limit: int = PAGE) -> ApiCall[EventPage]:

@@ -15,6 +15,7 @@ from typing import Any
 from depalma.client import calls
 from depalma.client.api_call import ApiCall
 from depalma.client.background import ThreadPool
+from depalma.client.routes import job_control
 from depalma.errors import DepalmaError, Rejected
 
 log = logging.getLogger("depalma")
@@ -65,7 +66,7 @@ class Cancellations:
         One unknown job makes the masters refuse them all, so they are then retried one by one.
         """
         try:
-            run(calls.cancel(jobs))
+            run(job_control.cancel(jobs))
         except Rejected as error:
             if error.code != "unknown_job":
                 raise
@@ -79,9 +80,9 @@ class Cancellations:
         """
         try:
             for start in range(0, len(tasks), calls.CANCEL_AT_ONCE):
-                run(calls.cancel_tasks([f"{job}.{task}" for task in tasks[start : start + calls.CANCEL_AT_ONCE]]))
+                run(job_control.cancel_tasks([f"{job}.{task}" for task in tasks[start : start + calls.CANCEL_AT_ONCE]]))
         except Rejected as error:
-            if error.code == calls.OLD_MASTERS:
+            if error.code == job_control.OLD_MASTERS:
                 self.refused.add(job)
             elif error.code != "unknown_job":
                 raise

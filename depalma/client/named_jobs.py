@@ -97,11 +97,6 @@ def find_task(text: str) -> ApiCall[tuple[int, int | None]]:
     raise _unknown(text)
 
 
-def spare(jobs: list[int]) -> ApiCall[None]:
-    """Tells the leader not to evict these jobs to make room for the uploads that follow."""
-    return storage_routes.spare(jobs)
-
-
 def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
     """Protects the jobs whose files or checkpoint a new job takes, so that its uploads do not evict them."""
     jobs = []

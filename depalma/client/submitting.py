@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -36,13 +35,6 @@ class Submitted(Struct, frozen=True):
 
     id: int
     master: str
-
-
-def upload(data: bytes) -> ApiCall[str]:
-    """Returns the SHA-256 of the data once it is stored on a majority of masters, where any release can read it."""
-    digest = hashlib.sha256(data).hexdigest()
-    yield from blob_routes.put(digest, data)
-    return digest
 
 
 def store(data: bytes) -> ApiCall[Payload]:

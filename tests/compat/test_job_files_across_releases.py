@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from chaos.waiting import wait_until
-from depalma.client import calls
+from depalma.client.routes import plain
 from depalma.model.features import CURRENT_LEVEL
 from tests.compat.mixed_cluster import MixedCluster
 from tests.compat.releases import need_agents_of, released, today
@@ -39,7 +39,7 @@ def test_an_input_by_name_during_an_upgrade(tmp_path: Path, tmp_path_factory: py
         assert next_step("h2") == "1\n1\n1\n"
         cluster.exchange("m1", today())
         wait_until(
-            lambda: client._run(calls.get("/v1/masters", {}))["feature_level"] == CURRENT_LEVEL,
+            lambda: client._run(plain.get("/v1/masters"))["feature_level"] == CURRENT_LEVEL,
             within_s=60,
             what="the level rises",
         )

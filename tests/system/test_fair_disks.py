@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import pty
 import re
@@ -18,7 +19,8 @@ import pytest
 
 import depalma
 from depalma import Client, LocalCluster
-from depalma.client import blobs, submitting
+from depalma.client import blobs
+from depalma.client.routes import blobs as blob_routes
 from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES
 from depalma.model.digests import is_chunked, is_digest
@@ -136,8 +138,9 @@ def test_small_uploads_to_different_masters_share_one_quota(cluster: LocalCluste
     client.set_quota("user", "cyd", {"storage_bytes": 2500})
 
     def upload_to(master: str) -> None:
+        data = os.urandom(1000)
         with Client([master], token=token) as cyd:  # The first request of a client goes to the master that it names.
-            cyd._run(submitting.upload(os.urandom(1000)))
+            cyd._run(blob_routes.put(hashlib.sha256(data).hexdigest(), data))
 
     upload_to(cluster.masters[0])
     upload_to(cluster.masters[1])

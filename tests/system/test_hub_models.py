@@ -15,6 +15,7 @@ import pytest
 from depalma import AsyncClient, Client, Rejected
 from depalma.client import blobs, calls
 from depalma.client.hub import library
+from depalma.client.routes import plain
 from depalma.files.package_files import run_tool, uv_program
 from depalma.model.hub import repository_of
 from tests.support.hub_server import TOKEN, Hub, running_hub
@@ -193,7 +194,7 @@ def test_a_gated_model_and_its_token_stay_with_their_user(lab, hub, ann, bob, cl
     with pytest.raises(Rejected, match="that you may read"):
         bob.client._run(blobs.manifest(data[0].tree.digest))
     with pytest.raises(Rejected, match="that you may read"):
-        bob.client._run(calls.send("POST", "/v1/jobs", {"kind": "command", "argv": ["true"], "data": data}))
+        bob.client._run(plain.send("POST", "/v1/jobs", {"kind": "command", "argv": ["true"], "data": data}))
     assert "No such file" in bob.refused("run", "--on-host", job.tasks()[0].host, "--", "cat", f"{path}/weights")
 
     contents = [file.read_bytes() for file in lab.directory.rglob("*") if file.is_file()]
@@ -318,8 +319,8 @@ def test_a_job_gets_exactly_the_parts_that_it_names(hub, ann, bob, client):
     job = client.command(["sh", "-c", "find part/ -type f"], data=["hf://lab/formats/**/a.json=part"])
     assert ann.output_of(job.id) == ann.output_of(client.submit_like(job.id).id) == "part/onnx/a.json\n"
     assert f"hf://lab/formats/**/a.json (commit {commit[:12]})" in ann.ctl("show", str(job.id)).stdout
-    data = client._run(calls.get(f"/v1/jobs/{job.id}", {}))["asked"]["data"]
-    copy = client._run(calls.send("POST", "/v1/jobs", {"kind": "command", "argv": PRINT_FILES, "data": data}))
+    data = client._run(plain.get(f"/v1/jobs/{job.id}"))["asked"]["data"]
+    copy = client._run(plain.send("POST", "/v1/jobs", {"kind": "command", "argv": PRINT_FILES, "data": data}))
     assert ann.output_of(copy["id"]) == "./onnx/a.json:a\n"
 
 
@@ -335,4 +336,4 @@ def test_mistakes_are_named(hub, ann):
     assert not hub.downloads["lab/plain", "weights"]
     body = {"kind": "command", "argv": ["true"], "data": [{"name": "hf://lab/plain"}]}
     with pytest.raises(Rejected, match="submit the job with depalmactl or from Python"):
-        ann.client._run(calls.send("POST", "/v1/jobs", body))
+        ann.client._run(plain.send("POST", "/v1/jobs", body))

@@ -21,7 +21,7 @@ import psutil
 import pytest
 
 from depalma import Client, HostMismatch, JobFailed, JobHandle, LocalCluster
-from depalma.client import calls
+from depalma.client.routes import plain
 from depalma.errors import ConfigError, Rejected
 from tests import workstation
 from tests.support.gpus import Device, Nvml
@@ -246,7 +246,7 @@ def test_a_copy_keeps_the_digest_and_plain_http_is_pinned(ann, ctl, cluster, reg
 
 
 def post_job(client: Client, spec: object) -> JobHandle:
-    return client.job(client._run(calls.send("POST", "/v1/jobs", spec))["id"])
+    return client.job(client._run(plain.send("POST", "/v1/jobs", spec))["id"])
 
 
 @pytest.mark.parametrize("kind", ["docker-archive", "oci-archive", "oci"])

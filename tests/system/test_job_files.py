@@ -19,9 +19,10 @@ from urllib.parse import quote
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.client import blobs, calls
+from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request
+from depalma.client.routes import plain
 from depalma.errors import JobFailed, Rejected
 from tests.support.directories import write_files
 from tests.support.seeds import SEED
@@ -121,7 +122,7 @@ def test_all_ways_give_the_files_that_a_task_had_at_its_end(
     for name, source in {"of-job": f"job:{job}", "of-task": f"job:{job}.1"}.items():
         client.add_data(name, source)
         client.get_data(name, tmp_path / name)
-    stored = client._run(calls.get(f"/v1/tasks/{job}.1/files", {}))["files"]
+    stored = client._run(plain.get(f"/v1/tasks/{job}.1/files"))["files"]
     assert not taker.wait(60).view().warnings
 
     whole = tree_of(tmp_path / "truth/4")

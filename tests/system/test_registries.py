@@ -15,9 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from depalma import Client
-from depalma.client import calls
 from depalma.client.images import ImageSender
 from depalma.client.project.request import ProjectRequest
+from depalma.client.routes import plain
 from depalma.images.errors import ImageError, TransferFailed
 from depalma.images.registry import Registry
 from tests.support.images import LOGIN, Layout, member, missing_programs, running_registry, tar_of
@@ -114,7 +114,7 @@ def send(client, monkeypatch):
 
 def check(client, name):
     """Returns what a submission of the web UI learns of an image."""
-    return client._run(calls.send("POST", "/v1/images/check", {"reference": name}))
+    return client._run(plain.send("POST", "/v1/images/check", {"reference": name}))
 
 
 def is_uploaded(image):
@@ -246,7 +246,7 @@ def test_nothing_is_uploaded_while_it_is_unknown_whether_an_image_is_public(send
 def test_a_package_server_is_probed_only_through_a_proxy_that_the_installation_gets(client, cluster, gateway, proxy):
     def uses_proxy(asker):
         before = proxy.tunnels
-        asker._run(calls.send("POST", "/v1/environments/check", {"urls": [f"https://{gateway.address}/a.whl"]}))
+        asker._run(plain.send("POST", "/v1/environments/check", {"urls": [f"https://{gateway.address}/a.whl"]}))
         return proxy.tunnels > before
 
     with Client(cluster.masters, token=client.add_user("ann").token, ca=cluster.ca) as ann:

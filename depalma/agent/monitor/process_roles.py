@@ -16,7 +16,7 @@ from depalma.agent.monitor import process_tree, shell_traps
 
 #: Programs that start another one and end when that one has ended. Given a signal, they would pass it on, so that it
 #: arrives twice, or cut the grace time short: torchrun kills its workers after 30 s. The kernel cannot tell them from
-#: a training that has child processes, so they are known by name. docs/checkpoints.md has the same list.
+#: a training that has child processes, so they are known by name. docs/reference/checkpoints.md lists them.
 _LAUNCHERS = frozenset(
     [
         "uv", "pixi", "pdm", "conda", "mamba", "micromamba", "time", "timeout", "flock", "srun",

@@ -22,6 +22,9 @@ if TYPE_CHECKING:
         TasksReachedJson,
     )
 
+#: The code of a refusal which means that not all masters can do this yet.
+OLD_MASTERS = "old_masters"
+
 
 def cancel(jobs: Sequence[int]) -> ApiCall[list[int]]:
     """Cancels jobs, and returns the ids of those that were not over."""
@@ -37,7 +40,7 @@ def cancel_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
         if error.code not in ("not_found", "method_not_allowed"):
             raise
         message = "a master is too old to cancel single tasks: upgrade the masters, or cancel the whole job"
-        raise Rejected(message, code="old_masters") from None
+        raise Rejected(message, code=OLD_MASTERS) from None
     return answer["cancelled"]
 
 

@@ -150,7 +150,7 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
 
     if upload:
-        from depalma.client.named_jobs import spare
+        from depalma.client.routes.storage import spare
 
         ctx.obj.run(spare([job["id"]]))
     changes = as_changes(job_spec(ctx, command or Command(["unused"]), upload=upload, defaults=False))

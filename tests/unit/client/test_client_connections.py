@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from depalma.client import calls
 from depalma.client.aio import AsyncClient
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints, Request
+from depalma.client.routes import plain
 from depalma.errors import DepalmaError, NoLeader, Rejected
 
 Connect = Callable[..., ConnectionPool]
@@ -120,9 +120,9 @@ def test_a_master_that_died_over_a_kept_connection_may_have_done_it(dying: tuple
 
 async def test_the_same_by_asyncio(dying: tuple[str, list[bytes]]) -> None:
     async with AsyncClient([dying[0]], token="t", deadline_s=3.0) as client:
-        await client._run(calls.send("DELETE", "/a", None))
+        await client._run(plain.send("DELETE", "/a", None))
         with pytest.raises(NoLeader, match="whether it was done is not known"):
-            await client._run(calls.send("DELETE", "/b", None))
+            await client._run(plain.send("DELETE", "/b", None))
     assert dying[1][1].startswith(b"DELETE /b")
 
 
