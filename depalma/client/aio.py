@@ -116,7 +116,7 @@ class AsyncClient(
         #: For each event loop, its aiohttp session and the generator that closes the session.
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, AsyncGenerator[None, None]]] = {}
         self._closed = False
-        self._unanswered_calls = 0
+        self._unanswered_calls = 0  #: submissions of single calls that still wait for the master's answer
 
     # ------------------------------------------------------------ work
 
@@ -139,9 +139,10 @@ class AsyncClient(
         return AsyncTaskFuture(future)
 
     async def _submit_single(self, prepared: specs.PreparedJob, future: LoneFuture) -> None:
-        """Submits one call as a job, alone or as part of a burst.
+        """Submits one call as a job of its own, as `SingleCalls.submit` does, but without blocking the event loop.
 
-        It mirrors `SingleCalls.submit` without blocking the event loop.
+        In a burst (many calls in quick succession) the call is only queued for a batch. Otherwise the coroutine waits
+        for the master's answer, and raises its errors.
         """
         single_calls = self._core.single_calls
         overlaps = self._unanswered_calls > 0 or len(single_calls.pending) > 0
@@ -221,6 +222,10 @@ class AsyncClient(
         return AsyncGraph(self)
 
     async def _with_project(self, prepared: specs.PreparedJob, *, in_loop: bool = False) -> specs.PreparedJob:
+        """Uploads a job's project, image and `hf://` data in a thread, and returns the job that refers to them.
+
+        `in_loop` says that many calls may follow, so that a recent upload may be reused.
+        """
         if not self._core.projects.has_project(prepared):
             return prepared
         # Preparing a project reads files and runs uv.
@@ -452,6 +457,10 @@ class AsyncClient(
     async def _send(
         self, attempt: SendTo, request: Request, headers: Sequence[tuple[str, str]], trace: RequestTrace
     ) -> Response:
+        """Makes one HTTP attempt at one master, without retries, and returns the whole response.
+
+        `trace` records whether the request has begun, which tells the caller if a failed write may have arrived.
+        """
         session = await self._session()
         async with session.request(
             request.method,
@@ -583,7 +592,10 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
                 waiter.get_loop().call_soon_threadsafe(_wake, waiter)
 
     async def _until(self, ready: Callable[[], bool]) -> None:
-        """Waits until `ready` holds, and checks it again whenever results arrive."""
+        """Waits until `ready` holds, and checks it again whenever results arrive.
+
+        If the result stream has no thread, `follow_here` reads it in this thread instead.
+        """
         self._core.stream.follow_here(ready)
         while not ready():
             waiter = asyncio.get_running_loop().create_future()

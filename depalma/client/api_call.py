@@ -92,9 +92,11 @@ class Caller:
     """
 
     def _run(self, call: ApiCall[T]) -> T:
+        """Sends the requests of an `ApiCall` over the subclass's connections, and returns the call's value."""
         raise NotImplementedError
 
     def __init_subclass__(cls) -> None:
+        """Gives a new subclass a blocking method for each `api_method` generator that it inherits."""
         super().__init_subclass__()
 
         def method_of(marked: api_method[..., T]) -> Callable[..., T]:
@@ -111,12 +113,15 @@ class AsyncCaller:
     """The base of asynchronous classes. Each inherited `api_method` becomes a coroutine function."""
 
     async def _run(self, call: ApiCall[T]) -> T:
+        """Sends the requests of an `ApiCall` on the event loop, and returns the call's value."""
         raise NotImplementedError
 
     async def _run_in_thread(self, call: ApiCall[T]) -> T:
+        """Runs an `ApiCall` in a thread, because it would block the event loop between its requests."""
         raise NotImplementedError
 
     def __init_subclass__(cls) -> None:
+        """Gives a new subclass a coroutine function for each `api_method` generator that it inherits."""
         super().__init_subclass__()
 
         def method_of(marked: api_method[..., T]) -> Callable[..., Coroutine[Any, Any, T]]:

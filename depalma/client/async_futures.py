@@ -20,7 +20,10 @@ class AsyncTaskFuture(asyncio.Future[Any], FutureArgument):
         future.add_done_callback(self._follow_soon)
 
     def _as_argument(self) -> Nested:
-        """Returns the reference that stands for this future in the pickle of another call."""
+        """Returns the reference that stands for this future in the pickle of another call.
+
+        That call reports this future's exception, so asyncio must not log it as never retrieved.
+        """
         self.add_done_callback(_retrieve_exception)
         # The result is downloaded all the same: `result()` on an event loop must not wait for that.
         return self._future._reference()

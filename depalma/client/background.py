@@ -72,6 +72,7 @@ class ThreadPool:
             self.wait()
 
     def _work(self) -> None:
+        """Runs queued work in one of the pool's threads, and returns when the queue is empty."""
         while True:
             with self._changed:
                 if not self._queue:

@@ -42,6 +42,7 @@ def change(action: str, jobs: list[int], changes: Mapping[str, object] = {}) -> 
 
 
 def job(job_id: int | str) -> ApiCall[JobView]:
+    """Returns a job's view from the leader. Errors: Rejected (unknown_job)."""
     return decoded((yield from job_routes.job(job_id)), JobView)
 
 

@@ -66,9 +66,10 @@ class _Transfer:
         return _THROUGH_MASTERS if answer.is_proxied else msgspec.json.decode(answer.body, type=Introduction)
 
     def _is_worth_connecting(self, holder: Introduction) -> bool:
-        """Returns whether to open a pipeline.
+        """Returns whether to open new connections for pipelined requests to the machine that holds the blob.
 
-        A single batch reaches a master sooner over the connection that the client has already.
+        A host, which has a `certificate`, can be reached in no other way. A single batch reaches a master sooner over
+        the connection that the client has already.
         """
         return bool(holder.certificate) or len(self._batches) > 1
 
@@ -89,7 +90,12 @@ class Download(_Transfer):
         self._memory = memoryview(bytearray(min(BATCH_BYTES, manifest.size_bytes))) if whole is None else whole
 
     def fetch(self, numbers: Iterable[int]) -> ApiCall[None]:
-        """Downloads these chunks. Errors: Rejected (unknown_blob), DepalmaError if they are damaged."""
+        """Downloads the chunks with these numbers, and passes them to `take`.
+
+        The leader is asked every LEG_S for a machine that holds the blob. A holder that fails is avoided from then on,
+        and ordinary requests to the masters are the fallback. Errors: Rejected (unknown_blob), DepalmaError if the
+        chunks are damaged.
+        """
         self._batches.extend(self._manifest.batches(numbers))
         while self._batches:
             holder = yield from self._introduction("GET")
@@ -114,6 +120,7 @@ class Download(_Transfer):
         """
 
         def receive_next(in_flight: int, pool: Connections) -> None:
+            """Requests batches until `in_flight` are under way, and then receives and verifies the oldest."""
             with pipeline.step():
                 for batch in islice(self._batches, len(pipeline), in_flight):
                     pipeline.send(pool, "GET", self._path(batch))
@@ -161,12 +168,13 @@ class Upload(_Transfer):
         super().__init__(manifest)
         self._read = read
         self._on_sent = on_sent
-        self._are_masters_failing = False
+        self._are_masters_failing = False  #: a pipeline to a master has broken, so ordinary requests come next
 
     def send(self, numbers: Iterable[int]) -> ApiCall[None]:
-        """Sends these chunks.
+        """Sends the chunks with these numbers, and asks the leader every LEG_S which machine is to receive them.
 
-        Errors: Rejected. After `upload_interrupted`, ask the leader which chunks are still missing.
+        After a pipeline to a master has failed, the next LEG_S use ordinary requests, which are retried. Errors:
+        Rejected. After `upload_interrupted`, ask the leader which chunks are still missing.
         """
         self._batches = deque(self._manifest.batches(numbers))
         while self._batches:
@@ -187,6 +195,7 @@ class Upload(_Transfer):
         """
 
         def send_next(request: Request, may_stay_in_flight: int, pool: Connections) -> None:
+            """Sends one batch, and reads responses until at most `may_stay_in_flight` requests are unanswered."""
             with pipeline.step():
                 pipeline.send(pool, request.method, request.path, request.body)
                 while len(pipeline) > may_stay_in_flight:
@@ -215,6 +224,7 @@ class Upload(_Transfer):
         self._on_sent(len(request.body))
 
     def _next_request(self) -> Request:
+        """Takes the next batch of chunks off the queue, reads their bytes, and returns the request that stores them."""
         batch = self._batches.popleft()
         data = b"".join(self._read(self._manifest[number]) for number in batch)
         return Request("PUT", self._path(batch), data, BYTES, wait_s=POLL_S)

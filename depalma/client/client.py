@@ -404,6 +404,7 @@ class Client(
         return f"<Client {', '.join(self.endpoints.urls)}>"
 
     def _repr_html_(self) -> str:
+        """Returns the table of masters by which a notebook shows the client."""
         return display.client_html(
             self.endpoints.urls, display.glance(self._core.connections, ClusterMethods.masters())
         )

@@ -15,7 +15,10 @@ from depalma.client.routes.blobs import Body, put
 
 
 def add(name: str, kind: str, archive: bytes, requirements: bytes) -> ApiCall[int]:
-    """Uploads an archive and its requirements, if there are any, appends them as an entry, and returns its index."""
+    """Adds code to the code log, the numbered list of changes that every host applies. Returns the entry's index.
+
+    The archive and its requirements, if there are any, are uploaded first.
+    """
 
     def make_body(_is_repeat: bool) -> ApiCall[Body]:
         stored = yield from blobs.upload(archive, for_masters=True)

@@ -32,6 +32,7 @@ class CombinedFailure(JobFailed):
         return repr(self._plain)
 
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
+        """Pickles the error as its message and its cause, from which the receiver builds the combined class again."""
         # The combined class has no name to import. An older release gets a plain JobFailed.
         assert self._plain.__cause__ is not None
         cause = results.dump_error(self._plain.__cause__, sys.maxsize)

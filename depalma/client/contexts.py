@@ -88,7 +88,10 @@ def _saved_context(name: str) -> tuple[str, Context]:
 
 
 def _trust(urls: Sequence[str], ca: str | os.PathLike[str], origin: str) -> Trust | None:
-    """Returns the CA with which masters are verified; None for plain http. Errors: ConfigError."""
+    """Returns the CA with which masters are verified; None for plain http.
+
+    `origin` says where the URLs were configured, for the messages. Errors: ConfigError.
+    """
     secure = [url for url in urls if url.startswith("https:")]
     if secure and len(secure) < len(urls):
         raise ConfigError(f"masters: http and https in one list ({origin}); allowed: one of them for all masters")

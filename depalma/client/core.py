@@ -109,7 +109,10 @@ class ClientCore:
         return self.connections.call(request, deadline_s=deadline_s)
 
     def close(self) -> None:
-        """Sends what was submitted, and closes the jobs of executors and the connections."""
+        """Sends what was submitted, and closes the jobs of executors and the connections.
+
+        It waits for as long as an executor has unsent calls. Cancellations and downloads get only `_CLOSE_S`.
+        """
         if self.closed:
             return
         self.closed = True
@@ -136,11 +139,17 @@ class ClientCore:
         return api_call.run(call, self.request)
 
     def with_project(self, prepared: PreparedJob, *, in_loop: bool = False) -> PreparedJob:
-        """Uploads a job's project and image, if it has any, and returns the job with references to them."""
+        """Uploads a job's project and image, if it has any, and returns the job with references to them.
+
+        `in_loop` says that many calls may follow, so that a recent upload may be reused.
+        """
         return self.projects.attach(prepared, self.run, in_loop=in_loop)
 
     def flush(self, timeout_s: float | None, *, close_jobs: bool = False) -> bool:
-        """Waits until all submitted calls are sent, those of executors too. Returns False after the timeout."""
+        """Waits until all submitted calls are sent, those of executors too. Returns False after the timeout.
+
+        With `close_jobs`, the open jobs of executors are then closed, so that they can end.
+        """
         jobs = [job.flush(timeout_s, close=close_jobs) for job in self.executor_jobs]
         return self.single_calls.flush(timeout_s) and all(jobs)
 
@@ -216,7 +225,10 @@ class ClientCore:
     def with_data(
         self, payload: Payload | None, then: Callable[[Data | None], None], fail: Callable[[BaseException], None]
     ) -> None:
-        """Calls `then` with the bytes of a payload: at once if they are inline, otherwise from a background thread."""
+        """Calls `then` with the bytes of a payload: at once if they are inline, otherwise from a background thread.
+
+        If they cannot be downloaded, it calls `fail` with the error instead.
+        """
         if payload is None or not payload.digest:
             then(payload.inline if payload is not None else None)
             return

@@ -30,7 +30,10 @@ _ASK_FOR_TASK_S = 1.0
 
 
 def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdded]:
-    """Stores a directory as the next version of a data set. Errors: ArchiveError, OSError, Rejected."""
+    """Stores a directory as the next version of a data set, and sends only what the former version lacks.
+
+    Errors: ArchiveError, OSError, Rejected.
+    """
     former = yield from _version_to_replace(name)
     cluster = yield from blobs.missing()
     packer = TreePacker(directory, compact=cluster.get("compact_files", False))

@@ -35,7 +35,10 @@ class DeadlockWatch:
         self._asked_s = time.monotonic()
 
     def look(self, awaited: Container[int]) -> ApiCall[dict[int, DepalmaError]]:
-        """Returns the errors for those of these jobs that are deadlocked; none if it is too early to ask."""
+        """Asks the leader which of the awaited jobs need resources that waiting tasks hold, and returns their errors.
+
+        It returns none if the last question was too recent. The pause between questions grows.
+        """
         errors: dict[int, DepalmaError] = {}
         if time.monotonic() < self._asked_s + self._pause_s:
             return errors

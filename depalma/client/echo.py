@@ -56,7 +56,7 @@ class Echo:
         self._thread: threading.Thread | None = None
         self._jobs: dict[int, None] = {}  #: those whose running tasks are read, oldest first
         self._ended: deque[tuple[str, TaskResult]] = deque()  #: tasks whose output is still to be shown
-        self._wants_summaries = False
+        self._wants_summaries = False  #: the counts of repeated lines are to be printed without delay
         # Only the echo thread uses the next two attributes, so they need no lock.
         self._running: dict[str, _Attempt] = {}
         self._repeats = RepeatFilter()
@@ -84,9 +84,9 @@ class Echo:
                 self._changed.wait_for(lambda: not self._ended or self._thread is None, _HOLD_RESULTS_S)
 
     def job_ended(self, job: int, *, sum_up: bool) -> None:
-        """Stops following a job.
+        """Stops polling a job's running tasks for output.
 
-        With `sum_up`, the counts of folded lines are printed at once, and not after FOLD_S.
+        With `sum_up`, the counts of repeated lines that were held back are printed at once, and not after FOLD_S.
         """
         with self._changed:
             self._jobs.pop(job, None)
@@ -110,6 +110,7 @@ class Echo:
             _say(f"the output of {len(unshown)} more tasks is not shown; see `depalmactl logs {unshown[0]}`")
 
     def _wake(self) -> None:
+        """Starts the echo thread if none runs, and tells it of new work. The caller holds the lock."""
         if self._thread is None:
             self._thread = start_thread(self._run, "depalma-echo")
         self._changed.notify_all()
@@ -143,9 +144,11 @@ class Echo:
             _write(self._repeats.summaries(math.inf if sum_up_all else time.monotonic()))
 
     def _is_idle(self) -> bool:
+        """Returns whether the echo thread may exit: no job is followed, and no output or count of repeats is due."""
         return not (self._jobs or self._ended or self._repeats.folded)
 
     def _has_news(self) -> bool:
+        """Returns whether the echo thread has to act before its next poll of the running tasks."""
         return bool(self._ended) or self._wants_summaries or self._is_idle()
 
     def _read_running_tasks(self) -> Iterator[float]:
@@ -213,6 +216,7 @@ class Echo:
                 _say(f"the rest of this {stream} is not shown; see `depalmactl logs {attempt.task}`")
 
     def _show(self, task: str, stream: str, texts: list[str]) -> None:
+        """Writes lines of a task to this program's streams, except those that the filter counts as repeats."""
         now = time.monotonic()
         _write([shown for text in texts for shown in self._repeats.take(task, Line(stream, text), now)])
 

@@ -51,10 +51,14 @@ class RepeatFilter:
 
     def __init__(self) -> None:
         self._recent: OrderedDict[Line, _Repeats] = OrderedDict()  #: oldest first
-        self.folded = 0  #: lines that are still to be summed up
+        self.folded = 0  #: repeats that were held back, and whose count is still to be shown
 
     def take(self, task: str, line: Line, now: float) -> list[Line]:
-        """Returns what to show when a task has printed a line."""
+        """Counts a line that a task has printed, and returns the lines to show for it.
+
+        The task that printed it first may show it OWN_REPEATS times. Other repeats are only counted. Counts that have
+        become due are returned first.
+        """
         shown = self.summaries(now)
         repeats = self._recent.setdefault(line, _Repeats(task, now))
         if task == repeats.first_task and repeats.shown < OWN_REPEATS:

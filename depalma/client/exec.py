@@ -23,7 +23,10 @@ class ExecResult(Struct, frozen=True):
 
 
 def ask(job: int, task: int | None, argv: Sequence[str], **terminal: object) -> ApiCall[ExecGranted]:
-    """Asks for an exec session. Errors: Rejected (not_running, which_task, unknown_task, host_away, too_many)."""
+    """Asks the leader for an exec session, which runs `argv` inside a running task, and returns where to connect.
+
+    Errors: Rejected (not_running, which_task, unknown_task, host_away, too_many).
+    """
     return decoded((yield from routes.start(job, task, argv, terminal)), ExecGranted)
 
 

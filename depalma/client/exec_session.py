@@ -63,10 +63,11 @@ async def converse(
     watcher: Watcher | None = None,
     outlasts_resets: bool = False,
 ) -> Exited:
-    """Runs an exec session to its end and returns its last message, after all output was given to `sink`.
+    """Runs an exec session, a command inside a running task, and returns how it has exited.
 
-    The connection may be interrupted for up to `patience_s`. Errors: ExecNotStarted; what `source` and `sink` raise,
-    which ends the session.
+    `source` yields its input, and `sink` has got all its output by then. The connection may be interrupted for up to
+    `patience_s`. `watcher` and `outlasts_resets` are as for `resuming.connected`. Errors: ExecNotStarted; what `source`
+    and `sink` raise, which ends the session.
     """
     if not granted.stream:
         return await _converse_once(connections, granted, source, sink)
@@ -161,13 +162,13 @@ class _Conversation:
     """
 
     def __init__(self, send: Callable[[bytes], Awaitable[None]], source: Source, sink: Sink, sizes: Sizes) -> None:
-        self.last: Exited | None = None
+        self.last: Exited | None = None  #: the message that has ended the session
         self._send_bytes = send
         self._source = source
         self._sink = sink
         self._sizes = sizes
         self._output, self._input = InFlight(sizes), InFlight(sizes)
-        self._window_open = asyncio.Event()
+        self._window_open = asyncio.Event()  #: the task has given credit for further input
         self._received: asyncio.Queue[Data | None] = asyncio.Queue()
 
     async def run(self, receiving: Coroutine[Any, Any, object]) -> None:
@@ -189,7 +190,10 @@ class _Conversation:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     def take(self, data: bytes | memoryview) -> None:
-        """Handles a message from the task. Errors: ProtocolViolation."""
+        """Handles a message from the task: its exit, credit for further input, or output, which is queued.
+
+        Errors: ProtocolViolation.
+        """
         message = from_task(data, self._sizes)
         if isinstance(message, Exited):
             self.last = message

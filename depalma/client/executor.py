@@ -80,7 +80,7 @@ class Executor(StandardExecutor):
         self._core = core_of(self._client)
         self._code = functions.ExecutorCode()
         self._prepared: PreparedJob | None = None
-        self._siblings: dict[str, Executor] = {}
+        self._siblings: dict[str, Executor] = {}  #: those that `with_options` has made, by their options
         self._is_sibling = False  #: it shares the workers of the executor that has made it
         self._begin()
         self._core.executors.add(self)
@@ -220,7 +220,11 @@ class Executor(StandardExecutor):
 
     @property
     def _max_workers(self) -> int:
-        """Dask and others read here how many calls to keep in flight."""
+        """How many calls can run at once: the executor's limit, or else the slots of all hosts that are up.
+
+        Dask and other libraries read this attribute of the standard executors to decide how many calls to keep in
+        flight.
+        """
         limit = self._options.get("max_running")
         return limit or sum(host.slots for host in self._core.run(HostMethods.hosts()) if host.state == "up") or 1
 
@@ -232,6 +236,7 @@ class Executor(StandardExecutor):
     # ------------------------------------------------------------ inside
 
     def _submit(self, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> TaskFuture:
+        """Queues one call for the executor's job, and returns its future."""
         future = TaskFuture(self._job.cancel_task)
         self._add(future, callee, args, kwargs)
         self._finish_if_late()
@@ -273,8 +278,8 @@ class Executor(StandardExecutor):
     def _callee(self, fn: Function, *, may_change: bool = False) -> _Callee:
         """Returns the function as calls are to send it, with the current values of its globals and closure.
 
-        `may_change` says that user code runs before the last of the calls is pickled, so a callable object is pickled
-        at once.
+        If it equals the function that is stored with the job, its `value` is None, and calls leave it out. `may_change`
+        says that user code runs before the last of the calls is pickled, so a callable object is pickled at once.
         """
         job = self._prepared or self._prepare(fn)
         if self._initializer is not None:
@@ -309,8 +314,10 @@ class Executor(StandardExecutor):
             return [self._job, *(job for sibling in self._siblings.values() for job in sibling._jobs())]
 
     def _wait(self, jobs: list[ExecutorJob]) -> None:
-        """Waits until the futures of these jobs are done and their cancellations are sent, and then ends their own
-        workers.
+        """Waits until the futures of these jobs are done and their cancellations are sent.
+
+        It then ends the workers that an initializer has set up, unless this executor only shares them, and closes the
+        client if the executor has made it.
         """
         for job in jobs:
             job.flush()

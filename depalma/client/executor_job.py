@@ -52,7 +52,7 @@ class _Mark(Struct):
 
     reached: threading.Event
     close: bool = False  #: the job is closed here
-    last: bool = False
+    last: bool = False  #: no calls follow, so the sender thread exits
 
 
 class ExecutorJob:
@@ -140,6 +140,7 @@ class ExecutorJob:
     # ------------------------------------------------------------ the thread
 
     def _send_all(self) -> None:
+        """Sends batches of calls until the job is closed. This is the body of the sender thread."""
         self.pending.sender = threading.current_thread()
         while self._send_next():
             pass
@@ -195,7 +196,10 @@ class ExecutorJob:
         self.pending.note_sent()
 
     def _add_to_job(self, batch: list[Call], together: SentTogether) -> bool:
-        """Adds a batch of calls to the open job as tasks. Returns False if there is no job that can take them."""
+        """Adds a batch of calls to the open job as tasks. Returns False if there is no job that can take them.
+
+        The job is closed if it has another spec than the calls, is full, or sends its results here no more.
+        """
         tasks = self._tasks
         if tasks is None:
             return False
@@ -218,7 +222,10 @@ class ExecutorJob:
         return self._core.run(calls.job(job)).reason.startswith("cancelled")
 
     def _begin_job(self, batch: list[Call], together: SentTogether) -> None:
-        """Submits a new open job with this batch as its first tasks, and begins to watch its results."""
+        """Submits a new open job with this batch as its first tasks, and begins to watch its results.
+
+        `together` locates the batch's own futures, for calls that have one of them as an argument.
+        """
         core, empty = self._core, batch[0].job
         prepared = replace(empty, spec=replace(empty.spec, count=len(batch)), arguments=[call.data for call in batch])
         session = core.stream.prepare()
@@ -234,6 +241,7 @@ class ExecutorJob:
         core.stream.watch(submitted.id, self._tasks, session, submitted.master)
 
     def _close_job(self) -> None:
+        """Tells the cluster that the open job gets no more tasks, so that it can end. A later call begins a new job."""
         tasks, self._tasks = self._tasks, None
         if tasks is None or self._cancelled:
             return
@@ -268,7 +276,7 @@ class _Tasks:
         self.job = job
         self.prepared = prepared
         self.count = 0
-        self.confirmed = Confirmed()
+        self.confirmed = Confirmed()  #: the code and data that the masters are known to have
         self.hosts: set[str] = set()  #: from which results have come
         self.unwatched = False  #: the job lives, but its results do not come here any more
         self._core = core
@@ -316,6 +324,7 @@ class _Tasks:
         self._fail(error)
 
     def _fail(self, error: Exception) -> None:
+        """Fails all waiting futures, and keeps the error for the calls that `sent` registers afterwards."""
         with self._lock:
             self._error = error
             waiting, self._waiting = self._waiting, {}

@@ -89,7 +89,7 @@ def _explain(error: Exception, values: dict[str, object]) -> None:
 
 
 def code_of(pickles: Sequence[bytes]) -> Version | None:
-    """Returns the current version of the user code that these pickles need together; None if they need none."""
+    """Returns the current version of the user's own modules that these pickles need; None if they need none."""
     found = {one.modules for one in pickles if isinstance(one, Packed) and one.modules}
     return _user_code(frozenset[str]().union(*found)).for_calls(pickles).version() if found else None
 
@@ -101,7 +101,7 @@ def _user_code(modules: frozenset[str]) -> UserCode:
 
 
 def with_code(pickled: bytes, code: Version | None) -> bytes:
-    """Returns the pickle of a call or function, to be run with this user code."""
+    """Returns the pickle of a call or function, marked with the version of the user's own modules that it needs."""
     if code is None:
         return pickled
     packed = pickling.as_packed(pickled)
@@ -125,9 +125,10 @@ class ExecutorCode:
         return _NO_MODULES if self._code is None else self._code.modules
 
     def add_to(self, call: bytes, function: bytes) -> bytes:
-        """Returns the pickled call with the current version of its user code.
+        """Returns the pickled call with the current version of the user's own modules attached.
 
-        `function` is the pickle of the job's own function.
+        The modules are remembered, and later calls get them too, so that all calls can share workers. `function` is the
+        pickle of the job's own function.
         """
         code = self._code
         for pickled in (call, function):
@@ -182,6 +183,7 @@ class Pickled(Snapshot):
         return loaded_functions.function_of(self.data, os.environ.get("DEPALMA_JOB_ID"))(*arguments, **keywords)
 
     def _opener(self) -> Callable[[bytes], Any]:
+        """Returns what the worker makes of the bytes: a `Pickled` again, which loads the function at its call."""
         return Pickled
 
 
@@ -207,4 +209,5 @@ class Initializer(Nested):
         return partial(initializer.call_after, setup, self._anchor, called)
 
     def _opener(self) -> Callable[[bytes], Any]:
+        """Returns what the worker makes of the bytes: plain bytes, which `initializer.call_after` unpickles."""
         return bytes

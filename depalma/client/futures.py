@@ -68,7 +68,7 @@ class _RemoteValue:
     def __init__(self, job: int, result: TaskResult, download: Download, *, original: bool) -> None:
         self._download = partial(download, job, result)
         self._job = job
-        self._original = original
+        self._original = original  #: errors are those that the function raised, and not JobFailed
         self._values: list[Any] = []  #: Threads that ask at once each download it, and all return the first.
 
     def get(self, timeout_s: float | None) -> Any:
@@ -252,6 +252,10 @@ class TaskFuture(Future[R], FutureArgument):
         self._complete(self.set_exception, error)
 
     def _as_argument(self) -> Nested:
+        """Returns what stands for this future in the pickle of another call, and marks it as an argument.
+
+        A large value of such a future stays on the cluster until the program asks for it.
+        """
         self._is_argument = True
         return self._reference()
 
@@ -285,6 +289,7 @@ class TaskFuture(Future[R], FutureArgument):
         return DepalmaError("a future among the arguments is not submitted yet: call flush() on its executor first")
 
     def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
+        """Completes the future without downloading its value. `result` downloads it when it is called."""
         self._complete(self.set_result, _RemoteValue(self._job, result, download, original=original))
 
     def _arrived(self, result: TaskResult, original: bool, data: Data | None) -> None:
@@ -308,7 +313,7 @@ class TaskFuture(Future[R], FutureArgument):
                 self._pending.discard(self)
 
     def _became(self, job: int, index: int) -> None:
-        """Notes the future's job and index.
+        """Notes the job and the index of the task that the future's call has become.
 
         If the future was cancelled while its call was being sent, the task is cancelled now.
         """
@@ -317,6 +322,7 @@ class TaskFuture(Future[R], FutureArgument):
             self._tell_cancelled()
 
     def _tell_cancelled(self) -> None:
+        """Queues the cancellation of the future's task on the cluster, once, if it has a task yet."""
         if self._job and (tell := self._cancel_remotely):  # two threads may both get here, which does no harm
             self._cancel_remotely = None
             tell(self._job, self.index)
@@ -352,7 +358,10 @@ def _follow_cancellation(future: Any) -> None:
 
 
 def _unpickled(job: int, result: TaskResult, data: Data | None, original: bool) -> tuple[Any, BaseException | None]:
-    """Returns the value of a task, or its error."""
+    """Returns the value of a task and None, or None and the task's error.
+
+    With `original`, the error is what the function has raised, and not the `JobFailed` around it.
+    """
     try:
         return value_of(job, result, data), None
     except DepalmaError as error:
@@ -370,7 +379,10 @@ class MapFuture(TaskFuture[Any]):
     """
 
     def take(self, timeout_s: float | None) -> Any:
-        """Returns what the function returned. Errors: as `result`."""
+        """Waits for the task, downloads its value if that has stayed on the cluster, and unpickles it.
+
+        Errors: as `result`.
+        """
         began = time.monotonic()
         arrived = self.result(timeout_s)
         if callable(arrived):
@@ -382,9 +394,11 @@ class MapFuture(TaskFuture[Any]):
         return value
 
     def _arrived(self, result: TaskResult, original: bool, data: Data | None) -> None:
+        """Completes the future with the task's result and its bytes. `take` unpickles them in the consumer's thread."""
         self._complete(self.set_result, (result, data))
 
     def _leave_remote(self, result: TaskResult, download: Download, original: bool) -> None:
+        """Completes the future with a function that downloads the result, which `take` calls."""
         self._complete(self.set_result, partial(download, self._job, result))
 
 
@@ -397,6 +411,7 @@ class LoneFuture(TaskFuture[R]):
         self._answered: threading.Event | None = None  #: of a call that is sent in the background
 
     def _await_job(self) -> None:
+        """Waits until the cluster has answered the batch that carries this call, so that `job_id` is known."""
         if not self._job and self._answered is not None and not self._is_parents():
             self._answered.wait()
 

@@ -184,7 +184,10 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
 
 
 def _with_defaults(options: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a job's options on top of the defaults. An option replaces its default, except that `env` is merged."""
+    """Returns a job's options on top of the defaults. An option replaces its default, except that `env` is merged.
+
+    A job with `arguments` gets no default `array`, because the two exclude each other.
+    """
     if isinstance(options.get("env"), Mapping):
         options["env"] = {**defaults.get("env", {}), **options["env"]}
     if "arguments" in options:

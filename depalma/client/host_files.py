@@ -50,7 +50,10 @@ def loss_of(task: str, attempt: int | None = None) -> ApiCall[Loss]:
 
 
 def fetch_left(task: str, attempt: int, directory: Path, warn: Warn) -> ApiCall[None]:
-    """Writes what an attempt has left into an empty directory. Errors: Rejected, OSError."""
+    """Downloads the files that an ended attempt has left on its host into an empty directory.
+
+    The index of the files comes first, then their contents, and then the links. Errors: Rejected, OSError.
+    """
     request, listing = partial(_request, task, "left-files", attempt=attempt), b""
     while True:
         answer = yield request(part="index", offset=len(listing))
@@ -79,7 +82,7 @@ def _add_directories(index: list[LeftoverFile], writer: DirectoryWriter) -> None
 def _write_in_a_row(
     files: list[LeftoverFile], request: Callable[..., Request], writer: DirectoryWriter
 ) -> ApiCall[None]:
-    """Downloads and writes left files.
+    """Downloads and writes the files that an attempt has left on its host.
 
     The host serves their contents as one concatenated stream, in the order of the index.
     """
@@ -196,6 +199,7 @@ def _decode_index(task: str, listing: bytes) -> list[LeftoverFile]:
 
 
 def _make_links(task: str, index: list[LeftoverFile], directory: Path, warn: Warn) -> None:
+    """Creates the symbolic links of a task's index of files. One that cannot be created is only a warning."""
     for file in index:
         if file.link:
             try:

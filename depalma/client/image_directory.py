@@ -9,9 +9,11 @@ from depalma.model.images import HOST_CWD, JOB_IMAGE, REQUIRED_CWD
 
 
 def host_cwd_variables(cwd: str, *, was_relative: bool) -> dict[str, str]:
-    """Returns the variable HOST_CWD if `cwd` is a directory of the user.
+    """Returns the variable that makes a job with an image use the host's directory `cwd`, and not the image's.
 
-    It returns none for a path such as `/app`, which may mean the image's.
+    That is the case for a directory of the user, but not for a path such as `/app`, for which the result is empty. A
+    `cwd` that was given as a relative path also gets the ending REQUIRED_CWD, so that the task fails on a host that
+    lacks it.
     """
     if not cwd or cwd == "/":
         return {}

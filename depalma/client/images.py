@@ -61,15 +61,16 @@ class ImageSender:
         return replace(image, packages=packages, interpreter=request.interpreter)
 
     def _from_archive(self, path: Path) -> Image:
+        """Reads an image from a local archive, and uploads its layers for the architectures of the hosts."""
         from depalma.images.archives import open_archive
 
         with open_archive(path) as archive:
             return self._with_blobs(archive.describe(archive.pin(), self._ask("").machines), archive)
 
     def _from_registry(self, name: str) -> Image:
-        """Pins an image of a registry, and uploads its layers if the hosts cannot pull it.
+        """Resolves an image's tag to a digest at its registry, and uploads its layers if the hosts cannot pull it.
 
-        The hosts' answer is cached for `_RECHECK_S`.
+        Whether they can is cached for `_RECHECK_S`.
         """
         try:
             digest = Registry(name, may_log_in=True, patience_s=_PIN_PATIENCE_S).pin()
@@ -169,6 +170,7 @@ def _is_public(image: Image) -> bool:
 
 
 def _check(question: ImageQuestion) -> ApiCall[ImageAnswer]:
+    """Asks the leader for the hosts' architectures, and has hosts try the image that the question names."""
     answer = yield Request("POST", "/v1/images/check", msgspec.json.encode(question), JSON, wait_s=_ANSWER_S)
     return msgspec.json.decode(answer.body, type=ImageAnswer)
 

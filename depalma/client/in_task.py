@@ -89,6 +89,7 @@ _warning_of = lru_cache(maxsize=1)(_Warning)  # a worker runs one attempt after 
 
 
 def _own_attempt() -> tuple[int, int, int]:
+    """Returns the numbers of the job, the task and the attempt that this process runs, from its environment."""
     job, task, attempt = (int(number or 0) for number in own_attempt(os.environ))
     return job, task, attempt
 

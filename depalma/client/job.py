@@ -214,4 +214,5 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
 
 
 def _left(deadline: float | None) -> float | None:
+    """Returns the seconds until a monotonic deadline, at least 0; None if there is no deadline."""
     return None if deadline is None else max(0.0, deadline - time.monotonic())

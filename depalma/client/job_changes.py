@@ -29,7 +29,10 @@ def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: Any) -> ApiCall[list[int]]:
-    """Sets or retries jobs with `ChangeOptions` and further fields, and returns the jobs that have changed."""
+    """Applies the action `set` or `retry` to jobs, with `ChangeOptions`, and returns the jobs that have changed.
+
+    After a retry it warns if a job's project was edited since its submission, as the retry lacks those edits.
+    """
     answer = yield from job_control.change(action, jobs, {"changes": changes_of(options) or None, **fields})
     log_warnings(answer)
     if action == "retry":

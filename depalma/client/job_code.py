@@ -44,6 +44,7 @@ def fetch_code(job: int, directory: str | os.PathLike[str] | None, *, force: boo
 
 
 def _check_is_free(target: Path, *, force: bool) -> None:
+    """Raises FileExistsError unless `target` is missing or an empty directory. With `force`, it may have files."""
     if os.path.lexists(target) and not target.is_dir():
         raise FileExistsError(f"{target} is there, and is not a directory; name a new one")
     if not force and target.is_dir() and any(target.iterdir()):

@@ -163,12 +163,14 @@ def _size(name: str, given: Any) -> int:
 
 
 def _memory(name: str, given: Any) -> SizeRange:
+    """Reads a size, or a range such as `4G..32G`, within which a task that runs out of memory gets more."""
     if isinstance(given, str) and ".." in given:
         return _named(name, parse_size_range, given)
     return given if isinstance(given, SizeRange) else SizeRange(_size(name, given))
 
 
 def _signal(name: str, given: Any) -> SignalOption:
+    """Reads the signal that warns a task before it is stopped: a `signal.Signals`, or a text like `USR1@120`."""
     text = given.name if isinstance(given, Enum) else str(given)
     return given if isinstance(given, SignalOption) else _named(name, parse_signal_option, text)
 
@@ -193,6 +195,7 @@ def _mapping(name: str, given: Any) -> dict[Any, Any]:
 
 
 def _absolute(name: str, given: Any) -> str:
+    """Returns the path of an option as an absolute one, with `~` expanded. An empty path stays empty."""
     path = os.path.expanduser(path_text(name, given))
     # A path from `/` is the host's own, before which Windows would put a drive.
     return path and (posixpath.normpath(path) if path.startswith("/") else os.path.abspath(path))
@@ -263,6 +266,7 @@ def _alternatives(name: str, given: Any) -> tuple[Alternative, ...]:
 
 
 def _alternative(name: str, given: Any) -> Alternative:
+    """Reads one entry of `alternatives`, which is another set of resources that a task may run with."""
     if isinstance(given, Alternative):
         return given
     if not isinstance(given, Mapping):

@@ -36,7 +36,7 @@ class JobResults:
         self._tell()
 
     def ended(self, state: str) -> None:
-        """Takes the final state of the job."""
+        """Notes the job's final state, and wakes the waiters. For `unknown`, they get an error."""
         with self._changed:
             if state == "unknown":
                 self.error = DepalmaError(f"there is no job {self.job} (any more), or its results were removed")
@@ -44,7 +44,7 @@ class JobResults:
         self._tell()
 
     def broken(self, error: Exception) -> None:
-        """Takes the error after which no more results come."""
+        """Notes the error that has ended the result stream, and wakes the waiters, which raise it."""
         with self._changed:
             self.error = error
         self._tell()
@@ -72,7 +72,10 @@ class JobResults:
         return len(self.order) > position or self.over
 
     def wait(self, until: Callable[[], bool], timeout_s: float | None) -> None:
-        """Waits until a condition holds. Errors: TimeoutError, and the error that ended the stream of results."""
+        """Waits until a condition holds, and checks it whenever a result or the job's end arrives.
+
+        Errors: TimeoutError.
+        """
         with self._changed:
             if not until() and not self._changed.wait_for(until, timeout_s):
                 raise TimeoutError(f"job {self.job} has {len(self.order)} results after {timeout_s:g} s")

@@ -37,7 +37,7 @@ ending = False  #: the program's own code is over
 
 
 def registered(client: ClientCore) -> ClientCore:
-    """Returns a new client, after arranging that the program's end waits for it and that a fork resets it."""
+    """Registers a new client, so that the program's end waits for it and a fork resets it. Returns the client."""
     clients.add(client)
     return client
 

@@ -65,6 +65,7 @@ def _cluster_has(capability: int) -> ApiCall[bool]:
 
 
 def _newest(**filters: str) -> ApiCall[int | None]:
+    """Returns the id of the newest job that matches the filters, however long ago it ended; None if there is none."""
     found = (yield from job_routes.job_list({**filters, "all": 1}, limit=1))["jobs"]
     return found[0]["id"] if found else None
 
@@ -110,7 +111,7 @@ def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
 def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:
     """Returns dependencies with ids in place of names, and only with fields that the masters know.
 
-    Errors: Rejected (unknown_job).
+    Masters before 0.6 know neither `job_name` nor waiting for a single task. Errors: Rejected (unknown_job).
     """
     found = []
     for one in after:

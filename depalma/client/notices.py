@@ -94,6 +94,7 @@ class _NoticingSink:
         self._count = 0
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
+        """Shows what the tasks have printed, warns of files that they have left, and then passes the results on."""
         self._count += len(results)
         if self._is_echoed:
             self._notices.echo.tasks_ended(self._job, results)
@@ -111,6 +112,7 @@ class _NoticingSink:
         self._sink.broken(error)
 
     def _close(self) -> None:
+        """Stops showing the job's output, and releases the threads that wait in `Notices.catch_up`."""
         if self._is_echoed:
             # In a loop of single calls each is a job, and their lines are folded across these jobs.
             self._notices.echo.job_ended(self._job, sum_up=self._count > 1)

@@ -51,6 +51,7 @@ def progress(work: JobHandle | Future[Any] | Iterable[Future[Any]], timeout: flo
 
 
 def _futures(work: object) -> set[Future[Any]]:
+    """Returns one future, or an iterable of them, as a set. Errors: TypeError for anything else."""
     futures = set()
     for future in work if isinstance(work, Iterable) else [work]:
         if not isinstance(future, Future):
@@ -104,4 +105,5 @@ def _steps_of_futures(futures: set[Future[Any]]) -> Iterator[_Step]:
 
 
 def _counts(total: int, succeeded: int = 0, failed: int = 0, cancelled: int = 0) -> TaskCounts:
+    """Returns the counts of tasks for a bar, in which all that have not ended count as queued."""
     return TaskCounts(total, total - succeeded - failed - cancelled, 0, succeeded, failed, cancelled, 0)

@@ -60,6 +60,7 @@ class ProgressBar:
             self._unlogged_line, self._next_log_at = "", time.monotonic() + _LOG_PERIOD_S
 
     def _draw_in_notebook(self, data: dict[str, str]) -> None:
+        """Shows the bar as an output of the cell, which later calls update in place. `data` is by MIME type."""
         if self._notebook_output is None:
             self._notebook_output = sys.modules["IPython.display"].display(data, raw=True, display_id=True)
         else:

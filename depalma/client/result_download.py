@@ -91,6 +91,10 @@ def _when_final(task: str, deadline: float | None) -> ApiCall[TaskView]:
 
 
 def _result_of(view: TaskView, payload: Payload | None) -> TaskResult:
+    """Returns the `TaskResult` of a task that was computed again, from its view and its new payload.
+
+    Only results that stay on their host are computed again, so a successful one is marked `on_host_only`.
+    """
     return TaskResult(
         view.index,
         view.state,

@@ -109,7 +109,9 @@ def save(
 ) -> ApiCall[bool]:
     """Adds the files of a task to a directory: all of them or none. Returns whether the task has any.
 
-    Errors: FileExistsError if a different file is in the way, without `force`; ArchiveError, OSError, Rejected.
+    The checkpoint, the named outputs and the files left on the host are merged in a hidden directory first. A running
+    task gives its present files. Errors: FileExistsError if a different file is in the way, without `force`;
+    ArchiveError, OSError, Rejected.
     """
     number = attempt or max((each["number"] for each in task["attempts"]), default=task["attempt"])
     is_running = number == task["attempt"] and task["state"] in ("running", "suspended")

@@ -25,10 +25,13 @@ class ResultSink(Protocol):
         """Takes results, each once, in the order in which the tasks ended."""
 
     def ended(self, state: str) -> None:
-        """The job is over and all its results were delivered; `unknown` if there is no such job (any more)."""
+        """Is called when the job is over and all its results were delivered.
+
+        `state` is the job's final state, or `unknown` if there is no such job (any more).
+        """
 
     def broken(self, error: Exception) -> None:
-        """No more results will come: the cluster cannot be reached, or refuses."""
+        """Is called when no more results will come, because the cluster cannot be reached or refuses."""
 
 
 _CURSOR = attrgetter("cursor")
@@ -54,7 +57,7 @@ class _Entry:
         self.lock = threading.RLock()
         self.readers: list[_Reader] = []
         self.unclaimed: list[TaskResult] = []  #: the first results, while there is no reader
-        self.final = ""
+        self.final = ""  #: the job's final state, if it has ended while there was no reader
 
     @property
     def cursor(self) -> int:
@@ -90,9 +93,10 @@ class ResultRegistry:
         return entry.cursor if entry else 0
 
     def claim(self, job: int, sink: ResultSink) -> bool:
-        """Gives the job's results to `sink`, first those that have already arrived.
+        """Subscribes a sink to a job's results, and delivers those that have arrived before the job had any sink.
 
-        Returns False if other sinks have had results that this one needs: they must be requested again.
+        Returns False if other sinks have had results that this one needs: they must be requested again. Results of
+        tasks that were retried since are skipped.
         """
         entry = self._entry(job)
         with entry.lock:
@@ -114,9 +118,9 @@ class ResultRegistry:
             self._entries.pop(job, None)
 
     def accept(self, batch: ResultBatch) -> None:
-        """Delivers the results of a batch to the sinks that have not had them.
+        """Delivers a batch's results to the sinks that have not had them, or keeps them if the job has no sink yet.
 
-        Errors: CursorGap if results before the batch are missing.
+        The job's last batch ends its sinks. Errors: CursorGap if results before the batch are missing.
         """
         if batch.state == "unknown" and batch.job not in self._entries:
             return

@@ -93,6 +93,7 @@ class _Carrier:
         stream.on_connected = self._on_connected
 
     def _on_connected(self) -> None:
+        """Stops the countdown to giving up when the stream connects, and tells the watcher if it is a reconnection."""
         self._give_up_s = None
         if self.has_outcome.is_set():
             self._watcher(True)
@@ -122,7 +123,10 @@ class _Carrier:
             self.has_outcome.set()
 
     async def _connect(self, within_s: float) -> None:
-        """Finds the leader, and carries the stream over one connection. Errors: DepalmaError."""
+        """Finds the leader, and relays the stream over one WebSocket until that closes.
+
+        A final refusal of the handshake abandons the stream. Errors: DepalmaError.
+        """
         endpoints, trust = self._connections.endpoints, self._connections.trust
         path = f"{self._granted.stream}&patience_s={self._patience_s}"
         exchange = Exchange(endpoints, Request("GET", path, raw=True), now=time.monotonic(), deadline_s=within_s)

@@ -49,7 +49,7 @@ class _Batch:
     def __init__(self) -> None:
         self.calls: list[_Call] = []
         self.size_bytes = 0
-        self.taken = False
+        self.taken = False  #: the sender has begun to send it, so it takes no more calls
         self.answered = threading.Event()
 
     @property
@@ -72,7 +72,7 @@ class SingleCalls:
         self._connections = connections
         self._stream = stream
         self._streak = _Streak()
-        self._confirmed_code = Confirmed()
+        self._confirmed_code = Confirmed()  #: the user's code that the masters are known to have
         self._changed = threading.Condition()
         self._newest: _Batch | None = None  #: None: all are answered
         self._sender = ThreadPool(1, "depalma-submit")
@@ -80,8 +80,10 @@ class SingleCalls:
         self._notifier = ThreadPool(1, "depalma-submitted")
 
     def submit(self, prepared: PreparedJob, future: LoneFuture, *, at_once: bool) -> None:
-        """Submits one call as the job of `future`: in the background if it is part of a burst, and otherwise before
-        returning.
+        """Submits one call as the job of `future`, before returning unless the call is part of a burst.
+
+        In a burst (many calls in quick succession) it is only queued for a background batch. `at_once` forbids that,
+        for a client that is closed or a program that ends.
         """
         if not self.await_sources(prepared, future):
             return
@@ -103,7 +105,10 @@ class SingleCalls:
         self.note_return()
 
     def is_in_burst(self, prepared: PreparedJob) -> bool:
-        """Counts a call of this thread, and returns whether it may go in a batch."""
+        """Counts a call of this thread, and returns whether it may be sent in a background batch.
+
+        That takes more than BURST_CALLS calls in quick succession, and a call that is smaller than a batch.
+        """
         streak, now = self._streak, time.monotonic()
         if self._newest is None and now - streak.last_at > BURST_GAP_S:
             streak.calls = 0
@@ -214,6 +219,7 @@ class SingleCalls:
         self._notifier.submit(partial(self._watch_all, futures, session, jobs[0].master))
 
     def _watch_all(self, futures: list[LoneFuture], session: str, master: str) -> None:
+        """Subscribes the futures of a batch that was accepted to the results and the output of their jobs."""
         for future in futures:
             self._stream.notices.expect(future.job_id)
             self._stream.watch(future.job_id, future, session, master)

@@ -20,7 +20,7 @@ SentTogether = Mapping["TaskFuture", tuple[int, int]]
 
 
 def futures_in(pickles: Iterable[bytes]) -> list[TaskFuture]:
-    """Returns the futures whose results these pickles lack, each once."""
+    """Returns the futures that these pickles refer to in place of values, each once."""
     return list(dict.fromkeys(future for one in pickles if isinstance(one, Packed) for future in one.futures))
 
 
@@ -53,9 +53,10 @@ def first_unsent(futures: Iterable[TaskFuture], together: SentTogether) -> BaseE
 
 
 def source_groups(function: bytes, calls: Sequence[bytes], together: SentTogether) -> tuple[SourceGroup, ...]:
-    """Returns the sources of the tasks with these calls. Those of the job's function are needed by all of them.
+    """Returns for the tasks of these calls their sources: the tasks whose futures they have as arguments.
 
-    Errors: that of a future whose call was never submitted; Rejected (too_large).
+    Consecutive calls with the same sources form one group. Futures in the job's function are sources of all tasks. It
+    waits until the futures have tasks. Errors: that of a future whose call was never submitted; Rejected (too_large).
     """
     futures = futures_in((function, *calls))
     if not futures:

@@ -252,6 +252,7 @@ def _encoded(name: str, given: Iterable[CommandArgument]) -> list[bytes]:
 
 
 def _argument_text(name: str, given: object) -> str:
+    """Returns the text that replaces `{}` in one task's command. `name` is the option, for errors."""
     if isinstance(given, str | os.PathLike):
         return _word(name, given)
     # Programs disagree on how True is written.
@@ -269,7 +270,12 @@ def function_job(
     is_map: bool = False,
     options: Mapping[str, Any],
 ) -> PreparedJob:
-    """Returns a function job with one task per call. Errors: ValueError, pickling errors."""
+    """Returns a function job with one task per call.
+
+    With `by_reference`, workers look the function up by name instead of getting its pickle. `is_open` makes the job of
+    an executor, to which tasks are added. With `is_map`, an object that has a `setup` method is set up once in each
+    worker. Errors: ValueError, pickling errors.
+    """
     if options.get("stdin") is not None:
         raise ValueError("stdin: given for a function; allowed: for commands")
     for stream in filter(options.get, ("stdout", "stderr")):  # Earlier releases accept them, so they are not refused.

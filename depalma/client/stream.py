@@ -48,13 +48,13 @@ class ResultStream:
         self.patience_s = patience_s
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
-        self._id = new_key()
-        self._generation = 0
+        self._id = new_key()  #: with `_generation`, it makes the id of each session
+        self._generation = 0  #: how often opening the stream was begun
         #: Of the stream that is open now; empty while there is none.
         self._session = ""
         self._master = ""
         self._stream: HttpStream | None = None
-        self._reopen = False
+        self._reopen = False  #: the stream has to be opened anew, with the current jobs and cursors
         self._in_doubt: deque[tuple[int, float]] = deque()  #: job and since when, oldest first
         self._down_since: float | None = None
         self._used_at = time.monotonic()
@@ -64,7 +64,7 @@ class ResultStream:
 
     @property
     def session(self) -> str:
-        """The session of the stream that is open now; empty if there is none."""
+        """The id of the result stream that is open now, which submissions name; empty if there is none."""
         return self._session
 
     @property
@@ -82,7 +82,10 @@ class ResultStream:
             self._go_on(lambda: until() or not len(self.registry))
 
     def prepare(self) -> str:
-        """Returns the session to name in a submission; opens the stream if there is none."""
+        """Returns the id of the open result stream, by which a submission asks the leader to add its job to it.
+
+        The first call opens the stream, and waits briefly for that. The id is empty while no stream is open.
+        """
         with self._changed:
             self._used_at = time.monotonic()
             if not self._session and self._generation == 0:
@@ -112,6 +115,7 @@ class ResultStream:
             self.registry.fail(DepalmaError("the client is closed"))
 
     def _start(self) -> None:
+        """Starts the reading thread, unless one runs or the client is closed. The caller holds the lock."""
         if self._thread is None and not self._closed:
             self._thread = start_thread(self._run, "depalma-results")
 
@@ -145,6 +149,7 @@ class ResultStream:
     # ------------------------------------------------------------ the thread
 
     def _run(self) -> None:
+        """Reads results until the client is closed. This is the body of the reading thread."""
         try:
             self._go_on(lambda: False)
         except BaseException as error:
@@ -244,9 +249,10 @@ class ResultStream:
                     return
 
     def _doubtful(self, now: float) -> bool:
-        """Returns whether a job that was added only through the stream's session has had no result for DOUBT_S.
+        """Returns whether the stream has to be reopened, because the leader may not have added a new job to it.
 
-        Jobs that have had one are no longer in doubt.
+        Nothing confirms that a submission has added its job to the stream, so a job without a result for DOUBT_S counts
+        as not added. Jobs that have had a result are removed from `_in_doubt`.
         """
         while self._in_doubt:
             job, since = self._in_doubt[0]

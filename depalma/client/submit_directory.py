@@ -11,9 +11,9 @@ from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 
 
 def runs_here(spec: JobSpec, *, needs_scratch: bool, is_script: bool = False) -> bool:
-    """Returns whether a job of `depalmactl` asks for the current directory, by having `variables()`.
+    """Returns whether a job of `depalmactl` is to run in the submitter's current directory, if the host shares it.
 
-    A script does, and so does a command such as `./step`, unless the job names a directory of its own, or has an option
+    A script is, and so is a command such as `./step`, unless the job names a directory of its own, or has an option
     that works only in a scratch directory. `needs_scratch` stands for what the spec does not show: `--in-scratch`, and
     inputs that have yet to be uploaded.
     """

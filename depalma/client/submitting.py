@@ -52,7 +52,8 @@ def submit(
     """Uploads what a job needs, and creates the job.
 
     `session` names the client's stream of results. The master adds the job to that stream if it serves the stream
-    itself.
+    itself. `confirmed` caches which blobs the masters have, and `together` locates the futures whose calls are in this
+    same request.
     """
     make_body = jobs_body([prepared], lambda specs: specs[0], session, confirmed, together)
     created, master = yield from submissions.submit(make_body)
@@ -91,6 +92,10 @@ def jobs_body(
     headers = ((SESSION_HEADER, session),) if session else ()
 
     def upload_all(is_repeat: bool) -> ApiCall[Body]:
+        """Uploads what the jobs need, and returns the request's body.
+
+        `is_repeat` says that the master has missed a blob, so no cache of earlier uploads is trusted.
+        """
         yield from spare_sources(one for prepared in prepared_jobs for one in prepared.spec.after)
         jobs = (yield from _with_projects_sent_again(prepared_jobs)) if is_repeat else prepared_jobs
         pickles = (one for prepared in jobs for one in prepared.pickles)
@@ -112,6 +117,7 @@ def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[l
     projects = {place: job.attached for place, job in enumerate(jobs) if job.attached is not None}
 
     def send_again(connections: Connections) -> None:
+        """Repeats the uploads with blocking I/O, and replaces the entries of `jobs`."""
         for project in projects.values():
             project.forget_uploads()
         for place, project in projects.items():
@@ -163,6 +169,7 @@ def add_tasks(
     """Adds tasks to an open job and returns the index of the first."""
 
     def upload_all(is_repeat: bool) -> ApiCall[Body]:
+        """Uploads what the calls need, and returns the request's body. `is_repeat` bypasses the cache of uploads."""
         uploaded = yield from upload_attachments(arguments, None if is_repeat else confirmed)
         payload = yield from store(uploaded.arguments(arguments))
         added: dict[str, object] = {"arguments": payload, "count": len(arguments)}
@@ -180,7 +187,7 @@ def close_job(job: int) -> ApiCall[None]:
 
 
 def end_workers(job: int, hosts: list[str], wait_s: float) -> ApiCall[list[str]]:
-    """Waits until the job's own workers have exited, and returns the problems with that."""
+    """Waits until the job's private workers on these hosts have exited. Returns a line for each problem."""
     return submissions.end_workers(job, hosts, wait_s)
 
 

@@ -48,7 +48,7 @@ def pack_inputs(entries: Sequence[str | os.PathLike[str]], progress: bool | None
 
 
 def warn_of_left_out(of_what: str, reasons: dict[str, str]) -> None:
-    """Names on standard error the files that are not sent, if there are any."""
+    """Names on standard error the files that are not sent, if there are any. `reasons` has a reason for each name."""
     if reasons and sys.stderr is not None:
         sys.stderr.write(f"depalma: {names.left_out_text(of_what, reasons)}\n")
 

@@ -34,6 +34,7 @@ def access_of_task(environ: Mapping[str, str]) -> TaskAccess | None:
 
 
 def _ask(name: str) -> TaskAccess:
+    """Reads the masters and the token for this task from the agent's abstract Unix socket of this name."""
     with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
         agent.settimeout(None)  # the task may be suspended meanwhile, and does not outlive its agent
         agent.connect(f"\0{name}")

@@ -52,7 +52,10 @@ def _loaded(job: int, result: TaskResult, data: Data) -> Any:
 
 
 def error_of(job: int, result: TaskResult, data: Data | None) -> DepalmaError:
-    """Returns the exception for a task that did not succeed."""
+    """Returns the exception for a task that did not succeed. `data` is the pickle of what its function raised.
+
+    A task that was cancelled because a task that it depends on has failed gets the exception of that task.
+    """
     if result.cause is not None:
         first_cause = error_of(*result.cause, data)
         add_note(first_cause.__cause__ or first_cause, f"Task {job}.{result.task} did not run: it {result.error}.")

@@ -90,7 +90,7 @@ class AttemptOutput:
         self.attempt = attempt
         self._warn = warn
         self._offsets = {stream: offset}  #: the next offset of each stream that is not read to its end yet
-        self._give_up_at: float | None = None
+        self._give_up_at: float | None = None  #: set while an ended attempt's host does not answer
 
     def _split_streams(self, error: Rejected) -> bool:
         """Falls back to reading stdout and stderr separately if the error refuses `both`. Returns whether it did."""
@@ -247,7 +247,7 @@ class OutputFollower:
         self.attempt = 0  #: the attempt that wrote the bytes that were returned last
         self._output: AttemptOutput | None = None
         self._is_last_attempt = False
-        self._open_line = b""
+        self._open_line = b""  #: the unfinished last line, which a search has yet to test
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
 
     def read_text(self) -> ApiCall[str]:
@@ -315,6 +315,7 @@ class OutputFollower:
         return True
 
     def _skip_to_tail(self, output: AttemptOutput, count: int) -> ApiCall[None]:
+        """Moves the reader to the last `count` lines, or the last that match, so that following begins there."""
         try:
             yield from output.tail(count, self._search)
         except Rejected as error:
@@ -340,6 +341,7 @@ def read_text(task: str, stream: str, tail: int | None, search: Search | None, w
 
 
 def _how_it_ended(attempt: AttemptViewJson) -> str:
+    """Returns a phrase for the user on how an attempt has ended. `attempt` is empty if the task's view lacks it."""
     if not attempt:
         return "the details are no longer kept"
     reason = f": {attempt['reason']}" if attempt.get("reason") else ""

@@ -25,6 +25,7 @@ class TransferBar(ProgressBar):
         self._first_bytes: int | None = None  #: what a resumed transfer began with does not count for the rate
 
     def __call__(self, done_bytes: int, total_bytes: int = 0) -> None:
+        """Redraws the bar with the amount and the rate, at most every `_REDRAW_S`, and at the end if it is visible."""
         now = time.monotonic()
         if self._first_bytes is None:
             self._first_bytes, self._began_at = done_bytes, now

@@ -32,7 +32,10 @@ def upload_tree(
 
 
 def upload_packed(packer: TreePacker, former: str, progress: Progress | None) -> ApiCall[tuple[Payload, int]]:
-    """Stores a tree, built on the one with the digest `former` if there is one. Returns it, and the bytes sent."""
+    """Stores a packed directory, and sends only what the earlier version with the digest `former` lacks.
+
+    If the cluster loses that version meanwhile, it starts over without it. Returns the payload, and the bytes sent.
+    """
     base = (yield from _open_base(packer, former)) if former else None
     manifest = packer.lay_out(base)
     try:
@@ -92,6 +95,7 @@ def download_tree(tree: Payload, target: Path, progress: Progress | None = None)
             progress(done_bytes, manifest.size_bytes)
 
     def fetch(numbers: range | list[int]) -> ApiCall[None]:
+        """Downloads those of these chunks that an interrupted earlier download has not written already."""
         nonlocal done_bytes
         missing = unpacked.missing(numbers)
         done_bytes += manifest.size_of(numbers) - manifest.size_of(missing)

@@ -85,7 +85,11 @@ _NONE = Uploaded()
 
 
 def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = None) -> ApiCall[Uploaded]:
-    """Returns when the attachments of these pickles are stored durably. Errors: Rejected (too_large)."""
+    """Uploads the user code and the large values that these pickles refer to, unless the masters have them.
+
+    Returns which kinds of these attachments the cluster accepts. `confirmed` caches the masters' recent answers.
+    Errors: Rejected (too_large).
+    """
     packed = [one for one in pickles if isinstance(one, Packed) and (one.code is not None or one.blobs)]
     if not packed:
         return _NONE

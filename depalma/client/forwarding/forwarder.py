@@ -53,16 +53,16 @@ class Observer:
     """Receives the events of a `Forwarder`, in the forwarder's thread."""
 
     def no_tunnel(self, error: DepalmaError) -> None:
-        """The task cannot be reached for now. This repeats at each try."""
+        """Is called after each failed try to reach the task, which is retried. By default it does nothing."""
 
     def silent(self, port: LocalPort, reason: str, waited_s: float) -> None:
-        """The task's server has not answered yet. This repeats at each try."""
+        """Is called after each probe that the task's server has not answered yet. By default it does nothing."""
 
     def answered(self, port: LocalPort, task: ExecGranted) -> None:
-        """The server of an attempt has answered for the first time."""
+        """Is called when the server of an attempt has answered for the first time. By default it does nothing."""
 
     def refused(self, reason: str) -> None:
-        """A connection could not be passed on."""
+        """Is called when a local connection could not be passed on to the task. By default it does nothing."""
 
 
 class Forwarder:
@@ -77,10 +77,10 @@ class Forwarder:
         self._ports = ports
         self._observer = observer
         self._tunnel: Tunnel | None = None
-        self._closing: Future[None] = Future()
+        self._closing: Future[None] = Future()  #: `close` cancels it, which ends the event loop
         self._room = asyncio.Semaphore(MAX_CHANNELS)  # Further connections wait in the backlog.
         self._carriers: dict[asyncio.Task[Any], Tunnel | None] = {}  #: with its tunnel, once it has a channel
-        self._retiring: set[asyncio.Task[None]] = set()
+        self._retiring: set[asyncio.Task[None]] = set()  #: each closes the tunnel of an attempt that has ended
         self._thread = threading.Thread(target=self._run, name="depalma-forward", daemon=True)
         self._thread.start()
 
@@ -95,6 +95,7 @@ class Forwarder:
         self._thread.join()
 
     def _run(self) -> None:
+        """Runs the forwarder's event loop in its thread, then closes the listening sockets and completes `ended`."""
         try:
             with contextlib.ExitStack() as listeners:
                 for port in self._ports:
@@ -150,6 +151,7 @@ class Forwarder:
             await asyncio.sleep(next(pauses))
 
     async def _grant(self) -> ExecGranted:
+        """Looks the task up, and asks the leader for a tunnel to it, without blocking the event loop."""
         return await _in_daemon_thread(lambda: api_call.run(self._target.ask_tunnel(), self._connections.call))
 
     async def _use(self, tunnel: Tunnel) -> None:
@@ -229,7 +231,10 @@ class Forwarder:
                     await tcp.join(connection, channel)
 
     async def _open(self, port: LocalPort) -> tuple[Tunnel, Channel]:
-        """Returns a channel to the current attempt, or to the next one. Errors: ChannelError, TimeoutError."""
+        """Waits until the task's server answers, and returns the tunnel and a new channel to that server.
+
+        If the attempt ends meanwhile, it waits for the next one. Errors: ChannelError, TimeoutError.
+        """
         while True:
             async with asyncio.timeout(_HOLD_S):
                 await port.answers.wait()

@@ -99,12 +99,15 @@ class PendingForward(Observer):
             raise
 
     def no_tunnel(self, error: DepalmaError) -> None:
+        """Keeps why the task cannot be reached, as the message of a later TimeoutError."""
         self._reason = str(error)
 
     def silent(self, port: LocalPort, reason: str, waited_s: float) -> None:
+        """Keeps why the task's server has not answered, as the message of a later TimeoutError."""
         self._reason = reason
 
     def answered(self, port: LocalPort, task: ExecGranted) -> None:
+        """Ends `wait` when the task's server answers for the first time."""
         if not self._answered.done():
             self._answered.set_result(None)
 
@@ -115,6 +118,7 @@ class PendingForward(Observer):
             log.warning("%s", reason)
 
     def _ended(self, ended: Future[None]) -> None:
+        """Makes `wait` raise if the forwarder has stopped before the task's server ever answered."""
         if not self._answered.done():
             self._answered.set_exception(ended.exception() or DepalmaError("the client is closed"))
 

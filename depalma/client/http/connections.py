@@ -90,6 +90,7 @@ class HttpConnection:
         return self._connect()
 
     def _connect(self) -> socket.socket:
+        """Opens the socket, with TLS if the connection has a CA or a pinned certificate to verify the server by."""
         sock = sockets.connect(*self._address, self._timeout_s)
         try:
             if self._trust is not None:
@@ -207,11 +208,14 @@ class ConnectionPool:
         return answer
 
     def exchange(self, request: Request, *, deadline_s: float) -> Exchange:
-        """Returns an exchange that starts now, for `carry`."""
+        """Returns the state machine that plans the retries of one request. Its deadline runs from now."""
         return Exchange(self.endpoints, request, now=time.monotonic(), deadline_s=deadline_s)
 
     def carry(self, exchange: Exchange) -> Response:
-        """Runs an exchange and returns the response. Errors: NoLeader after the deadline, Rejected."""
+        """Sends the request of an `Exchange`, with the retries that this plans, and returns the response.
+
+        Errors: NoLeader after the deadline, Rejected.
+        """
         answer = self._drive(exchange)
         assert isinstance(answer, Response)
         return answer
@@ -225,7 +229,8 @@ class ConnectionPool:
     def _drive(self, exchange: Exchange, *, again: bool = True) -> Response | HttpStream:
         """Performs the steps of an `Exchange` with blocking I/O until it has its final response.
 
-        Without `again`, it gives up in place of the first pause.
+        Without `again`, it raises NoLeader after one round over the masters instead of backing off. A request with a
+        `carry` function does its own I/O, and gets an empty response.
         """
         while True:
             if self.is_closed:

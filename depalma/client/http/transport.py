@@ -167,9 +167,9 @@ class Endpoints:
         self.logins = logins()
         self.warn: Callable[[str], None] | None = log_warning  #: told once that the token ends soon
         self._configured = self.urls
-        self._masters = ""
+        self._masters = ""  #: the last header that listed the masters, to notice a change
         self._own_urls: list[str] = []  #: of the masters, as they report them
-        self._preferred = 0
+        self._preferred = 0  #: where a round begins in `urls`; it moves on when that master fails
         self._avoid_until: dict[str, float] = {}
 
     def heard(self, url: str, answer: Response) -> None:
@@ -273,7 +273,7 @@ class Exchange:
         self._upload_s = len(request.body) / UPLOAD_BYTES_PER_S
         self._deadline = now + deadline_s + request.wait_s + self._upload_s
         self._deadline_s = deadline_s
-        self._tried: set[str] = set()
+        self._tried: set[str] = set()  #: the URLs that were asked in this round
         self._pauses = pauses(*BACKOFF_S)
         self._resume_at = 0.0
         self._timeouts = 0
@@ -283,7 +283,10 @@ class Exchange:
 
     @property
     def again(self) -> Request:
-        """The request for another exchange that continues this one after it failed."""
+        """The request with which to retry this write in a new exchange.
+
+        It keeps the idempotency key, and says whether an attempt may have taken effect.
+        """
         return self.request._replace(maybe_done=self._maybe_done)
 
     @property
@@ -320,7 +323,8 @@ class Exchange:
     def answered(self, attempt: SendTo, answer: Response, now: float) -> bool:
         """Takes a response, and returns True if it is final and False if the request has to be sent again.
 
-        Errors: Rejected, DepalmaError (an error of the master).
+        A follower's redirection (421) and temporary failures are retried. So is a write whose key the masters may have
+        forgotten, with a new key, if it is certainly not done. Errors: Rejected, DepalmaError (an error of the master).
         """
         if not answer.master:
             _check_foreign(attempt.url, answer)
@@ -419,6 +423,7 @@ class Exchange:
         return max(0.05, min(patience + self._upload_s, self._deadline - now))
 
     def _failure(self) -> str:
+        """Returns the message of NoLeader: each master's last error, and whether a write may have taken effect."""
         message = f"no master that leads answered within {self._deadline_s:g} s ({self._error_list()})"
         if self.request.method in _WRITES:
             message += f"; {MAYBE_DONE if self._maybe_done else NOT_DONE}"

@@ -51,7 +51,7 @@ class Revision(Struct, frozen=True):
 
     @property
     def pin(self) -> HubPin:
-        """The record by which a job's spec identifies this revision."""
+        """The record by which a job's spec identifies this revision: its commit, and a hash of its list of files."""
         return HubPin(self.commit, hashlib.sha256(self.listing).hexdigest(), self.private, self.pattern)
 
 

@@ -51,6 +51,7 @@ def download(kind: str, repo_id: str, revision: str) -> dict[str, object]:
 
 
 def _explain(error: Exception) -> str:
+    """Returns the message for the user, with advice, for an error of `huggingface_hub`."""
     if isinstance(error, errors.GatedRepoError):
         return _GATED
     if isinstance(error, errors.RepositoryNotFoundError):

@@ -39,8 +39,9 @@ _recent: dict[Repository, tuple[Revision, float]] = {}  #: each with the time of
 
 
 def pinned(data: Sequence[DataVersion], tell: Tell, *, quiet: bool = False) -> ApiCall[tuple[DataVersion, ...]]:
-    """Returns the data of a job, with a commit and stored files for each address on the hub.
+    """Resolves each `hf://` address among a job's data to a commit, and uploads the files that the cluster lacks.
 
+    Returns the data with those commits and files. A job that is submitted from a task reuses those of the task's job.
     Call it before uploading the job's other files: it may take hours, and the cluster soon frees what no job names.
     `tell` takes lines for the user, and `quiet` turns progress bars off. Errors: ConfigError, Rejected.
     """

@@ -275,6 +275,7 @@ class JobHandleMethods:
         return (yield from read_text(f"{self.id}.{index}", stream, tail, search, warnings.warn))
 
     def _follower(self, index: int | None, stream: str, tail: int | None, grep: str | None) -> ApiCall[OutputFollower]:
+        """Checks the arguments of `follow`, and returns a reader of a task's output; by default of the first task."""
         search = _line_selection(tail, grep)
         if index is None:
             index, _ = yield from self._indices()
@@ -363,17 +364,23 @@ class JobHandleMethods:
         return f"<{type(self).__name__} {self.id}>"
 
     def _repr_html_(self) -> str:
+        """Returns the progress bar by which a notebook shows the job. An ended job needs no request."""
         final = self._view if self._view is not None and self._view.state in FINAL_STATES else None
         return display.job_html(self.id, final or display.glance(self._core.connections, calls.job_as_known(self.id)))
 
     def _watched(self, notify: Callable[[], None] | None = None, session: str = "", master: str = "") -> JobResults:
-        """Returns the job's results, and subscribes to them at the first call, and again in a forked process."""
+        """Returns the job's results, and subscribes to them at the first call, and again in a forked process.
+
+        `notify` is called whenever results arrive. `session` and `master` are those of the job's submission, and may
+        save reopening the result stream.
+        """
         if self._results is None or self._results.process != os.getpid():
             self._results = JobResults(self.id, notify=notify)
             self._core.stream.watch(self.id, self._results, session, master)
         return self._results
 
     def _latest_view(self) -> ApiCall[JobView]:
+        """Asks the leader for the job's view. `JobHandle` overrides this to cache the view of an ended job."""
         return (yield from calls.job(self.id))
 
     def _first_failure_in_gang(self, results: JobResults, result: TaskResult) -> ApiCall[TaskResult]:
@@ -393,7 +400,10 @@ class JobHandleMethods:
         return next((each for each in failures if start <= each.task < start + size), result)
 
     def _indices(self) -> ApiCall[tuple[int, int | None]]:
-        """Returns the first index and the number of tasks (None: more may be added)."""
+        """Returns the index of the job's first task and the number of tasks, which is None while more may be added.
+
+        A final answer is cached in the handle.
+        """
         if self._count is None:
             view = yield from self._latest_view()
             if view.open and view.state not in FINAL_STATES:

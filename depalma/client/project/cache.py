@@ -113,15 +113,21 @@ class WatchedFiles:
         self.fingerprints: dict[str, str] = {}
 
     def watch(self, path: Path) -> bool:
-        """Notes a file, or the names in a directory. Returns whether it exists."""
+        """Records the fingerprint of a file or directory, so that a change invalidates the cached resolution.
+
+        Returns whether the path exists. Of a directory, only the names in it count.
+        """
         return bool(self.fingerprints.setdefault(str(path), fingerprint(str(path))))
 
     def watch_commit(self, directory: Path) -> None:
-        """Notes the commit and the tags of the repository around a directory."""
+        """Records the commit and tags of the repository around a directory, so that a change invalidates the cache."""
         self.watch(directory / ".git")
 
     def text(self, path: Path) -> str:
-        """Returns a file's text in whatever encoding it was saved; empty if it is missing. Errors: ConfigError."""
+        """Returns a file's text in whatever encoding it was saved, and records the file as a dependency of the cache.
+
+        The text is empty if the file is missing. Errors: ConfigError.
+        """
         if not self.watch(path):
             return ""
         try:
@@ -130,7 +136,7 @@ class WatchedFiles:
             raise ProjectError(f"{path} cannot be read: {error.strerror}") from error
 
     def toml(self, path: Path) -> dict[str, Any]:
-        """Returns a file's TOML document. Errors: ConfigError."""
+        """Returns a file's TOML document, and records the file as a dependency of the cache. Errors: ConfigError."""
         return parse_toml(self.text(path), path)
 
 

@@ -65,12 +65,16 @@ class CleanCopy:
             self._link(original)
 
     def _link(self, original: Path) -> None:
+        """Links an original into the copy unless its place is taken, and notes the link so that Git can ignore it."""
         if not os.path.lexists(self.place_of(original)):
             _link(original, self.place_of(original))
             self._links.append(original)
 
     def add_package(self, directory: Path, root: str) -> None:
-        """Copies the files of a package. One that lies within another has to be added after it."""
+        """Copies those files of a package that a project snapshot would have, for its build backend to run on.
+
+        A package that lies within another has to be added after it.
+        """
         self.open(directory.parent)
         place = self.place_of(directory)
         if place.is_symlink():

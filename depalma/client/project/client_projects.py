@@ -43,6 +43,7 @@ _ADVANCE_S = 0.02
 
 
 def _tell_terminal(text: str) -> None:
+    """Writes a line to stderr, but only at a terminal or in a notebook, where a person waits."""
     if sys.stderr is not None and (sys.stderr.isatty() or "ipykernel" in sys.modules):
         sys.stderr.write(f"depalma: {text}\n")
 
@@ -58,8 +59,8 @@ class ClientProjects:
         self._tell = tell
         self._options = {name: value for name, value in options.items() if value is not None}
         self._sent: dict[ProjectRequest, tuple[SentProject, float]] = {}  #: each with the time of sending
-        self._called_s = 0.0
-        self._credit_s = _ADVANCE_S
+        self._called_s = 0.0  #: when a job last got its project, by the monotonic clock
+        self._credit_s = _ADVANCE_S  #: the time that a loop may still spend on checking for edits
         self._inherited = None if self._options else inherited_project()
         self._inherited_image = None if self._options else inherited_image()
         self._images: dict[ProjectRequest, tuple[Image, float]] = {}  #: with when, by the wall clock
@@ -72,10 +73,12 @@ class ClientProjects:
 
     @cached_property
     def _default(self) -> ProjectRequest | None:
+        """The project of jobs that name none: from the client's options and `[tool.depalma]`. It is read once."""
         return self._request_for({})
 
     @cached_property
     def _default_entrypoint(self) -> str | None:
+        """The program that `[tool.depalma]` puts in place of an image's entry point, if any. It is read once."""
         settings = find_settings()
         return settings.entrypoint() if settings else None
 
@@ -94,9 +97,10 @@ class ClientProjects:
     def attach(
         self, prepared: PreparedJob, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool = False
     ) -> PreparedJob:
-        """Stores the project and the `hf://` data, and returns the job with them. `in_loop`: many calls may follow.
+        """Uploads a job's project, image and `hf://` data, and returns the job with references to them.
 
-        Errors: ConfigError, HostMismatch, Rejected, NoLeader.
+        The job also gets the means to repeat the upload if the cluster frees it. `in_loop` says that many calls may
+        follow, so that a recent upload may be reused. Errors: ConfigError, HostMismatch, Rejected, NoLeader.
         """
         if not self.has_project(prepared):
             return prepared
@@ -120,7 +124,8 @@ class ClientProjects:
     ) -> PreparedJob:
         """Uploads the job's `hf://` data, image and project, and returns the job with references to them.
 
-        In a loop, a recent upload is reused.
+        In a loop, a recent upload is reused. Inside a task, a job without project options inherits the task's project
+        and image, which the cluster has already.
         """
         if prepared.spec.data and _needs_hub(prepared):
             from depalma.client.hub.sending import pinned
@@ -180,14 +185,17 @@ class _Attached(NamedTuple):
     request: ProjectRequest | None
 
     def forget_uploads(self) -> None:
+        """Clears the client's cache of uploaded projects and images, after the cluster has freed one of their blobs."""
         self.projects._sent.clear()
         self.projects._images.clear()
 
     def store(self, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
+        """Uploads the job's project, image and data unless they are cached, and returns the job that names them."""
         return self.projects._store(self.prepared, self.request, run, in_loop=True)
 
 
 def _needs_hub(prepared: PreparedJob) -> bool:
+    """Returns whether a job has `hf://` data that is still to be resolved to a commit of the Hugging Face Hub."""
     return any(data.needs_pin for data in prepared.spec.data)
 
 

@@ -102,6 +102,7 @@ class Credentials:
             self._add(url, user, os.environ.get(prefix + "PASSWORD") or unquote(parts.password or ""))
 
     def _add(self, url: str, user: str, password: str) -> None:
+        """Notes a login under the public URL of its index. Empty logins, and URLs that are not HTTP, are ignored."""
         if (user or password) and url.startswith("http"):
             self._logins[public_url(url).rstrip("/")] = f"{user}:{password}"
 
@@ -135,6 +136,7 @@ class Credentials:
 
 
 def _netrc_login(url: str) -> str:
+    """Returns `user:password` for a URL's server from the user's `.netrc`; empty if there is none."""
     # Unless it is given the path, `netrc` refuses a file that others can read. uv and pip accept such a file.
     path = os.path.expanduser(os.environ.get("NETRC") or "~/.netrc")
     try:

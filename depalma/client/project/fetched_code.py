@@ -10,7 +10,7 @@ from depalma.model.projects import FETCHED_LOCK
 
 
 def fetched_around(directory: Path) -> Path | None:
-    """Returns the top of the fetched code in which a directory lies, if it does."""
+    """Returns the top of the code that `result --code` has fetched, if a directory lies in such code; else None."""
     directory = directory.resolve()
     return next((one for one in (directory, *directory.parents) if os.path.exists(one / FETCHED_LOCK)), None)
 
@@ -32,6 +32,7 @@ def check_is_sent(directory: Path, root: Path | None) -> None:
 
 
 def _is_sent_with_project(directory: Path, root: Path) -> bool:
+    """Returns whether a directory is part of the project snapshot of `root`, and not outside it or ignored."""
     from depalma.client.project.project_snapshot import ProjectSnapshot
 
     return directory.is_relative_to(root) and any(

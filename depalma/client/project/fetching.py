@@ -46,10 +46,15 @@ class Fetcher:
         return EnvironmentCheck(tuple(by_server.values()), "" if self._environment.conda else self._resolution.python)
 
     def _is_private(self, url: str) -> bool:
+        """Returns whether a download needs a login. Hosts never get logins, so this machine has to fetch the file."""
         return url in self._resolution.private_urls or self._credentials.has_login(url)
 
     def fetch(self, needs: ClusterNeeds) -> Delivery:
-        """Returns the files that have to go with a job on that cluster. Errors: ProjectError."""
+        """Downloads the packages and the Python that the hosts cannot get themselves, and returns their paths.
+
+        `needs` says for each platform which servers are out of reach. Downloads that no cluster needs any more are
+        removed. Errors: ProjectError.
+        """
         self._downloads.mkdir(exist_ok=True)
         paths: list[Path] = []
         unusable: list[PackageProblem] = []
@@ -77,6 +82,7 @@ class Fetcher:
         return Delivery(time.time(), needs, by_name)
 
     def _files_for(self, platform: Platform) -> list[PackageFile]:
+        """Returns the conda and Python package files that a host of this platform would install."""
         conda = self._environment.conda.get(platform.conda_name, ())
         files = [package_files.package_file(package.url, package.sha256) for package in conda]
         if self._environment.pylock:

@@ -55,9 +55,10 @@ class LocalPackages:
             shutil.rmtree(directory, ignore_errors=True)
 
     def prepare(self, package: Package, settings: BuildSettings) -> Package | None:
-        """Returns a package of the lock with files that hosts can install.
+        """Returns a package of the lock with files that hosts can install, and builds them for a local or Git package.
 
-        It returns None for a pure Python package, which is added to `own` and travels as source.
+        A package with its own build `settings` is packed for the hosts to build. It returns None for a pure Python
+        package, which is added to `own` and travels as source.
         """
         if "vcs" in package:
             return self._of_repository(package, settings)
@@ -129,7 +130,10 @@ class LocalPackages:
         return True
 
     def _watch_linked_source(self, sdist: Path, directory: Path) -> None:
-        """Watches the directories behind links from which a build took files. Other links may lead to large data."""
+        """Makes the cached build depend on the directories behind symbolic links from which it took files.
+
+        The source distribution tells which these are. Other links are not followed, as they may lead to large data.
+        """
         with tarfile.open(sdist) as archive:
             used = {(directory / member.name.partition("/")[2]).parent for member in archive if member.isfile()}
         for parent in used:
@@ -138,7 +142,10 @@ class LocalPackages:
                     self._watched.watch(path)
 
     def _keep_products_of_copy(self, copy: Path, times_before: dict[str, int], directory: Path) -> None:
-        """Keeps what an editable installation has written beside the source. Modules count even if they are ignored."""
+        """Keeps the files that an editable installation has written into the clean copy, for the project snapshot.
+
+        They are found by their times. Modules count even if an ignore file lists them.
+        """
         not_ignored = {found.name for found in ProjectSnapshot(copy).files}
         for found in walk(str(copy), lambda name, _: name == "build" or name.startswith(".")):
             is_written = times_before.get(found.name) != found.status.st_mtime_ns and os.path.isfile(found.path)
@@ -170,6 +177,7 @@ class LocalPackages:
         return file
 
     def _generate(self, name: str, text: str) -> Path:
+        """Writes a local package's metadata file or program into the cache, for the project snapshot."""
         file = self._entry.generated / name
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(text.encode())
@@ -207,6 +215,7 @@ class LocalPackages:
         return _with_files(package, built)
 
     def _build(self, source: Path, target: Path) -> None:
+        """Has uv build a source distribution and a wheel, which replace the contents of `target`."""
         with _new_directory(target) as directory:
             self._uv(source, "build", "--sdist", "--wheel", "--python", self._interpreter, "--out-dir", directory)
 
@@ -254,6 +263,7 @@ def _pack(source: Path, names: list[str], package: str, target: Path) -> None:
     """Writes an archive for a host to build. Making a source distribution would already need the build's packages."""
 
     def without_traces(member: tarfile.TarInfo) -> tarfile.TarInfo:
+        """Removes the owner and the time from a member, so that the archive depends only on the files."""
         member.uid, member.gid, member.uname, member.gname, member.mtime = 0, 0, "", "", _ARCHIVE_TIME
         return member
 

@@ -61,6 +61,7 @@ def _with_default_groups(marker: str, groups: list[str]) -> str:
 
 
 def _make_paths_absolute(package: Package, base: Path) -> None:
+    """Turns a package's `file:` URLs and relative paths into absolute paths, in place."""
     for entry in (*file_entries(package), package.get("directory", {}), package.get("vcs", {})):
         if entry.get("url", "").startswith("file:"):
             entry["path"] = path_of(entry.pop("url"))
@@ -98,6 +99,7 @@ def overlaid(base: list[Package], added: list[Package]) -> list[Package]:
 
 
 def _release(package: Package) -> tuple[str, str]:
+    """Returns a package's name and its version without a local part such as `+cu121`."""
     return package["name"], package.get("version", "").partition("+")[0]
 
 

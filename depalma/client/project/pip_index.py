@@ -17,9 +17,10 @@ _CHOICE_OF_INDEX = re.compile(r"(?m)^\s*(-i|(--)?(index-url|no-index))|^[^#\n]*\
 
 
 def pip_index_variables(watched: WatchedFiles, texts: Iterable[str] = ()) -> dict[str, str]:
-    """Returns the variables that give uv pip's index. Errors: ConfigError.
+    """Returns the environment variables that make uv use the package index that pip is configured for.
 
-    There are none if uv's variables, the files that were read so far, or one of `texts` choose an index.
+    uv ignores pip's settings. The result is empty if uv's variables, the files that were read so far, or one of `texts`
+    choose an index. Errors: ConfigError.
     """
     if os.environ.get("UV_DEFAULT_INDEX") or os.environ.get("UV_INDEX_URL"):
         return {}
@@ -31,6 +32,7 @@ def pip_index_variables(watched: WatchedFiles, texts: Iterable[str] = ()) -> dic
 
 
 def _configured_index(watched: WatchedFiles) -> str:
+    """Returns the `index-url` of pip's configuration files; empty if they have none. Errors: ConfigError."""
     settings = configparser.RawConfigParser()
     for file in _configuration_files():
         try:

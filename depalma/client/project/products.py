@@ -41,7 +41,10 @@ def list_of(products: list[Found], file: Path) -> Found:
 
 
 def fetched_packages(top: Path) -> list[Found]:
-    """Returns the metadata, programs and outside sources of the own packages in fetched code. Errors: OSError."""
+    """Returns the files of the project's own packages in the code that `result --code` has fetched to `top`.
+
+    These are their metadata, their programs, and sources from outside the project. Errors: OSError.
+    """
     if not (top / OWN_PACKAGES).is_dir():
         return []
     files = scan(top / OWN_PACKAGES, lambda name, _: f"{OWN_PACKAGES}/{name}" == FETCHED_FILES)
@@ -49,7 +52,10 @@ def fetched_packages(top: Path) -> list[Found]:
 
 
 def fetched_products(top: Path) -> list[Found]:
-    """Returns the products in fetched code, which its `.gitignore` would leave out. Errors: ProjectError, OSError."""
+    """Returns the files that builds had added to a job's code, such as `_version.py`, once that is fetched to `top`.
+
+    Its `.gitignore` would leave them out of a new project snapshot. Errors: ProjectError, OSError.
+    """
     if not (top / PRODUCTS_LIST).exists():
         return []
     try:

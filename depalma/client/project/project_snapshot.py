@@ -197,6 +197,10 @@ def _decide(rules: list[_Rules], name: str, is_directory: bool) -> bool | None:
 
 
 def _read(path: str, *, cut: int = 0, before: str = "") -> list[_Rules]:
+    """Returns the rules of an ignore file as a list of one; an empty list if the file is missing.
+
+    `cut` and `before` make a name in the project snapshot relative to the file's directory.
+    """
     if not os.path.isfile(path):
         return []
     return [_Rules(_parsed(path, Path(path).read_bytes()), cut, before)]
@@ -204,6 +208,7 @@ def _read(path: str, *, cut: int = 0, before: str = "") -> list[_Rules]:
 
 @lru_cache(maxsize=256)  # A client looks through its project again and again.
 def _parsed(path: str, data: bytes) -> IgnoreFile:
+    """Parses an ignore file. The patterns of `.depalmaignore` are checked, while Git's are taken as they are."""
     lines = saved_text.lines(saved_text.decode(data, path, keep_bytes=True))
     if path.endswith(_OWN_IGNORE_FILE):
         return IgnoreFile(checked_patterns(lines, path))
@@ -216,7 +221,10 @@ def repository_of(root: Path) -> Path | None:
 
 
 def _git_rules_above(root: Path) -> list[_Rules]:
-    """Returns the rules of the repository around a project. There are none if they leave out the project itself."""
+    """Returns the ignore rules of the Git repository around a project, from the directories above the project.
+
+    There are none if they ignore the project itself.
+    """
     repository = repository_of(root)
     if repository is None:
         return []

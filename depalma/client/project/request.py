@@ -94,6 +94,7 @@ class Settings(NamedTuple):
         return program
 
     def _value(self, key: str, kind: Any, allowed: str) -> Any:
+        """Returns the table's value for a key, or None. Errors: ProjectError if it is not of the type `kind`."""
         value = self.table.get(key)
         if value is not None and not isinstance(value, kind):
             raise ProjectError(f"{self.file}: [tool.depalma] {key} is {value!r}, but must be {allowed}")
@@ -296,9 +297,10 @@ def inherited_image() -> Image | None:
 
 
 def paths_from_top(start: str, outputs: Sequence[str], checkpoint: str) -> dict[str, Any]:
-    """Returns the fields of a job that change if its tasks start in a subdirectory of the snapshot.
+    """Returns `outputs` and `checkpoint` with the prefix `start`, the subdirectory of the project in which tasks start.
 
-    Users give paths from where they are, and hosts take them from the top of the scratch directory.
+    Users give paths from where they are, and hosts take them from the top of the scratch directory. The result has only
+    the fields that change.
     """
     fields: dict[str, Any] = {}
     if start and outputs:

@@ -75,10 +75,10 @@ class Resolver:
         self._requirement_files: list[Path] = []  #: the copies for the next call of uv
         self._requirements = ""  #: the text of all requirements files that were read
         self._request = request
-        self._added = list(request.packages)
+        self._added = list(request.packages)  #: the requirements of `--with` that are still to be resolved
         self._scratch = scratch
         self.platforms = platforms
-        self._from_conda: dict[str, str] = {}
+        self._from_conda: dict[str, str] = {}  #: the versions of the Python packages that conda provides
         #: where uv runs, and so finds its settings
         self._directory = Path(request.root or scratch)
         if os.path.basename(request.packages_from) in (
@@ -114,6 +114,7 @@ class Resolver:
     # ------------------------------------------------------------ finding
 
     def _read_pyproject(self) -> dict[str, Any]:
+        """Returns the project's `pyproject.toml`; empty if there is none. One that uv could not decode is refused."""
         file = self._directory / "pyproject.toml"
         document = self.watched.toml(file)
         if document and re.search("[\0\ufffd]", file.read_bytes().decode(errors="replace")):
@@ -164,6 +165,7 @@ class Resolver:
         return next((str(path) for path in candidates if self.watched.watch(path)), "")
 
     def _choose_python(self, requires: object, environment: Path | None = None) -> None:
+        """Sets `python` to the version that the user or the project's files ask for, within `requires`."""
         self.python = choose_python(
             self.python, [self._directory, self._workspace], requires, self.watched, environment
         )
@@ -250,7 +252,10 @@ class Resolver:
         return packages
 
     def _refuse_edits(self, lock: Path, fetched: FetchedSettings) -> None:
-        """Refuses edits of fetched code that its lock would keep from taking effect."""
+        """Raises ProjectError if the user has edited a file from which the lock of a job's fetched code was made.
+
+        That lock takes precedence, so the edit would silently have no effect.
+        """
         edited = []
         for name, digest in fetched.made_from.items():
             path = lock.parent / name
@@ -294,7 +299,10 @@ class Resolver:
         return [name for name in names if defaults == "all" or name in defaults], []
 
     def _note_other_tool(self, file: Path) -> None:
-        """Warns if a project without a lock has settings of Poetry or PDM, which uv does not read."""
+        """Warns if a project without a lock has settings of Poetry or PDM, which uv does not read.
+
+        It also adds the tool to `source_name`. Errors: ProjectError if only that tool can resolve the dependencies.
+        """
         project = table_at(self._pyproject, "project")
         for tool, name in (("poetry", "Poetry"), ("pdm", "PDM")):
             table = table_at(self._pyproject, "tool", tool)
@@ -408,7 +416,7 @@ class Resolver:
         return self._with_itself(packages, lock.own_name)
 
     def _look_up(self, pins: list[Pin], indexes: tuple[str, ...]) -> list[Package]:
-        """Has uv find the files of exactly these packages."""
+        """Has uv find the files of exactly these pinned packages on these indexes, without their dependencies."""
         find_links = sorted({url for pin in pins for url in pin.find_links})
         self.indexes += [*indexes, *find_links]
         variables = {}
@@ -487,9 +495,10 @@ class Resolver:
         base: Path | None = None,
         indexes: Mapping[str, str] | None = None,
     ) -> list[Package]:
-        """Resolves the lines of a requirements file in `base`. What conda provides is left out of the result.
+        """Resolves requirements with `uv pip compile`, and returns the packages that conda does not provide already.
 
-        `indexes` are variables of uv that replace the usual indexes.
+        `lines` are those of a requirements file in the directory `base`. The versions of `preferred` are kept wherever
+        they fit. `indexes` are variables of uv that replace the usual indexes.
         """
         self._requirement_files = []
         requirements = self._plain_copy("\n".join(lines), base or self._directory, ())
@@ -527,6 +536,7 @@ class Resolver:
         """
 
         def include(line: re.Match[str]) -> str:
+            """Rewrites a line that names another file, to name its copy or its URL. A cyclic include is dropped."""
             name = os.path.expandvars(line["name"]).strip("\"'")
             file = (directory / name).resolve()
             if "://" in name:

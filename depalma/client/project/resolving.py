@@ -40,7 +40,10 @@ def resolve(request: ProjectRequest, entry: CacheEntry, platforms: Sequence[Plat
 
 
 def _advice_for_fetched_code(root: Path) -> str:
-    """Returns a line about what a job's code lacks to be built anew; empty for other projects."""
+    """Returns advice for a failed resolution of a job's fetched code whose lock was deleted; otherwise an empty text.
+
+    Such code has no Git history, and lacks the directories around the original project.
+    """
     if not (root / OWN_PACKAGES).is_dir() or (root / FETCHED_LOCK).exists():
         return ""
     advice = "\nThis code was fetched from a job. If its version comes from Git, set SETUPTOOLS_SCM_PRETEND_VERSION"
@@ -95,7 +98,11 @@ def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> 
 def _for_hosts(
     locked: list[Package], local: LocalPackages, uv_settings: dict[str, Any]
 ) -> tuple[list[Package], dict[str, BuildSettings]]:
-    """Returns the packages that hosts install, and the settings of those that they may have to build."""
+    """Prepares the local packages of a lock, and returns the packages that hosts install.
+
+    It also returns the build settings of those that hosts may have to build. Pure Python packages of this machine are
+    left out, since they travel as source.
+    """
     packages, builds = [], {}
     for original in locked:
         settings = build_settings(uv_settings, original["name"])

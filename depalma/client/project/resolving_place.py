@@ -32,7 +32,7 @@ class ResolvingPlace:
 
     def __init__(self, copy: CleanCopy | None = None, packages: Iterable[Path] = ()) -> None:
         self._copy = copy
-        self._moved: dict[str, str] = {}
+        self._moved: dict[str, str] = {}  #: for each path or URL of a package, that of its copy
         for package in packages:
             place = self.of(package)
             self._moved |= {str(package): str(place), package.as_uri(): place.as_uri()}
@@ -63,9 +63,10 @@ class ResolvingPlace:
 
 @contextmanager
 def resolving_place(directory: Path, mentions: object, root: str) -> Iterator[ResolvingPlace]:
-    """Yields the place for one call of uv in `directory`. Errors: ConfigError, OSError.
+    """Yields the paths for one call of uv in `directory`, so that uv does not write into the user's directories.
 
-    `mentions` are the requirements and settings of that call, as texts in any lists and tables.
+    Local packages whose build backend uv would run are copied to a temporary place. They are found through `mentions`,
+    the requirements and settings of that call, as texts in any lists and tables. Errors: ConfigError, OSError.
     """
     paths = _reachable(_paths_in(mentions, directory))
     packages = sorted(filter(_is_package, paths))
@@ -91,7 +92,7 @@ def resolving_place(directory: Path, mentions: object, root: str) -> Iterator[Re
 
 
 def _reachable(first: Iterable[Path]) -> set[Path]:
-    """Returns these paths, those that their packages name, and so on."""
+    """Returns these paths, and transitively the local dependencies and workspace members of their packages."""
     found: set[Path] = set()
     waiting = list(first)
     while waiting:

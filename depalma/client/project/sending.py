@@ -121,7 +121,11 @@ class SentProject:
         return list(snapshot.files)
 
     def _with_own_packages(self, files: list[Found], resolution: Resolution, entry: CacheEntry) -> list[Found]:
-        """Returns the files of the snapshot together with all that the project's own packages need."""
+        """Returns the files of the project snapshot together with what the project's own packages need.
+
+        That is their metadata, their sources from outside the project, and what their builds have made. It also sets
+        the `import_paths` of `project`.
+        """
         root = Path(self._request.root)
         places = {root: ""} if self._request.root else {}
         added = self._own_packages(resolution.own_packages, entry, places)
@@ -163,6 +167,7 @@ class SentProject:
         return files
 
     def _warn_of_passwords(self) -> None:
+        """Warns of each list of packages that is sent with the project, and has a password in a URL."""
         for root, snapshot in self._snapshots.items():
             for found in snapshot.files:
                 if holds_password(root, found.name):
@@ -203,6 +208,7 @@ class SentProject:
         return any(one.conda_name not in resolution.platforms for one in self._platforms() if one.libc != "musl")
 
     def _resolve(self, entry: CacheEntry) -> Resolution:
+        """Resolves the project's packages for the platforms of the hosts, and stores the resolution in the cache."""
         from depalma.client.project.resolving import resolve
 
         platforms = self._platforms()  # This also fails early if the cluster is too old.
@@ -266,10 +272,12 @@ def _check(question: EnvironmentCheck) -> ApiCall[ClusterNeeds]:
 
 
 def _relative(path: Path, root: Path) -> str | None:
+    """Returns a path relative to `root`, with slashes: empty for `root` itself, and None if it lies outside."""
     return "/".join(path.relative_to(root).parts) if path.is_relative_to(root) else None
 
 
 def _moved(files: list[Found], place: str) -> list[Found]:
+    """Returns the files with names below the directory `place` of the project snapshot. Nothing moves on disk."""
     return [found._replace(name=f"{place}/{found.name}") for found in files]
 
 

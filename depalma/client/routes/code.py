@@ -26,7 +26,7 @@ _PATH = "/v1/code"
 
 
 def add(make_body: MakeBody) -> ApiCall[int]:
-    """Appends an entry with an archive of code, and returns its index."""
+    """Appends an archive to the code log, the numbered list of changes that hosts apply. Returns the entry's index."""
     added: CodeAddedJson = (yield from post_with_blobs(_PATH, make_body)).json()
     return added["index"]
 
@@ -56,6 +56,7 @@ def entries() -> ApiCall[list[CodeViewJson]]:
 
 
 def entry(index: int) -> ApiCall[CodeViewJson]:
+    """Returns one entry of the code log, with the hosts that have acknowledged it and those that have not."""
     return get(f"{_PATH}/{index}")
 
 

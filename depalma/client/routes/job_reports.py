@@ -43,6 +43,7 @@ def failures(job_id: int) -> ApiCall[FailuresJson]:
 
 
 def failures_unless_refused(job_id: int) -> ApiCall[FailuresJson | None]:
+    """Returns the job's failed tasks in groups, or None if the master refuses, for example because it is too old."""
     return get_unless_refused(_path(job_id, "failures"))
 
 
@@ -52,6 +53,7 @@ def usage(job_id: int | str) -> ApiCall[JobUsageJson]:
 
 
 def usage_unless_refused(job_id: int) -> ApiCall[JobUsageJson | None]:
+    """Returns what the job's tasks have used, or None if the master refuses, for example because it is too old."""
     return get_unless_refused(_path(job_id, "usage"))
 
 
@@ -61,6 +63,7 @@ def directories(job_id: int) -> ApiCall[JobDirectoriesJson]:
 
 
 def directories_unless_refused(job_id: int) -> ApiCall[JobDirectoriesJson | None]:
+    """Returns where the job's tasks run, or None if the master refuses, for example because it is too old."""
     return get_unless_refused(_path(job_id, "folders"))
 
 
@@ -70,6 +73,7 @@ def argument(task: str) -> ApiCall[TaskArgumentJson]:
 
 
 def argument_unless_refused(task: str) -> ApiCall[TaskArgumentJson | None]:
+    """Returns a task's shortened argument, or None if the master refuses, for example because it is too old."""
     return get_unless_refused(f"{task_path(task)}/argument")
 
 

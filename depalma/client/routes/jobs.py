@@ -80,6 +80,7 @@ def explanation(job_id: int | str, index: int | None = None) -> ApiCall[LinesJso
 
 
 def explanation_unless_refused(job_id: int) -> ApiCall[LinesJson | None]:
+    """Returns sentences on why a job waits or has failed, or None if the master refuses the request."""
     return get_unless_refused(_explanation_path(job_id, None))
 
 

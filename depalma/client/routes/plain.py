@@ -37,6 +37,7 @@ def send(
 
 
 def _encoded(body: object) -> bytes:
+    """Returns a body as JSON: by the standard library if that can, because msgspec is slow to import."""
     try:
         return json.dumps(body, ensure_ascii=False, allow_nan=False).encode()
     except (TypeError, ValueError):

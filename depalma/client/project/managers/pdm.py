@@ -46,6 +46,7 @@ class PdmLock:
             raise unusable(file, reason, "Move those entries to [tool.pdm.dev-dependencies], and run `pdm lock`")
 
     def environment(self) -> Path | None:
+        """Returns the virtual environment of the interpreter that `.pdm-python` names, if there is that file."""
         interpreter = self._watched.text(self._file.with_name(".pdm-python")).strip()
         return (self._file.parent / interpreter).parent.parent if interpreter else None
 

@@ -30,6 +30,7 @@ class PipenvLock:
         self.requires_python: str = f"=={version}.*" if version[:1].isdigit() else version
 
     def environment(self) -> Path | None:
+        """Returns no virtual environment: that only serves to choose the Python, whose version this lock names."""
         return None  # The lock names the version of Python.
 
     def files(self) -> Iterator[LockedFile]:

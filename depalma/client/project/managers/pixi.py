@@ -146,6 +146,7 @@ def _dependencies_first(records: list[_Record]) -> list[_Record]:
 
 
 def _conda_package(record: _Record, lock: Path) -> CondaPackage:
+    """Returns the URL and hash of a conda package that pixi lists. A local one is refused: hosts download them."""
     if not re.fullmatch(r"https?://.*\.(conda|tar\.bz2)", record["url"] or ""):
         reason = f"the conda package {record['name']} does not come from a server"
         raise unusable(lock, reason, "Publish that package in a channel, or move it to [pypi-dependencies]")

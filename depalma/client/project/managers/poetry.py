@@ -52,12 +52,14 @@ class PoetryLock:
         return ""
 
     def environment(self) -> Path | None:
+        """Returns the project's virtual environment, as `poetry env info` names it; None if there is none."""
         try:
             return Path(ask(self._file, "poetry", "env", "info", "--path"))
         except ProjectError:  # Poetry is not installed, or has made no environment yet.
             return None
 
     def files(self) -> Iterator[LockedFile]:
+        """Yields the locked files of all packages with their hashes. Locks before version 2 list them in `metadata`."""
         for package in self._packages:
             before_version_2 = table_at(self._lock, "metadata", "files").get(package["name"], ())
             for file in package.get("files", before_version_2):
