@@ -35,6 +35,7 @@ class Entry(NamedTuple):
 
 
 def _print_short_help(ctx: click.Context, _option: click.Parameter, is_given: bool) -> None:
+    """The callback of `-h`: prints one screen of help and exits, unless the shell only completes a word."""
     if is_given and not ctx.resilient_parsing:
         assert isinstance(ctx.command, CliCommand | SubGroup)
         click.echo(ctx.command.help_on_one_screen(ctx))
@@ -137,6 +138,7 @@ class SubGroup(click.Group):
         self.params += inherited_options(self.params)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parses the arguments. A group that is called without any prints its help and exits with 0."""
         if not args and not ctx.resilient_parsing:
             click.echo(ctx.get_help())
             ctx.exit()
@@ -200,6 +202,7 @@ class Root(SubGroup):
         super().__init__(*args, **kwargs)
         self._sections = sections
         self._listed = {name: entry for section in sections.values() for name, entry in section.items()}
+        #: The subcommands of earlier releases. They still work, but the help does not list them.
         self._older = older
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -240,6 +243,7 @@ class Root(SubGroup):
         return self.help_on_one_screen(ctx)
 
     def help_on_one_screen(self, ctx: click.Context) -> str:
+        """Returns the short help: the first section in full, and only the subcommands' names of the others."""
         formatter = screen_formatter()
         self.format_usage(ctx, formatter)
         first, *others = self._sections
@@ -309,6 +313,7 @@ def _typed_options(ctx: click.Context) -> list[list[str]]:
 
 
 def _first_paragraph(command: click.Command) -> str:
+    """Returns the first paragraph of a subcommand's help as one line, for a list of subcommands."""
     return " ".join((command.help or "").split("\n\n")[0].split()).removesuffix(".")
 
 

@@ -9,6 +9,7 @@ from depalma.ctl.session import FORMATS, CliSession
 
 
 def _store(ctx: click.Context, _option: click.Parameter, value: str | None) -> None:
+    """The callback of `-o`: stores the chosen format in the session, where the subcommand reads it."""
     if value is not None:
         ctx.ensure_object(CliSession).output = value
 

@@ -69,14 +69,18 @@ class ExecTerminal:
         from depalma.model.stream_protocol import COMMAND_PATIENCE_S, INTERACTIVE_PATIENCE_S
 
         self._patience_s = patience_s or (INTERACTIVE_PATIENCE_S if on_tty else COMMAND_PATIENCE_S)
+        #: Whether a person works in this session, as in a shell or through ssh. Such a session waits longer for a lost
+        #: connection, and gets a watchdog process.
         self._is_personal = self._patience_s > COMMAND_PATIENCE_S
         self._session = session
         self._on_tty = on_tty
         self._raw = on_tty and at_terminal()
         self._attaches = attaches
         self._stays = stays
+        #: With a structured format, the output by file descriptor, which is printed as one value at the end.
         self._collected = {1: bytearray(), 2: bytearray()} if session.structured and not on_tty else None
         self._interrupted = False
+        #: The timer that tells the user of a lost connection.
         self._cut_notice: asyncio.TimerHandle | None = None
 
     def run(self, ask: Callable[..., ApiCall[ExecGranted]]) -> int:
@@ -205,6 +209,10 @@ class ExecTerminal:
         from depalma.model.exec_protocol import Data, Signal, Size
 
         def interrupt() -> None:
+            """Passes the first Ctrl-C to the command.
+
+            A second one leaves, and so does the first if the task outlives us.
+            """
             if self._interrupted or self._stays:
                 messages.put_nowait(UserLeft(failures.INTERRUPTED))
             else:
@@ -284,10 +292,15 @@ class Escape:
     def __init__(self, *, detaches: bool = False) -> None:
         self._detaches = detaches
         self._at_start = True
+        #: Whether a `~` at the beginning of a line is held back until the next key shows what it means.
         self._held = False
 
     def pass_on(self, data: bytes) -> tuple[bytes, bool]:
-        """Returns the bytes to send, and whether the user leaves."""
+        """Filters typed bytes for the escapes `~.` (leave), `~d` (detach) and `~~` at the beginning of a line.
+
+        Returns the bytes to send, and whether the user leaves. A `~` at the end of `data` is held back for the next
+        call.
+        """
         if _ANSWERS.fullmatch(data):
             return data, False
         out = bytearray()

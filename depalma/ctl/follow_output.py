@@ -50,4 +50,4 @@ def follow_attempt(
 
 
 def _ignore(_text: str) -> None:
-    pass
+    pass  # A silent follower discards its notes and warnings.

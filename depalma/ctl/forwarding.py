@@ -36,17 +36,26 @@ class Narrator(Observer):
         self._last: dict[object, str] = {}  #: what was said last, by its subject
 
     def no_tunnel(self, error: DepalmaError) -> None:
+        """Tells the user why the forwarder cannot reach the task, unless the subcommand reports the job's state itself.
+
+        The refusal `too_many` is always told, because the job's state does not show it.
+        """
         code = error.code if isinstance(error, Rejected) else ""
         if not self._watches_job or code == "too_many":
             then = "waiting for a job with that name" if code in (ENDED, "unknown_job") else "waiting"
             self._say_once("task", f"{error}; {then}")
 
     def silent(self, port: LocalPort, reason: str, waited_s: float) -> None:
+        """Tells the user that the server behind a port does not answer.
+
+        A server that may only be starting, in a new job or after its task has moved, first gets `_START_S`.
+        """
         is_starting = self._watches_job or port in self._announced
         if not is_starting or waited_s >= _START_S:
             self._say_once(port, f"{reason}; waiting for its server")
 
     def answered(self, port: LocalPort, task: ExecGranted) -> None:
+        """Announces a port whose server answers for the first time, or else says to which task its URL leads now."""
         self._last.pop("task", None)
         if port in self._announced:
             self._session.narrate(f"{port.url} now leads to task {task.task} on {task.host}")
@@ -55,9 +64,11 @@ class Narrator(Observer):
             self._announce(port, task)
 
     def refused(self, reason: str) -> None:
+        """Tells the user why a connection was not forwarded, unless the last such message was the same."""
         self._say_once("connection", reason)
 
     def _say_once(self, subject: object, text: str) -> None:
+        """Prints a message, unless it repeats the last one about the same subject. The forwarder retries often."""
         if self._last.get(subject) != text:
             self._last[subject] = text
             self._session.narrate(clean(text))
@@ -71,6 +82,7 @@ def beside_job(session: CliSession, job: int, names: Sequence[str], *, in_termin
         click.echo(f"port {port.remote}: {port.url}", err=True)  # Also with -q: there is no other way to learn it.
 
     def warn(ended: Future[None]) -> None:
+        """Warns if the forwarder has stopped with an error. The end of the job is its normal end, and no error."""
         error = ended.exception()
         if error is not None and not (isinstance(error, Rejected) and error.code == ENDED):
             session.warn(f"the ports are not forwarded: {clean(str(error))}")
@@ -95,6 +107,7 @@ def wait_for_end(forwarder: Forwarder) -> None:
 
 
 def _has_ended(session: CliSession, job: int) -> bool:
+    """Returns whether the masters say that the job has ended. Any other error counts as not ended."""
     try:
         session.run(Target(job).find())
     except DepalmaError as error:

@@ -42,6 +42,7 @@ class JobType(AnyType):
     is_list = False
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Parses ids at once. A value with a job's name is only wrapped, for `with_ids` to resolve once connected."""
         if not isinstance(value, str):
             return value
         if any(map(is_job_name, re.split(r"[\s,;]+", value))):

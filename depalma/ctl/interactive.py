@@ -57,7 +57,10 @@ def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
 
 
 def attend_terminal(session: CliSession, job: int, spec: dict[str, Any]) -> int:
-    """Connects this terminal to a new job that waits for one. Returns its exit code; 0 if it is detached."""
+    """Connects this terminal to a new job that waits for a user to attach, and forwards the job's ports.
+
+    Returns the job's exit code, or 0 if the user has detached.
+    """
     with attending(session, job, needs_us=True), forwarded_ports(session, job, spec, in_terminal=True):
         try:
             return attach_when_running(session, job, None, stays=False)
@@ -95,7 +98,10 @@ def attach_when_running(session: CliSession, job: int, task: int | None, *, stay
 
 
 def with_terminal(spec: dict[str, Any], terminal: str) -> dict[str, Any]:
-    """Returns the spec of a job that runs once, on a terminal of its own. `terminal` is `attached` or `detached`."""
+    """Returns the spec changed so that the job runs on a pseudo-terminal of its own, and is never retried.
+
+    `terminal` is `attached` if the job waits for a user to attach, and `detached` if it starts without one.
+    """
     variables = {"TERM": os.environ.get("TERM") or "xterm"} | spec.get("env", {})
     return {"survive_s": _SURVIVE_S} | spec | _ONCE | {"terminal": terminal, "env": variables}
 

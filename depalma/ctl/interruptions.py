@@ -40,9 +40,11 @@ def watching(jobs: Sequence[int], *, way_back: str = "") -> Iterator[None]:
 
 @contextmanager
 def attending(session: CliSession, job: int, *, needs_us: bool = False, way_back: str = "") -> Iterator[None]:
-    """For a subcommand that stands for its job: Ctrl-C, SIGTERM and a reader that goes away cancel it.
+    """A context for a subcommand, such as `run`, that acts as if the job ran locally.
 
-    The job survives a closed terminal and an error in this process, unless it cannot go on without it (`needs_us`).
+    Ctrl-C, SIGTERM and a broken stdout pipe cancel the job, and the process exits with 128 plus the signal. The job
+    survives a closed terminal and an error in this process, unless it cannot go on without this process (`needs_us`).
+    `way_back` is the command line that returns to the job.
     """
     with signals_raise():
         try:
@@ -66,6 +68,7 @@ def attending(session: CliSession, job: int, *, needs_us: bool = False, way_back
 
 
 def _goes_on(jobs: Sequence[int], way_back: str) -> str:
+    """Returns the message that jobs keep running after an interruption, with how to return to them or cancel them."""
     listed = ",".join(map(str, jobs))
     subject = f"job {listed} continues" if len(jobs) == 1 else "the jobs continue"
     way_back = way_back or f"depalmactl wait {listed}, or depalmactl logs -f {jobs[0]}"
@@ -98,6 +101,7 @@ def _say(text: str) -> None:
 
 
 def _signal_of(interruption: BaseException) -> int:
+    """Returns the signal that an exception stands for: SIGTERM or SIGHUP, SIGPIPE for a broken pipe, else SIGINT."""
     if isinstance(interruption, _Signalled):
         return int(interruption.args[0])
     return _SIGPIPE if isinstance(interruption, BrokenPipeError) else signal.SIGINT
@@ -117,6 +121,7 @@ def signals_raise() -> Iterator[None]:
 
 
 def _interrupt(number: int, _frame: FrameType | None) -> None:
+    """The handler of SIGTERM and SIGHUP: raises a KeyboardInterrupt that carries the signal's number."""
     if number == _SIGHUP:  # The shell and the kernel each send one, and the second must not interrupt the clean-up.
         signal.signal(number, signal.SIG_IGN)
     raise _Signalled(number)

@@ -43,6 +43,7 @@ def in_words(names_by_release: Mapping[str, list[str]]) -> str:
 
 
 def _by_release(names_and_releases: Iterable[tuple[str, str | None]]) -> dict[str, list[str]]:
+    """Groups the names of masters or hosts by their release. Those whose release is unknown are left out."""
     found: dict[str, list[str]] = {}
     for name, release in names_and_releases:
         if release:

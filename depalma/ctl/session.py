@@ -59,6 +59,7 @@ class CliSession:
         self._connection: ConnectionSettings | None = None
         self._connections: ConnectionPool | None = None
         self._uploads: list[Callable[[], object]] = []  #: each repeats an upload for `post_with_uploads`
+        #: Whether requests outlast a long time without a leader; see `be_patient`.
         self._patient = False
         self._patient_until: float | None = None
         self._without = False  #: the user has been told that no master answers
@@ -166,7 +167,10 @@ class CliSession:
         return left_s
 
     def run(self, call: ApiCall[T]) -> T:
-        """Returns what a call of the client returns. Errors: NoLeader, Rejected."""
+        """Performs the HTTP requests of an API call of the client, retrying as `call` does, and returns its result.
+
+        Errors: NoLeader, Rejected.
+        """
         from depalma.client import api_call
 
         return api_call.run(call, self.call)
@@ -189,6 +193,7 @@ class CliSession:
         body = Body(json.dumps(value, ensure_ascii=False).encode(), JSON)
 
         def make_body(is_repeat: bool) -> ApiCall[Body]:
+            """Returns the request's body. Before a repeated request, it first uploads all blobs again."""
             yield from ()  # The uploads make their own requests.
             for store in self._uploads if is_repeat else ():
                 store()

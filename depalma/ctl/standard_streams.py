@@ -37,11 +37,16 @@ class _WaitingStream(io.RawIOBase):
         return self._raw.writable()
 
     def readinto(self, buffer: Any) -> int:
+        """Reads what is available, and waits until there is something.
+
+        The raw stream returns None if it would block.
+        """
         while (count := self._raw.readinto(buffer)) is None:
             select.select([self], [], [])
         return count
 
     def write(self, data: Any) -> int:
+        """Writes all of `data`, and waits whenever the non-blocking descriptor is full."""
         rest = memoryview(data)
         while rest:
             if (count := self._raw.write(rest)) is None:

@@ -8,12 +8,14 @@ from depalma.ctl.option_values import Parsed
 
 
 def _moment(text: str) -> float:
+    """Parses a time such as `03:00` or `+2h`, which is taken to lie ahead, into seconds since the epoch."""
     from depalma.model.times import parse_moment  # it imports datetime, and few calls name a time
 
     return parse_moment(text, time.time())
 
 
 def _past(text: str) -> float:
+    """Parses a time such as `03:00` or `2d` (ago), which is taken to lie in the past, into seconds since the epoch."""
     from depalma.model.times import parse_past
 
     return parse_past(text, time.time())

@@ -45,8 +45,10 @@ class WaitingNotice:
 
     def __init__(self, session: CliSession) -> None:
         self._session = session
+        #: The monotonic time from which the cluster may be asked again.
         self._ask_at = time.monotonic() + _QUIET_S
         self._text = ""
+        #: The last reason that was printed, without its numbers.
         self._told = ""
 
     def text(self, view: JobViewJson) -> str:

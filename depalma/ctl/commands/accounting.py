@@ -112,6 +112,7 @@ def _pages(session: CliSession, filters: Mapping[str, Any], notes: list[str]) ->
 
 
 def _print_jobs(session: CliSession, pages: Iterable[list[JobUse]]) -> None:
+    """Prints a row for each job. CSV and JSON lines are streamed page by page; other formats read all first."""
     import msgspec
 
     if session.output in CSV_FORMATS:
@@ -126,6 +127,7 @@ def _print_jobs(session: CliSession, pages: Iterable[list[JobUse]]) -> None:
 
 
 def _print_groups(session: CliSession, pages: Iterable[list[JobUse]], by: Any) -> None:
+    """Sums up what the jobs have used by user, tag, host or day, as `by` says, and prints a row for each."""
     import msgspec
 
     from depalma.model.accounting import grouped
@@ -159,6 +161,7 @@ def _hosts(row: JobUse) -> list[str]:
 
 
 def _csv_row(row: JobUse) -> list[object]:
+    """Returns a job's cells in the order of `JOB_COLUMNS`. Its tags and hosts are each joined by `;`."""
     values: dict[str, Any] = _plain(row) | {"tags": ";".join(row.tags), "hosts": ";".join(_hosts(row))}
     for name in ("submitted_at", "started_at", "finished_at"):
         values[name] = time_cell(values[name])

@@ -67,6 +67,10 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
 
 
 def _cancel_tasks(session: CliSession, tasks: list[str], whole: list[int]) -> list[str]:
+    """Cancels single tasks, and returns the ids of those that were cancelled.
+
+    The jobs in `whole` are only checked to exist; the caller cancels them.
+    """
     for job in whole:  # Whole jobs are cancelled later, but an unknown one must fail before any task is cancelled.
         session.run(job_routes.job(job))
     return session.run(job_control.cancel_tasks(tasks))

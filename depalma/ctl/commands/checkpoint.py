@@ -84,7 +84,7 @@ def fetch_checkpoints(
 
 
 def _not_last_text(task: TaskViewJson, version: int) -> str:
-    """Returns the warning that a task went on after its newest checkpoint, and how the task stands."""
+    """Returns the warning that a task kept running after its newest checkpoint, with the task's state."""
     why = task.get("error") or task.get("reason")
     state = f"{task['state']}: {why}" if why else task["state"]
     return f"version {version} is not the last state of task {task['id']}, which went on after that commit ({state})"

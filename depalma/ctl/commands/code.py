@@ -197,7 +197,11 @@ def _added(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
 
 
 def _acknowledged(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
-    """Returns an entry once each live host has it or has failed at it, or after `wait_s`. A terminal shows a bar."""
+    """Waits for the hosts to acknowledge an entry of the code log, and returns the entry.
+
+    The wait ends when each live host has the entry or has failed to apply it, or after `wait_s`. A terminal shows a
+    progress bar meanwhile.
+    """
     deadline = time.monotonic() + wait_s
     has_bar = wait_s > 0 and sys.stderr.isatty() and not (session.structured or session.quiet)
     with ProgressBar(color=session.color, redirects=True) as bar:

@@ -149,6 +149,7 @@ def _directory_of_context(session: CliSession) -> Path | None:
 
 
 def _stop(session: CliSession, directory: Path) -> None:
+    """Stops the detached local cluster in `directory`, removes its saved context, and reports that."""
     from depalma.local import LocalCluster
 
     cluster = LocalCluster.attach(directory)
@@ -222,7 +223,10 @@ def _orderly_termination() -> Iterator[None]:
 
 
 def _add_context(name: str, cluster: LocalCluster, directory: Path, *, use: bool) -> None:
-    """Saves the cluster as a context. If it replaces the current one, that is noted for `_remove_context`."""
+    """Saves the cluster as a context, and with `use` makes it the current one.
+
+    The name of the context that was current before is written to a file, so that `_remove_context` can restore it.
+    """
     from depalma.client import context_file
 
     known = context_file.load()

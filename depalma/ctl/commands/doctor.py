@@ -197,6 +197,7 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
 
 
 def _has_users(session: CliSession) -> bool:
+    """Returns whether the cluster has users with personal tokens, and not only the shared token."""
     try:
         return session.run(user_routes.whoami())["has_people"]
     except Rejected:  # masters of a release without users
@@ -237,7 +238,7 @@ def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local:
 
 
 def _code(session: CliSession) -> Iterator[Finding]:
-    """Yields the index of the code log, and the hosts that lag behind it."""
+    """Yields the newest index of the code log (the numbered changes of the hosts' code), and which hosts lag."""
     status = session.run(code_routes.status())
     lagging = [row["host"] for row in status["hosts"] if row["lag"]]
     detail = f"the log is at {status['index']}"

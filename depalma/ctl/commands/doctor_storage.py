@@ -37,7 +37,7 @@ def storage_findings(session: CliSession) -> Iterator[Finding]:
 
 
 def room_findings(storage: StorageViewJson) -> Iterator[Finding]:
-    """Yields how full the store is, who fills it, and what no automatic backup has."""
+    """Yields findings about how full the blob store is, who fills it, and which data is in no automatic backup."""
     budgets = _of_budgets(storage)
     yield budgets
     if waiting := storage.get("awaiting_room"):  # A budget may have much room left, and yet too little for a result.

@@ -202,6 +202,7 @@ def clock(at: float) -> str:
 
 
 def _print(session: CliSession, event: EventViewJson) -> None:
+    """Prints one event on one line: as JSON, as its number for `-o name`, or as text with its time."""
     if session.structured:
         print_json(event)
     elif session.output == "name":

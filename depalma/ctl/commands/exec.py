@@ -62,7 +62,10 @@ def exec_command(session: CliSession, /, target: ids.Target, words: tuple[str, .
 
 
 def run_in_task(session: CliSession, job: int, task: int | None, words: tuple[str, ...], wants_tty: bool | None) -> int:
-    """Returns the exit code of a command that has our input and output. Exits if the user leaves."""
+    """Runs a command inside a running task, connected to our standard streams, and returns its exit code.
+
+    `wants_tty=None` gives the command a terminal if stdin is one. If the user leaves the session, this process exits.
+    """
     from depalma.client.exec import ask
 
     on_tty = at_terminal() if wants_tty is None else wants_tty

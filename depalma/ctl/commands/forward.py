@@ -68,7 +68,7 @@ def forward(session: CliSession, job: str, port: str) -> None:
 def forwarded_ports(
     session: CliSession, job: int, spec: Mapping[str, Any], *, in_terminal: bool = False
 ) -> AbstractContextManager[None]:
-    """Returns a context in which the ports of a job of `run` are forwarded."""
+    """Returns a context manager that forwards the `--port` ports of the job that `run` shows, if it has any."""
     if not spec.get("ports"):
         return nullcontext()
     from depalma.ctl.forwarding import beside_job  # It loads aiohttp, which would double the time of a short run.

@@ -66,6 +66,10 @@ def history(session: CliSession, /, counts: bool, **filters: Any) -> None:
 
 
 def _show_counts(session: CliSession, since: float | None, until: float | None, limit: int) -> None:
+    """Prints the numbers of tasks, slots and hosts over time, newest first, in at most `limit` rows.
+
+    Intervals for which the masters have no figures are left out.
+    """
     found = session.run(history_routes.counts(since, until, bins=max(2, limit)))
     rows = [
         {"at": found["since"] + place * found["step_s"], **{name: found[name][place] for name in _COUNTS}}

@@ -128,7 +128,13 @@ def jobs(ctx: click.Context, /, waiting: bool, watch: bool, action: str | None, 
 
 
 def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns the filters for the list of jobs. Errors: click.UsageError."""
+    """Turns the options of `jobs` into the API's filters for the list of jobs.
+
+    `--failed` becomes a list of states and `--me` a user. `all` includes older jobs, which a search for words, for
+    failures or by a reported number does without `--all`.
+
+    Errors: click.UsageError.
+    """
     filters = {name: given[name] for name in ("state", "tag", "name", "user", "since", "until")}
     if given["failed"]:
         if given["state"]:
@@ -160,6 +166,7 @@ def _search_query(filters: Mapping[str, Any], given: Mapping[str, Any]) -> dict[
 
 
 def _list(session: CliSession, filters: Mapping[str, Any], limit: int) -> None:
+    """Prints the table of the jobs that match the filters, and hints on failed jobs, further jobs or an empty list."""
     found = session.run(job_routes.job_list(filters, limit))
     rows = found["jobs"]
     show_job_rows(session, rows)
@@ -195,6 +202,7 @@ def _changes(session: CliSession, filters: Mapping[str, Any], limit: int) -> Ite
 
 
 def _print_change(session: CliSession, row: JobViewJson) -> None:
+    """Prints the line of `jobs --watch` for a job that is new in the list or has changed."""
     if session.structured:
         print_json(row)
     elif session.output == "name":

@@ -45,6 +45,7 @@ def _plain(value: float) -> str:
 
 
 def _gpus(row: HostLoadJson) -> str:
+    """Returns how busy each GPU of a host is, as a list of percentages."""
     gpus = row["load"].get("gpus", ())
     return listed(percent(gpu["busy_percent"]) for gpu in gpus)
 

@@ -129,6 +129,7 @@ def _default_stream(session: CliSession) -> str:
 
 
 def _search(text: str, match_case: bool) -> Search:
+    """Returns the search of `--grep`. Output is matched line by line, so the text must be one line, and not empty."""
     if not text or "\n" in text:
         raise click.BadParameter("give a text of one line", param_hint="'--grep'")
     return Search(text, match_case)
@@ -144,9 +145,13 @@ class _JobOutput:
         self._stream = stream
         self._attempt = attempt
         self._has_printed = False
+        #: The id of the first task whose output could be read or was followed.
         self._first_readable: str | None = None
+        #: The number of tasks that still wait for their first attempt.
         self._not_started = 0
+        #: Whether a task has ended without any attempt.
         self._never_started = False
+        #: The ids of the tasks whose output is gone or out of reach.
         self._unavailable: list[str] = []
 
     def has_several_tasks(self) -> bool:
@@ -169,6 +174,7 @@ class _JobOutput:
                     self._note_never_started(ended)
 
     def print_all(self) -> None:
+        """Prints all that each started task has written so far. `-o json` and `-o yaml` give one object per task."""
         session, documents = self._session, []
         for task, output in self._started_tasks():
             pieces = self._unless_unavailable(task, _until_empty(session, output.read))
@@ -242,6 +248,7 @@ class _JobOutput:
         self._never_started = True
 
     def _lines(self, output: AttemptOutput, last: int | None, search: Search | None) -> Iterator[Line]:
+        """Yields the lines of an attempt's output that match `search`, if given, and only the `last`, if given."""
         if last is not None:
             yield from self._session.run(output.tail(last, search))
         elif search is not None:
@@ -263,6 +270,7 @@ class _JobOutput:
         return {"task": task, "attempt": attempt, "stream": self._stream, "text": data.decode("utf-8", "replace")}
 
     def _write(self, task: str, attempt: int | None, data: bytes) -> None:
+        """Prints a piece of a task's output at once: as raw bytes, or as one line of JSON for a structured format."""
         self._has_printed = True
         if self._session.structured:
             print_json(self._document(task, attempt, data))
@@ -272,5 +280,6 @@ class _JobOutput:
 
 
 def _until_empty(session: CliSession, read: Callable[[], ApiCall[T]]) -> Iterator[T]:
+    """Runs the API call that `read` makes again and again, and yields each result until one is empty."""
     while piece := session.run(read()):
         yield piece

@@ -132,7 +132,13 @@ def _get_files(
     attempt: int | None,
     force: bool,
 ) -> None:
-    """Unpacks the outputs of tasks and prints where they are. Errors: Failure if there are none."""
+    """Downloads the files of one task, or of all tasks of a job, into `directory`, and prints where they are.
+
+    If the host of one of several tasks is out of reach, the other tasks are still saved. The process then exits with 1,
+    unless that task is a rank which has left the outputs to another one.
+
+    Errors: Failure if there are no files, or if they cannot be unpacked.
+    """
     from depalma.client import result_files
     from depalma.errors import ArchiveError
 
@@ -244,7 +250,7 @@ def _unpickled(task: str, data: bytes) -> Any:
 
 
 def _jsonable(value: Any) -> Any:
-    """Returns a value as strict JSON has it, or None if JSON cannot hold it."""
+    """Returns the value after a round trip through strict JSON (without NaN), or None if JSON cannot hold it."""
     try:
         return json.loads(json.dumps(value, allow_nan=False))
     except (TypeError, ValueError, RecursionError):
@@ -252,6 +258,10 @@ def _jsonable(value: Any) -> Any:
 
 
 def _print_one(session: CliSession, entry: dict[str, Any], *, alone: bool) -> None:
+    """Prints one task's result: its value on stdout, or else its state and error on stderr.
+
+    `alone` says that the user named this one task. Its value is then printed without escaping control characters.
+    """
     if session.output == "jsonl":
         print_json(entry)
     elif session.output == "name":

@@ -107,7 +107,13 @@ def run(
 
 
 def _job_to_repeat(session: CliSession, like: str) -> Earlier:
-    """Returns what `--like` names, and refuses more than one task or one job over hosts, which `run` cannot show."""
+    """Returns the earlier job or task that `run --like` repeats.
+
+    `run` shows the output of one task, so it accepts only a single task or a job with one task on each of its
+    `--hosts`.
+
+    Errors: click.UsageError.
+    """
     earlier = find_earlier(session, like)
     job, asked = earlier.job["id"], earlier.job.get("asked") or {}
     if earlier.task_count <= (asked.get("hosts") or 1):
@@ -119,6 +125,7 @@ def _job_to_repeat(session: CliSession, like: str) -> Earlier:
 
 
 def _run_new(ctx: click.Context, words: tuple[str, ...], *, tty: bool, detach: bool) -> None:
+    """Submits a new job, and leaves it detached, or shows its output or terminal and exits with its code."""
     session: CliSession = ctx.obj
     spec = job_spec(ctx, read_command(ctx, words))
     if detach:
@@ -132,6 +139,10 @@ def _run_new(ctx: click.Context, words: tuple[str, ...], *, tty: bool, detach: b
 
 
 def _run_copy(ctx: click.Context, earlier: Earlier, words: tuple[str, ...], *, tty: bool, detach: bool) -> None:
+    """Submits a copy of an earlier job for `run --like`, changed by the options and the command that were given.
+
+    The copy is then left detached, or its terminal or its output is shown, and the process exits with its code.
+    """
     session: CliSession = ctx.obj
     given = read_command(ctx, words) if words else None
     # Files for the output would leave nothing to show here.
@@ -149,7 +160,7 @@ def _run_copy(ctx: click.Context, earlier: Earlier, words: tuple[str, ...], *, t
 
 
 def _asked(view: JobViewJson) -> AskedJson:
-    """Returns what a job has asked for. `changes_of` has refused masters and jobs that do not tell."""
+    """Returns the settings with which a job was submitted. `changes_of` has already failed if the view lacks them."""
     assert view["asked"] is not None
     return view["asked"]
 
@@ -167,6 +178,7 @@ def _follow(ctx: click.Context, job: int, spec: dict[str, Any], task: int = 0) -
 
 
 def _announce_detached(session: CliSession, job: int, spec: dict[str, Any]) -> None:
+    """Prints the id of a job of `run --detach`, and the subcommands that reach its terminal and its ports."""
     from depalma.ctl.render.output import show_value
 
     if session.structured:

@@ -98,7 +98,7 @@ def search(
 
 
 def is_by_reported_number(sort: str | None) -> bool:
-    """Returns whether `--sort` names something else than a field of jobs."""
+    """Returns whether `--sort` names a number that tasks report, such as `loss`, and not a field of jobs."""
     return bool(sort and sort.removeprefix("-") not in _SORT_FIELDS)
 
 
@@ -187,6 +187,7 @@ def _show_pages(
 def _show_best_tasks(
     session: CliSession, jobs: list[JobViewJson], best: Mapping[int, RankedTaskJson], name: str
 ) -> None:
+    """Prints a row for each job with its task in `best`, which ranks first by the reported number `name`."""
     tasks = [cast("BestTask", {**job, **best[job["id"]]}) for job in jobs]
     if session.structured:
         show_rows(session, [{**job, "best": best[job["id"]]} for job in jobs], (), key="id")

@@ -156,6 +156,7 @@ def show(
 
 
 def _compare(session: CliSession, targets: list[ids.Target], sort: str, limit: int | None) -> None:
+    """Prints one table of the tasks of all these jobs, ranked by the reported number `sort`. It refuses a task's id."""
     from depalma.ctl.commands.show_ranking import show_ranking
 
     for job, index in targets:
@@ -225,6 +226,11 @@ def _with_arguments(session: CliSession, job: JobViewJson, tasks: list[TaskWithP
 def _show_tasks(
     session: CliSession, view: JobViewJson, tasks: list[TaskWithParameters], state: str | None, limit: int
 ) -> None:
+    """Prints the table of a job's first `limit` tasks, with columns for their parameters and reported numbers.
+
+    `state` is the filter that selected the tasks, if any. One task more than `limit` shows that the table is
+    incomplete.
+    """
     *columns, reason = _TASK_COLUMNS if state is None else _FILTERED_TASK_COLUMNS
     reported = reported_columns(tasks, step_last=is_read_at_terminal(session)) if view["tasks"]["total"] > 1 else []
     if reported and state is None:  # the numbers say more than why a task was placed where it is
@@ -264,10 +270,12 @@ def _print_job(
 
 
 def _filled(lines: Lines) -> Lines:
+    """Returns only the lines that have a value; `-` is how the formatters write a missing one."""
     return [(heading, text) for heading, text in lines if text not in (None, "", "-")]
 
 
 def _task_lines(job: JobViewJson, only_task: TaskViewJson | None) -> Lines:
+    """Returns the lines about a job's tasks: their counts by state, or the host and attempt of its `only_task`."""
     if only_task is None:
         tasks = job["tasks"]
         counts = [f"{number:,} {state}" for state, number in tasks.items() if state != "total" and number]
@@ -280,6 +288,7 @@ def _task_lines(job: JobViewJson, only_task: TaskViewJson | None) -> Lines:
 
 
 def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_task: TaskViewJson | None) -> Lines:
+    """Returns heading and value of each line of `show JOB`. The caller drops those without a value."""
     tasks = job["tasks"]
     project = (job.get("asked") or {}).get("project")
     submitter = job.get("submitted_by")
@@ -322,11 +331,13 @@ def _most_used(session: CliSession, job: JobViewJson) -> Lines:
 
 
 def _argument(session: CliSession, task: str) -> str | None:
+    """Returns a task's argument as text, with the parameters' names if it has any; None if it is not available."""
     found = session.run(job_reports.argument_unless_refused(task)) or {}  # refused for archived and foreign tasks
     return found.get("named_argument") or found.get("argument")
 
 
 def _show_task(session: CliSession, task: TaskViewJson) -> None:
+    """Prints `show JOB.TASK`: the task's details, a table of its attempts, and its error if that has several lines."""
     lines: Lines = [
         ("Task", task["id"]),
         ("Array index", task.get("array_index")),
@@ -372,6 +383,7 @@ def _show_task(session: CliSession, task: TaskViewJson) -> None:
 
 
 def _outputs(task: TaskViewJson) -> str | None:
+    """Returns the size of a task's stored output files and how to fetch them, or None if it has none."""
     outputs = task.get("outputs")
     if not outputs:
         return None

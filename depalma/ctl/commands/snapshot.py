@@ -145,7 +145,7 @@ def _download(session: CliSession, request: Request, into: BinaryIO) -> int:
 
 
 def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> None:
-    """Downloads blobs, and the attachments that they refer to, and appends them to a snapshot file.
+    """Downloads blobs, and the further blobs (attachments) that they refer to, and appends all to a snapshot file.
 
     A blob that the cluster does not have is skipped.
     """

@@ -60,6 +60,10 @@ def top(session: CliSession) -> None:
 
 
 def _fetch_picture(session: CliSession, consistency: str | None = None) -> ClusterPicture:
+    """Fetches all that one screen of `top` shows: the overview, the jobs, the users' shares and the GPUs.
+
+    With `consistency="stale"`, a master that is not the leader may answer.
+    """
     overview = session.run(master_routes.overview(consistency=consistency))
     filters = {"limit": _JOBS, "consistency": consistency}
     newest = session.run(job_routes.job_page(filters))
@@ -120,6 +124,7 @@ class _Poller(threading.Thread):
         self._session.close()
 
     def poll(self) -> None:
+        """Fetches once what this poller keeps up to date. `run` calls it every `PERIOD_S`."""
         raise NotImplementedError
 
 
@@ -159,6 +164,10 @@ class _OutputPoller(_Poller):
     _latest: TaskOutput | None = None
 
     def poll(self) -> None:
+        """Fetches the last output of the selected job, or forgets it while the screen shows no output.
+
+        The task is the one that the user chose, else the one that is already shown, else a running or a failed one.
+        """
         screen, job = self.screen, self.screen.selected
         if not screen.shows_output or job is None:
             self._latest = None
@@ -180,7 +189,7 @@ class _OutputPoller(_Poller):
 
 
 def show(session: CliSession) -> None:
-    """Draws on the whole terminal until a key ends it."""
+    """Runs the live view of `top` on the whole terminal: redraws it and handles keys, until `q` or Ctrl-C."""
     from rich.console import Console
     from rich.live import Live
 
@@ -224,6 +233,7 @@ def _cancel(session: CliSession, job: int) -> str:
 
 
 def _print_once(session: CliSession) -> None:
+    """Prints one screen of `top` as plain text for a pipe or a file, without its last line, which lists the keys."""
     from rich.console import Console
 
     console = Console(no_color=True, highlight=False, width=100)

@@ -50,6 +50,7 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
         raise Failure("these masters have no web UI yet: upgrade them", code="not_found") from error
 
     def show(origin: str) -> None:
+        """Prints the one-time sign-in link for this base URL and, without `--print`, opens it in a browser."""
         url = f"{origin}/ui/{quote(page.lstrip('/').removeprefix('ui/'), safe='/?&=,%+:')}#code={signed['code']}"
         if session.structured:
             print_document(session, {"url": url, "expires_at": signed["expires_at"]})

@@ -137,7 +137,11 @@ def _show_advice(session: CliSession, name: str | None, user: str | None, runs: 
 
 
 def advice(runs: Sequence[JobUsageJson]) -> dict[str, Any]:
-    """Returns the largest figures of jobs, which come newest first, and options that leave room above them."""
+    """Returns the most that any task of these jobs has used, and the limits to ask for next time.
+
+    `runs` are jobs of one name, newest first. `ask_for` maps each option to a value with a safety margin, rounded up.
+    `too_low` names the options whose limit the newest job has hit; their advice is at least twice that limit.
+    """
     figures: Sequence[_Figure] = get_args(_Figure)
     most: dict[str, float | None] = {
         name: max((one["max"] for run in runs if (one := run.get(name))), default=None) for name in figures

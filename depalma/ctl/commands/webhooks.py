@@ -35,7 +35,7 @@ def _of(webhook: WebhookViewJson) -> str:
 
 
 def _missing(webhook: WebhookViewJson) -> str:
-    """Returns the cell for a webhook's number of missing events, which the master may not know."""
+    """Returns a webhook's number of missing events as text, or `unknown` if the master does not know it."""
     missing = webhook["missing"]
     return "unknown" if missing is None else str(missing)
 

@@ -85,6 +85,7 @@ def _verdict(found: WhyWaitingJson) -> str:
 
 
 def _why_task(session: CliSession, job: int, index: int) -> None:
+    """Prints `why JOB.TASK`: why the task waits or how it stands, the masters' explanation, and advice on a failure."""
     if not session.structured:
         task = session.run(job_routes.task(f"{job}.{index}"))
         if task["state"] in ("queued", "held", "blocked"):
@@ -102,7 +103,7 @@ def _why_task(session: CliSession, job: int, index: int) -> None:
 
 
 def _details(found: WhyWaitingJson) -> list[tuple[str, object]]:
-    """Returns what follows the verdict, each line with its heading."""
+    """Returns the lines of `why` after its first sentence: the job's needs, what blocks it, and when it may start."""
     lines: list[tuple[str, object]] = []
     if found["waiting"]:
         lines += [("Waiting", count(found["waiting"], "task")), ("Needs", found["needs"])]
@@ -128,6 +129,7 @@ def _details(found: WhyWaitingJson) -> list[tuple[str, object]]:
 
 
 def _start(found: WhyWaitingJson) -> str:
+    """Returns when a waiting job is expected to start, and what the masters base that forecast on."""
     if found["starting"]:
         return f"{count(found['starting'], 'task')} at once"
     when = f"about {moment(found['starts_about'])}" if found["starts_about"] else "unknown"
@@ -144,6 +146,7 @@ def explain(session: CliSession, target: ids.Target) -> None:
 
 
 def _explain(session: CliSession, job: int | str, index: int | None = None) -> None:
+    """Prints the masters' explanation of why a job, or its task `index`, waits, ran where it ran, or ended."""
     answer = session.run(job_routes.explanation(job, index))
     if session.structured:
         show_value(session, answer, [], key="lines")

@@ -71,6 +71,7 @@ class _Map(CliCommand):
     """Takes `--tag` with and without a value."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Rewrites each `--tag` of GNU parallel, which takes no value, to `--tag-lines` before click parses them."""
         return super().parse_args(ctx, args if ctx.resilient_parsing else with_tag_told(ctx, args))
 
 
@@ -194,6 +195,10 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
 
 
 def _check_options(session: CliSession, options: Options, *, follows: bool) -> None:
+    """Refuses options of `map` that cannot be combined. Errors: click.UsageError.
+
+    `follows` says that this process follows the job task by task, for its output, a joblog or `--halt`.
+    """
     resumes = options["resume"] or options["resume_failed"]
     for wrong, message in (
         (resumes and options["log"] in (None, "-"), "--resume and --resume-failed need --joblog FILE"),
@@ -215,12 +220,17 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
 
 
 def _refuse_replacements_in_paths(options: Options, headings: Row = ()) -> None:
+    """Refuses a replacement string such as `{}` in an option with a path, where it would be taken literally.
+
+    `headings` are the column names of `--header`, which are replacement strings too.
+    """
     for name in ("cwd", "stdout", "stderr", "outputs"):
         if found := REPLACEMENT.search(with_positions(str(options[name]), headings)):
             raise click.UsageError(f"--{name.removesuffix('s')}: {found[0]} is replaced in the command only")
 
 
 def _command(ctx: click.Context, words: Sequence[str]) -> Command:
+    """Returns the command or script that stands before the first `:::`. Errors: click.UsageError if there is none."""
     at = separator(words)
     if not at or not words[0].strip():
         raise click.UsageError(f"no command before '{words[0]}' (arguments that are commands run with 'eval {{}}')")
@@ -292,10 +302,12 @@ def _rows(
 
 
 def _arguments(tasks: _Tasks) -> list[str]:
+    """Returns the argument of each task to submit: its row of values, encoded as the command's template needs it."""
     return [tasks.template.argument(tasks.rows[number - 1], number) for number in tasks.numbers]
 
 
 def _print_commands(session: CliSession, tasks: _Tasks) -> None:
+    """Prints the command line that each task would run, for `--dry-run`."""
     lines = ((number, tasks.template.shown(tasks.rows[number - 1], number)) for number in tasks.numbers)
     if session.structured:
         show_rows(session, [{"number": number, "command": line} for number, line in lines], (), key="command")
@@ -305,6 +317,10 @@ def _print_commands(session: CliSession, tasks: _Tasks) -> None:
 
 
 def _submit(session: CliSession, spec: Options, arguments: Sequence[str], *, is_open: bool) -> int:
+    """Adds the tasks' arguments to `spec`, submits the job, and returns its id.
+
+    An open job accepts more tasks later.
+    """
     spec |= {"count": len(arguments), "arguments": payload_of(session, arguments)} | ({"open": True} if is_open else {})
     return post_job(session, spec)
 
@@ -324,10 +340,16 @@ def _open_log(stack: ExitStack, session: CliSession, spec: Options, options: Opt
 
 
 def _follow(session: CliSession, spec: Options, tasks: _Tasks, options: Options, log: BinaryIO | None) -> int:
-    """Submits the job and follows it to its end; returns the exit code."""
+    """Submits the job of a map, and follows it task by task to print output, write the joblog and apply `--halt`.
+
+    Returns the exit code of `map`.
+
+    Errors: Failure if the job has succeeded but some of its output could not be printed.
+    """
     from depalma.ctl.map.follower import Follower
 
     def write_log(task: TaskViewJson, printed_bytes: int) -> None:
+        """Appends an ended task's line to the joblog, and flushes it for a `--resume` after a crash."""
         assert log is not None
         row, number = tasks.of(task["index"])
         log.write(joblog.line(number, task, tasks.template.shown(row, number), printed_bytes))

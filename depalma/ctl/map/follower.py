@@ -55,7 +55,10 @@ class Follower:
     _unprinted: dict[int, bool] = field(default_factory=dict)  #: tasks that have ended, and whether on a host
 
     def follow(self) -> JobViewJson:
-        """Returns the view of the job once it is over, and all is printed and logged."""
+        """Long-polls the job, applies `--halt`, and prints and logs each task that ends.
+
+        Returns the job's last view, once the job has ended and all of its results are handled.
+        """
         printer, index = self.printer, None
         while True:
             wait_s = _LIVE_WAIT_S if printer and printer.live else _WAIT_S

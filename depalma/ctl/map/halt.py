@@ -20,7 +20,11 @@ class Halt(NamedTuple):
     in_percent: bool
 
     def exit_code(self, *, failed: int, succeeded: int, total: int, last_code: int) -> int | None:
-        """Returns the exit code of `map` if the condition is met, else None."""
+        """Returns the exit code of `map` if the `--halt` condition is met, else None.
+
+        As in GNU parallel, the code is 0 for a condition on successes, and the percentage of failed tasks for a limit
+        in percent. Otherwise it is the last task's code for a limit of 1, and else the number of failed tasks.
+        """
         counted = {"fail": failed, "success": succeeded, "done": failed + succeeded}[self.counts]
         if counted < (self.limit * total / 100 if self.in_percent else self.limit):
             return None

@@ -24,7 +24,9 @@ class _Copy:
     def __init__(self, sink: BinaryIO, tag: bytes, whole_lines: bool) -> None:
         self.offset = 0
         self._sink, self._tag, self._whole_lines = sink, tag, whole_lines
+        #: The beginning of a line that is held back until its end arrives.
         self._unfinished = b""
+        #: The last byte that was copied, which tells whether the next byte begins a line and needs the tag.
         self._last = b"\n"
 
     def write(self, data: bytes, *, is_end: bool = False) -> None:
@@ -61,6 +63,7 @@ class Printer:
         """Prints what is left of a task that has ended; returns the bytes of its stdout."""
 
         def missing(text: str) -> None:
+            """Warns of output that is lost, and marks the task so that the joblog does not list it as done."""
             self.incomplete.add(task["index"])
             self._session.warn(clean(text))
 
@@ -80,7 +83,10 @@ class Printer:
             copy.write(b"", is_end=True)
 
     def _copies(self, task: TaskViewJson) -> dict[str, _Copy]:
-        """Returns the copies of the streams of a task's current attempt, after finishing an earlier attempt's."""
+        """Returns, by stream, the objects that copy the output of a task's current attempt, and creates them if needed.
+
+        If the task has been retried since the last call, the rest of the earlier attempt's output is printed first.
+        """
         index = task["index"]
         if index in self._begun and self._begun[index][0] != task["attempt"]:
             self._finish(task, lambda text: self._session.warn(clean(text)))

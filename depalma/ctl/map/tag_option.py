@@ -29,7 +29,10 @@ def with_tag_told(ctx: click.Context, arguments: Sequence[str]) -> list[str]:
 
 
 def _option_width(words: Sequence[str], takes_value: Mapping[str, bool]) -> int:
-    """Returns how many of the words the option at their beginning takes; 0 if none of ours stands there."""
+    """Returns how many words the option at the start of `words` takes with its value: 1 or 2, or 0 for no option.
+
+    `takes_value` lists the flags of `map`. In joined letters such as `-kj`, only a last letter takes the next word.
+    """
     word = words[0] if words else ""
     if word.startswith("--"):
         return 1 + takes_value[word] if word in takes_value else int(word.partition("=")[0] in takes_value)

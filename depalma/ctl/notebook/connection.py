@@ -89,10 +89,15 @@ class NotebookConnection:
                 self._tell_how_to_reopen(view)
 
     def _tell_how_to_reopen(self, view: JobViewJson) -> None:
+        """Prints the command line that starts a new notebook with the files and resources of this ended one."""
         self._session.narrate(clean(reopening_advice(view.get("asked") or {}, self._write_back.root)))
 
     def _name_left_out(self) -> None:
-        """Warns of the files of cells that the checkpoint lacks, and says if the host still has them."""
+        """Warns of files that the notebook's cells wrote but that are not in its checkpoint, and so were not copied
+        here.
+
+        If the host still has files of the task, it also says how to fetch them.
+        """
         session, left_out = self._session, sorted(self._write_back.left_out.items())
         for name, why in left_out[:_MOST_NAMED]:
             session.warn(clean(f"not stored with the notebook: {name} ({why})"))
@@ -140,7 +145,11 @@ class NotebookConnection:
                 session.narrate("no browser could be started here; open the link above")
 
     def _pass_on_notices(self) -> None:
-        """Shows what the agent writes among JupyterLab's log, above all its warning before the idle limit."""
+        """Follows the job's stderr in a thread, and shows the lines that begin with `depalma:` as warnings.
+
+        These come from the agent, such as its warning before the idle limit, and from on_host.py. The rest is
+        JupyterLab's log, which is not shown.
+        """
         while True:
             try:
                 for chunk in follow_task(self._session, f"{self._job}.0", "stderr", silent=True, tail=1):
@@ -182,7 +191,10 @@ class NotebookConnection:
         return open_in_browser(page.as_uri())
 
     def _fetch(self, view: JobViewJson) -> None:
-        """Copies a new checkpoint into the user's directory. After a failure, the next look tries again."""
+        """Copies the files of the job's newest checkpoint into the user's directory, unless that is done already.
+
+        A failure is only a warning, printed once, and the next call tries again.
+        """
         digest = (view.get("checkpoint") or {}).get("digest", "")
         if digest in ("", self._fetched):
             return

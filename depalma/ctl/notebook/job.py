@@ -45,7 +45,12 @@ def _project_options(ctx: click.Context) -> dict[str, Any]:
 
 
 def notebook_spec(ctx: click.Context) -> dict[str, Any]:
-    """Returns the job, after its files were uploaded. Errors: click.UsageError, Failure."""
+    """Uploads the project, the inputs and on_host.py, and returns the spec of a job that runs JupyterLab.
+
+    Without --cwd, the job gets a checkpoint directory for saved files, and the files of earlier notebooks.
+
+    Errors: click.UsageError, Failure.
+    """
     session: CliSession = ctx.obj
     usual = {"idle_s": _IDLE_S, "grace_s": on_host.GRACE_S, "tags": (NOTEBOOK_TAG,), "ports": (NOTEBOOK_PORT,)}
     options = combined(ctx, usual, defaults_of(ctx))
@@ -77,6 +82,12 @@ def notebook_spec(ctx: click.Context) -> dict[str, Any]:
 
 
 def _gather_earlier_files(session: CliSession, root: Path, target: Path) -> None:
+    """Copies the files that earlier notebooks wrote into `root` to `target`, which is sent with the new job.
+
+    It warns of those that exceed the size limit.
+
+    Errors: Failure.
+    """
     try:
         left_out = earlier_files.gather(root, target)
     except OSError as error:

@@ -55,13 +55,15 @@ class SavedFiles:
     def __init__(self, root: Path, checkpoint: Path) -> None:
         self._root = root.resolve()
         self._checkpoint = checkpoint
+        #: For each file, the digests of its versions, as in `HISTORY`.
         self._history: dict[str, list[str]] = {}
+        #: The files that the next `update` copies, as an ordered set.
         self._changed: dict[str, None] = {}
         self.from_cells: set[str] = set()  #: the files that were not saved in JupyterLab
         self.left_out: dict[str, str] = {}  #: why other files of cells have no copy
 
     def restore(self) -> None:
-        """Repeats in a fresh copy of the project what earlier attempts did to it."""
+        """Loads the checkpoint of an earlier attempt, and applies its saved and deleted files to the fresh project."""
         if (self._checkpoint / HISTORY).exists():
             self._history = json.loads((self._checkpoint / HISTORY).read_bytes())
         if (self._checkpoint / WRITTEN).exists():
@@ -76,7 +78,10 @@ class SavedFiles:
         return name not in self.from_cells and bool(self._history.get(name, [""])[-1])
 
     def track_written(self, name: str, original: Path | None) -> None:
-        """Notes a file after a cell has written or deleted it. `original` is the version that the job was given."""
+        """Marks a file that a cell has written or deleted, so that the next `update` copies it into the checkpoint.
+
+        `original` is the version that the job was given, if any. Its digest begins the file's history.
+        """
         if not self.was_saved_by_user(name):
             self.from_cells.add(name)
         if name not in self._history:
@@ -93,7 +98,11 @@ class SavedFiles:
             self._changed[name] = None
 
     def track_move(self, old: str, new: str | None) -> None:
-        """Notes a file or a directory before it is renamed or, without a new name, deleted."""
+        """Marks the files that a rename or, with `new=None`, a deletion is about to change, for the next `update`.
+
+        `old` is a file or a directory. Only a notebook and files that already have a history are marked, each under its
+        old and its new name.
+        """
         if old.endswith(".ipynb"):
             self.track(old)
         for name in list(self._history):
@@ -191,7 +200,10 @@ class WrittenFiles:
             return False
 
     def _walk(self, prefix: str) -> Iterator[tuple[str, os.stat_result]]:
-        """Yields all but directories. A hidden directory is yielded instead of its contents."""
+        """Yields name and status of each file and link below `prefix`, except caches and the checkpoint directory.
+
+        A hidden directory is yielded itself, instead of its contents.
+        """
         with suppress(OSError), os.scandir(self._root / prefix) as entries:
             for entry in entries:
                 if entry.name.startswith(_LITTER) or entry.path == str(self._checkpoint):
@@ -204,6 +216,7 @@ class WrittenFiles:
 
 
 def _stamp(status: os.stat_result) -> tuple[int, int, int]:
+    """Returns size, modification time and inode, by which a changed file is noticed without reading it."""
     return status.st_size, status.st_mtime_ns, status.st_ino
 
 
@@ -212,6 +225,7 @@ def _size_bytes(path: Path) -> int:
 
 
 def _top_directory(name: str) -> str:
+    """Returns the first directory of a relative path, such as `data/`, or `./` for a file at the top."""
     top, slash, _ = name.partition("/")
     return f"{top}/" if slash else "./"
 
@@ -229,7 +243,11 @@ def place_earlier_files(root: Path) -> None:
 
 
 def _commit_written_files(saved: SavedFiles, written: WrittenFiles, turn: threading.Lock, end: threading.Event) -> None:
-    """Commits what cells write, from time to time and once more after `end` is set."""
+    """The loop of a thread that commits the files which cells have written as the task's checkpoint.
+
+    It searches periodically, less often if that takes long, and a last time after `end` is set. The lock `turn` keeps
+    it apart from JupyterLab's saves. A failed commit is retried in the next round.
+    """
     problem, pause_s, is_last = "", _PAUSE_S, False
     while not is_last:
         is_last = end.wait(pause_s)
@@ -251,7 +269,7 @@ def _warn(text: str) -> None:
 
 
 def _commit(saved: SavedFiles) -> str:
-    """Stores the saved files in the cluster. Returns why that failed, if it did."""
+    """Copies the changed files into the checkpoint directory and commits that. Returns the error, or "" on success."""
     try:
         saved.update()
         # With -E and -P, no module of the project can take the place of one that the agent's Python needs.
@@ -296,6 +314,10 @@ def _contents_manager(saved: SavedFiles, turn: threading.Lock) -> type:
 
     class CommittingFileManager(AsyncLargeFileManager):  # type: ignore[misc]
         async def save(self, model: dict[str, Any], path: str = "") -> Any:
+            """Jupyter calls this to save a file.
+
+            For a notebook or a text, it returns only once the cluster has stored it.
+            """
             is_document = path.endswith(".ipynb") or model.get("format") == "text"
             if not is_document:  # Uploaded data is treated like the files of cells.
                 return await super().save(model, path)
@@ -304,17 +326,23 @@ def _contents_manager(saved: SavedFiles, turn: threading.Lock) -> type:
                 return await super().save(model, path)
 
         async def rename_file(self, old_path: str, new_path: str) -> None:
+            """Jupyter calls this to rename a file or a directory. It returns once the change is in a checkpoint."""
             async with self._committing():
                 saved.track_move(old_path.strip("/"), new_path.strip("/"))
                 await super().rename_file(old_path, new_path)
 
         async def delete_file(self, path: str) -> None:
+            """Jupyter calls this to delete a file or a directory. It returns once the change is in a checkpoint."""
             async with self._committing():
                 saved.track_move(path.strip("/"), None)
                 await super().delete_file(path)
 
         @asynccontextmanager
         async def _committing(self) -> AsyncIterator[None]:
+            """Holds the lock `turn` while the block changes files, and then commits the checkpoint.
+
+            Errors: HTTPError, which tells JupyterLab that the commit has failed.
+            """
             # Waiting in a thread could fill the pool that the holder of the lock needs.
             while not turn.acquire(blocking=False):  # noqa: ASYNC110
                 await asyncio.sleep(0.02)

@@ -37,6 +37,7 @@ def reopening_advice(asked: AskedJson, root: Path) -> str:
 
 
 def _size(size_bytes: int) -> str:
+    """Returns a size as the value of an option, such as `512M` or `8G`, or "" for less than 1 MiB."""
     mebibytes = size_bytes // _MIB
     if not mebibytes:
         return ""

@@ -69,6 +69,7 @@ class WriteBack:
         """
 
         def holds_nothing_else(path: Path) -> bool:
+            """Returns whether replacing a local file loses no edit: it is absent, or a version that the job has had."""
             return not path.exists() or (path.is_file() and digest_of(path) in versions)
 
         beside = target.with_stem(f"{target.stem}.job{self._job}")

@@ -45,6 +45,11 @@ def _line(csv_format: str, row: Sequence[object]) -> str:
 
 
 def _cell(csv_format: str, value: object) -> str:
+    """Returns a value as the text of a cell.
+
+    `csv` writes times in UTC as ISO 8601. The formats for spreadsheets write local time without a zone, which
+    spreadsheets recognise, and `csv-de` has a decimal comma.
+    """
     if value is None:
         return ""
     if isinstance(value, str):

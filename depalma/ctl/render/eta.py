@@ -89,6 +89,7 @@ class EtaLines:
         self._quiet_until = 0.0
 
     def __call__(self, view: JobViewJson) -> None:
+        """Prints the time left and the counts if more tasks have ended: at most every `_EVERY_S`, and at the end."""
         done, tasks = tasks_over(view), view["tasks"]
         if done != self._done and (time.monotonic() >= self._quiet_until or view["finished_at"]):
             self._done, self._quiet_until = done, time.monotonic() + _EVERY_S

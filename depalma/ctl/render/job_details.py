@@ -126,6 +126,7 @@ def _port(job: JobViewJson, asked: AskedJson, name: str) -> str:
 
 
 def _request(asked: AskedJson | AlternativeJson, memory_max_bytes: int = 0) -> str:
+    """Returns the resources that one task asks for in words, such as `4 CPUs, 1 GPU, 8 GiB of memory`."""
     parts = [_amount(asked["cpus"], "CPU")] if asked.get("cpus") else []
     parts += filter(None, [gpus.asked_text(asked)])
     if asked.get("memory_bytes"):
@@ -155,6 +156,10 @@ def _gang(tasks: int, hosts: int) -> str | None:
 
 
 def _dependency(after: DependencyJson) -> str:
+    """Describes what a job waits for, such as `job 41` or `task 41.2 (with its output files)`.
+
+    The condition is named only if it is not the usual one, success.
+    """
     source = f"job {after['job']}" if after.get("task") is None else f"task {after['job']}.{after['task']}"
     remarks = [] if after.get("when", "ok") == "ok" else [after["when"]]
     if after.get("files"):
@@ -208,6 +213,7 @@ def reported_values(view: JobOrTask) -> dict[str, float | None]:
 
 
 def _data_text(data: DataVersionJson) -> str:
+    """Describes a data set of a job: its name, its version or its commit on the hub, and its path if one was given."""
     place = f" at {data['path']}" if "path" in data else ""
     version = f"commit {hub['commit'][:12]}" if (hub := data.get("hub")) else f"version {data['version']}"
     return f"{data['name']} ({version}){place}"

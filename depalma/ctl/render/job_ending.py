@@ -17,7 +17,11 @@ FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost"})
 
 
 def exit_code(session: CliSession, view: JobViewJson) -> int:
-    """Returns the code that `wait`, `run` and `submit --wait` exit with for a finished job."""
+    """Returns the code that `wait`, `run` and `submit --wait` exit with for a finished job.
+
+    If a job that did not succeed has no exit code of its own, the masters are asked for a task that ended badly, and
+    that task's code or signal is used.
+    """
     if view["state"] == "succeeded":
         return 0
     code = view.get("exit_code")

@@ -152,11 +152,13 @@ def _character_width(character: str) -> int:
 
 
 def _filled(text: str, width: int, to_right: bool) -> str:
+    """Pads a cell with spaces to `width` terminal columns: on its left if `to_right`, else on its right."""
     fill = " " * (width - cell_width(text))
     return fill + text if to_right else text + fill
 
 
 def _print_table(session: CliSession, columns: Sequence[Column[Any]], cells: Sequence[Sequence[str]]) -> None:
+    """Prints a table. A pipe gets all of it; a terminal gets colours, and columns dropped or cut to fit its width."""
     if session.output == "table" and sys.stdout.isatty():
         kept = _columns_that_fit(columns, cells)
         columns, cells = [columns[place] for place in kept], [[row[place] for place in kept] for row in cells]
@@ -210,6 +212,7 @@ def fitted(widths: Sequence[int], columns: Sequence[Column[Any]], width: int) ->
 
 
 def _cut(text: str, width: int) -> str:
+    """Shortens a text to `width` terminal columns, with `…` at the end if something is cut off."""
     if cell_width(text) <= width:
         return text
     while cell_width(text) > width - 1:
@@ -218,6 +221,7 @@ def _cut(text: str, width: int) -> str:
 
 
 def _text(value: object) -> str:
+    """Returns a value as a cell: `-` for none, `yes` or `no` for a truth value, with control characters escaped."""
     if value is None or value == "":
         return "-"
     if isinstance(value, bool):

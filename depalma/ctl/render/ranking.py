@@ -102,7 +102,7 @@ def _parameter(name: str, task: TaskRow) -> object:
 
 
 def doubt_about(best: RankedTaskJson, name: str) -> str:
-    """Returns a warning if the first task of a ranking has not succeeded with a number for `name`; else no text."""
+    """Returns a warning if the best task of a ranking by `name` is unfinished or no valid result; else ""."""
     if not best.get("caveat"):
         return ""
     if best["caveat"] == "unfinished":

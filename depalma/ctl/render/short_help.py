@@ -39,6 +39,7 @@ def one_screen(ctx: click.Context, title: str, rows: Sequence[tuple[str, str]], 
     shown = {"rows": len(rows), "examples": len(narrow), "paragraphs": len(paragraphs)}
 
     def excerpt() -> str:
+        """Returns the help with only as many paragraphs, rows and examples as `shown` allows at present."""
         formatter = screen_formatter()
         ctx.command.format_usage(ctx, formatter)
         formatter.write_paragraph()

@@ -61,7 +61,11 @@ def with_selection(screen: Screen, jobs: Sequence[JobViewJson]) -> Screen:
 
 
 def press(screen: Screen, key: str, jobs: Sequence[JobViewJson], output: TaskOutput | None, height: int) -> Reaction:
-    """Returns what a key does, given what is on the screen."""
+    """Returns the reaction of `top` to a key: the next screen, and whether to cancel a job or to quit.
+
+    `jobs` and `output` are what is shown, and `height` is the number of lines for output. Cancelling takes two keys:
+    `c` sets `asks_to_cancel`, and the next key answers that question.
+    """
     screen = screen._replace(message="")
     if key == "ctrl-c":
         return Reaction(screen, quit=True)

@@ -132,6 +132,7 @@ def _plain(text: str, width: int, style: str = "") -> Text:
 
 
 def _cut(text: Text, width: int) -> Text:
+    """Truncates or pads a styled line in place to exactly `width` cells, and returns it."""
     text.no_wrap = True
     text.overflow = "crop"
     text.rstrip()
@@ -140,6 +141,7 @@ def _cut(text: Text, width: int) -> Text:
 
 
 def _wrapped(text: str, width: int, limit: int) -> list[Text]:
+    """Returns a message as at most `limit` yellow lines, broken at the width regardless of words."""
     words = clean(text)
     space = max(1, width - 2)
     pieces = [words[start : start + space] for start in range(0, len(words), space)]
@@ -147,6 +149,7 @@ def _wrapped(text: str, width: int, limit: int) -> list[Text]:
 
 
 def _header(picture: ClusterPicture, width: int) -> Text:
+    """Returns the top line: cluster, leader and clock. It turns red, and says for how long, while no leader answers."""
     overview = picture.overview
     clock = time.strftime(" %H:%M:%S ", time.localtime(picture.now))
     left = " depalma"
@@ -165,6 +168,7 @@ def _header(picture: ClusterPicture, width: int) -> Text:
 
 
 def _footer(picture: ClusterPicture, width: int) -> Text:
+    """Returns the bottom line: the question before a cancellation, a message, the note on a pause, or else the keys."""
     screen = picture.screen
     if screen.asks_to_cancel is not None:
         job = next((job for job in picture.jobs if job["id"] == screen.asks_to_cancel), None)
@@ -259,6 +263,7 @@ def share_rows(wanted: Sequence[int], space: int, weights: Sequence[int] = ()) -
 
 
 def _queue(overview: OverviewJson, width: int) -> Text:
+    """Returns the line QUEUE: the cluster's tasks by state and, if they fit, the rates of ends and submissions."""
     tasks = overview["tasks"]
     rates = overview["rates"]
     text = Text(no_wrap=True, overflow="crop")
@@ -307,6 +312,7 @@ def _hosts(overview: OverviewJson) -> Section[HostViewJson]:
 
 
 def _host_line(host: HostViewJson, width: int) -> Text:
+    """Returns a host's row in `top`: its state, a bar of its used slots, its load, and its index in the code log."""
     text = Text()
     name_width = max(8, min(24, width - 68))
     bar_width = max(6, min(24, (width - name_width - 50) if width >= 60 else 6))
@@ -341,6 +347,7 @@ def _heat(percent: float) -> str:
 
 
 def _users(picture: ClusterPicture, overview: OverviewJson) -> Section[ShareViewJson]:
+    """Returns the section of the users who have running tasks or waiting jobs, those with the most slots first."""
     users = [user for user in picture.users if user["tasks"] or user["waiting"]]
     users.sort(key=lambda user: (-user["slots"], user["user"]))
     slots = sum(host["slots"] for host in overview["hosts"] if host["state"] == "up" or host["running"])
@@ -366,6 +373,7 @@ def _jobs(picture: ClusterPicture) -> Section[JobViewJson]:
 
 
 def _job_line(picture: ClusterPicture, id_width: int, job: JobViewJson, width: int) -> Text:
+    """Returns a job's row in `top`: id, state, user, name and time, then its progress or why it waits or failed."""
     is_selected = job["id"] == picture.screen.selected
     text = Text(style="bold" if is_selected else "")
     text.append(f"{'>' if is_selected else ' '}{job['id']:>{id_width}}", "reverse" if is_selected else "")
@@ -398,6 +406,7 @@ def _event_line(event: EventViewJson, width: int) -> Text:
 
 
 def _event_style(event: EventViewJson) -> str:
+    """Returns an event's colour by words in its kind and state: red for a failure, yellow for what needs attention."""
     words = f"{event['kind']} {event.get('detail', {}).get('state', '')}"
     if any(word in words for word in ("lost", "failed", "timed_out")):
         return "red"

@@ -56,7 +56,10 @@ def files_text(left: LeftoverFilesJson) -> str:
 
 
 def offer_of(session: CliSession, task: TaskViewJson) -> str | None:
-    """Returns the files that a task has left and, unless they are gone, how to get them; None if it has left none."""
+    """Names the files that a task has left in its scratch directory, and says how to fetch them.
+
+    It asks the cluster whether the files are still there. Returns None if the task has left none.
+    """
     left = task.get("left_files")
     if not left or not left["names"]:
         return None
@@ -68,7 +71,7 @@ def offer_of(session: CliSession, task: TaskViewJson) -> str | None:
 
 
 def _file_notes(session: CliSession, job: int, directories: JobDirectoriesJson) -> list[str]:
-    """Names the files that the first such task has left on its host and, unless all are gone, how to fetch them."""
+    """Returns lines on the first task that has left files in its scratch directory, and how to fetch those files."""
     from depalma.client.host_files import Loss, loss_of
 
     task, left = next(iter(directories["first_tasks"].items()))

@@ -63,6 +63,10 @@ def repeated_request(test: Selftest, session: CliSession) -> Result:
     options = test.options("once")
 
     def make_body(_is_repeat: bool) -> ApiCall[Body]:
+        """Returns the body of the submission.
+
+        It is a generator only because `submissions.submit` expects an API call.
+        """
         yield from ()  # The job has no blobs to upload.
         return Body(json.dumps({"kind": "command", "argv": ["true"], **options}).encode(), JSON)
 

@@ -87,6 +87,7 @@ class Selftest:
         reached = max(master.commit_index for master in self.client.masters())
 
         def look() -> str | None:
+            """Returns the leader's id if there is exactly one and every master has applied the log up to `reached`."""
             masters = self.client.masters()
             if any(m.role not in ("leader", "follower") or m.applied_index < reached for m in masters):
                 return None

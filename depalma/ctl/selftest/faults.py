@@ -120,6 +120,7 @@ def _second_attempt(test: Selftest, job: JobHandle, host: str) -> str:
     """
 
     def is_decided() -> bool:
+        """Returns whether waiting can stop: the job has ended, or its task is queued behind other work on the host."""
         view, task = test.client.host(host), only_task(job)
         return job.view().finished_at is not None or (task.state == "queued" and view.running > 0)
 

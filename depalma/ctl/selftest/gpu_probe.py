@@ -45,6 +45,10 @@ class _Driver:
         self._prefix = prefix
 
     def call(self, name: str, *arguments: object) -> None:
+        """Calls a function of the GPU library by its name without the prefix.
+
+        Errors: RuntimeError for an error code.
+        """
         if code := self._library[self._prefix + name](*arguments):
             raise RuntimeError(f"{self._prefix}{name} returned the error {code}")
 

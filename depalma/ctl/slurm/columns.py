@@ -117,7 +117,7 @@ def accounting_lines(
 
 
 def _fitted(text: str, width: int) -> str:
-    """Pads a cell as sacct does, to the left if `width` is negative. A cell that is cut ends with `+`."""
+    """Pads a cell as sacct does: aligned to the right, or to the left if `width` is negative. A cut one ends in `+`."""
     if len(text) > abs(width):
         text = text[: abs(width) - 1] + "+"
     return text.rjust(width).ljust(-width) + " "

@@ -22,10 +22,15 @@ class SlurmCommand(click.Command):
     """Runs `main` of the module of its name. It reads options and fails as Slurm's commands do."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Passes the arguments on unparsed, because `invoke` reads them by Slurm's rules and not by click's."""
         ctx.params["arguments"] = args
         return []
 
     def invoke(self, ctx: click.Context) -> int:
+        """Parses Slurm's options, runs `main` of the module named like this command, and returns the exit code.
+
+        An error is printed as Slurm prints it, `sbatch: error: …`, and gives the code 1.
+        """
         module = import_module(f"depalma.ctl.slurm.{self.name}")
         try:
             options, words = module.OPTIONS.parse(ctx.params["arguments"], anywhere=self.name not in _SUBMITTING)
@@ -48,6 +53,7 @@ class SlurmCommand(click.Command):
         return 0
 
     def _help(self, module: ModuleType, *, is_short: bool) -> str:
+        """Returns the help, made of the docstring of the module's `main` and its options. `is_short` is for `-h`."""
         options = f"{module.OPTIONS.with_letters()}. --help lists all." if is_short else module.OPTIONS
         description = inspect.cleandoc(module.main.__doc__).split("\n\n")
         paragraphs = [f"Usage: {self.name} [OPTIONS] ...", *description, f"Options, as in Slurm: {options}"]
@@ -55,6 +61,7 @@ class SlurmCommand(click.Command):
 
 
 def _warn_of_other_clusters(lab: Lab, names: str) -> None:
+    """Warns if Slurm's `--clusters` names another cluster than that of the context, which is always used."""
     if names != "all" and names != lab.settings["cluster"]:
         lab.session.warn(
             f"--clusters={names} is ignored: the command goes to {lab.settings['cluster']}, of your context"

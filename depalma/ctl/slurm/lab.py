@@ -63,6 +63,7 @@ class Lab:
 
     @cached_property
     def feature_level(self) -> int:
+        """The level of features that the masters have switched on; 0 if they are too old to report one."""
         return self.session.run(masters.masters()).get("feature_level", 0)
 
     def signal(self, tasks: Sequence[TaskViewJson], signal: str) -> None:
@@ -88,9 +89,10 @@ class Lab:
                     raise
 
     def parse_job_id(self, text: str) -> notation.JobId:
-        """Returns what an id names. Errors: ValueError.
+        """Returns the job, and the array indices, that a job id of Slurm names. Errors: ValueError.
 
-        An id that the tasks of several arrays have had means the array that is not over, or else the newest.
+        The numeric ids of array tasks wrap around after `period` jobs, so several arrays may have had the same one.
+        Such an id means the array that has not ended, or else the newest.
         """
         named = notation.parse_job_id(text)
         if not named.period or not named.indices or named.job + named.period > self._newest_job:
@@ -106,6 +108,10 @@ class Lab:
 
     @cached_property
     def _newest_job(self) -> int:
+        """The highest job id in the cluster, or 0.
+
+        It bounds the search for the array that a task's numeric id means.
+        """
         page = self.session.run(jobs.job_page({"limit": 1, "since": 1}))
         return max((view["id"] for view in page["jobs"]), default=0)
 

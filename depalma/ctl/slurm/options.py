@@ -82,6 +82,10 @@ class OptionTable:
         return found, [*others, *rest]
 
     def _store(self, found: dict[str, str], name: str, value: str) -> None:
+        """Records an option's value in `found`.
+
+        It replaces an earlier one, or is appended for a list option (kind `+`).
+        """
         adds_up = self._kinds[name] == "+" and name in found
         found[name] = f"{found[name]},{value}" if adds_up else value
 

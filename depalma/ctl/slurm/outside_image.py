@@ -29,7 +29,10 @@ class _HostFile(NamedTuple):
 
 
 def start_of(spec: Mapping[str, Any]) -> str:
-    """Returns where a job starts: its `cwd`, `IN_SUBMIT_DIRECTORY` or `_IN_SCRATCH`."""
+    """Returns the directory in which a job's tasks start: its `cwd`, or else one of two markers.
+
+    `IN_SUBMIT_DIRECTORY` stands for the directory of the submission, and `_IN_SCRATCH` for a scratch directory.
+    """
     return spec.get("cwd") or (IN_SUBMIT_DIRECTORY if SUBMIT_DIR_ID in spec["env"] else _IN_SCRATCH)
 
 
@@ -67,7 +70,11 @@ def mount_variables(values: Mapping[str, str], start: str) -> dict[str, str]:
 
 
 def submit_directory_lines(values: Mapping[str, str], start: str) -> Iterator[str]:
-    """Yields the prologue's line that sets $SLURM_SUBMIT_DIR, if it needs one."""
+    """Yields the shell line that sets $SLURM_SUBMIT_DIR inside an image, unless the job starts in that directory.
+
+    The line calls a function of on_host/job.sh with the directory's mount, and a substitute for when the task cannot
+    use that mount.
+    """
     if start != IN_SUBMIT_DIRECTORY:
         substitute = "$DEPALMA_SCRATCH" if "container-workdir" in values else "$PWD"
         # After `cd $SLURM_SUBMIT_DIR`, a job with its own files still expects them and its checkpoint around it.

@@ -60,7 +60,7 @@ class Job:
         return str(found["cwd"] or found["submit_dir"]) if found else ""
 
     def tag(self, name: str) -> str:
-        """Returns the value of an option that is kept as a tag."""
+        """Returns the value of a Slurm option that the job keeps as a tag `name:value`, such as `account`, or ""."""
         return next((tag.partition(":")[2] for tag in self.view["tags"] if tag.startswith(f"{name}:")), "")
 
     def rows(self, *, unfinished: bool) -> Iterator[Row]:
@@ -108,6 +108,7 @@ class Row:
 
     @cached_property
     def task(self) -> TaskViewJson:
+        """The row's task. For the row of a whole job it is the first one, which is fetched on first use."""
         return self._task or next(self.job.lab.tasks(self.job.id))
 
     @property
@@ -227,7 +228,10 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
 
 
 def collapsed(rows: Iterable[Row]) -> list[Row]:
-    """Returns the rows with one for all waiting tasks of an array."""
+    """Returns the rows with the pending tasks of each array merged into one row, as Slurm shows them: `42_[3-9]`.
+
+    The first such row is kept, and its `indices` are changed in place.
+    """
     kept = []
     waiting: dict[int, tuple[Row, list[int]]] = {}
     for row in rows:

@@ -27,11 +27,13 @@ _DEFAULT = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"
 
 
 def _total_cpu(row: Row) -> str:
+    """Returns the field TotalCPU: the processor time on all nodes, as `MM:SS.mmm` if it is under an hour."""
     seconds = sum(task.get("cpu_s") or 0 for task in row.members)
     return f"{seconds // 60:02.0f}:{seconds % 60:06.3f}" if 0 < seconds < 3600 else clock_text(seconds)
 
 
 def _tres(row: Row) -> str:
+    """Returns the requested CPUs, memory and nodes in the form of Slurm's trackable resources (TRES)."""
     return f"cpu={FIELDS['cpus'](row)},mem={_memory(row)},node={row.job.nodes}"
 
 
@@ -40,6 +42,7 @@ def _memory(row: Row) -> str:
 
 
 def _max_rss(row: Row) -> str:
+    """Returns the field MaxRSS: the highest peak memory on any of the row's nodes, or "" if none was measured."""
     peak_bytes = max(task.get("peak_memory_bytes") or 0 for task in row.members)
     return size_text(peak_bytes, "K") if peak_bytes else ""
 
@@ -145,6 +148,10 @@ def _format(options: dict[str, str]) -> str:
 
 
 def _rows(lab: Lab, options: dict[str, str]) -> list[Row]:
+    """Returns the rows that the options of sacct select: by default the caller's own jobs since midnight.
+
+    It adds the filters `me` and `account` to `options`. A step's suffix in an id, as in `42.batch`, is ignored.
+    """
     if not options.keys() & {"user", "allusers", "jobs"}:
         options["me"] = ""
     if "accounts" in options:

@@ -80,12 +80,14 @@ def _retry(lab: Lab, job: int) -> bool:
 
 
 def _control(lab: Lab, action: str, ids: str) -> None:
+    """Holds, releases, suspends or resumes the listed jobs. Errors: ValueError for a task's id or an unknown job."""
     if any(lab.parse_job_id(text).indices is not None for text in entries(ids)):
         raise ValueError(f"{action} takes whole jobs, not tasks of an array")
     lab.session.run(job_control.change(action, sorted({row.job.id for row in _named_rows(lab, ids)})))
 
 
 def _show_jobs(lab: Lab, ids: str, *, on_one_line: bool) -> None:
+    """Prints `scontrol show job` for the listed jobs or, without ids, for all that have not ended."""
     rows = _named_rows(lab, ids) if ids else select(lab, "", ACTIVE, {})
     if not rows:
         click.echo("No jobs in the system")
@@ -95,6 +97,7 @@ def _show_jobs(lab: Lab, ids: str, *, on_one_line: bool) -> None:
 
 
 def _job_lines(row: Row) -> Iterator[str]:
+    """Yields the lines of `Key=Value` pairs with which `scontrol show job` describes a job or a task of an array."""
     value = {name: field(row) for name, field in FIELDS.items()}
     array = f" ArrayJobId={row.job.id} ArrayTaskId={row.indices.strip('[]')}" if row.indices else ""
     yield f"JobId={value['raw']}{array} JobName={value['name']}"

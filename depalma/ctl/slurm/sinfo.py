@@ -59,6 +59,7 @@ def _state(host: HostViewJson) -> str:
 
 
 def _works(host: HostViewJson) -> bool:
+    """Returns whether a host is in service: neither down, nor draining, nor drained."""
     return _state(host) in ("allocated", "mixed", "idle")
 
 
@@ -78,6 +79,7 @@ def _cpu_counts(line: Line) -> str:
 
 
 def _resources(line: Line) -> str:
+    """Returns the column GRES: a host's GPUs and other countable resources, such as `gpu:2,matlab:1`."""
     counts = {"gpu": line.host["gpus"], **line.host["resources"]}
     return ",".join(f"{name}:{count}" for name, count in counts.items() if count) or "(null)"
 
@@ -152,7 +154,10 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 
 
 def _chosen(lab: Lab, options: dict[str, str]) -> Iterator[Line]:
-    """Yields a line for each host in each of its partitions, those of the lab's translations included."""
+    """Yields a line for each partition of each host that passes the filters of sinfo.
+
+    A host's partitions are `all`, its groups, and those that the cluster's setting `slurm` translates to its groups.
+    """
     translated = {
         key.removeprefix("partition="): set(re.findall(r"--group[ =](\S+)", text))
         for key, text in lab.settings["translations"].items()

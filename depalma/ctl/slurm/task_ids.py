@@ -22,6 +22,7 @@ class _Block(NamedTuple):
 
     @property
     def jobs(self) -> int:
+        """How many jobs get distinct ids in this block before the ids wrap around."""
         return _IDS_IN_A_BLOCK // self.ids_per_job
 
 

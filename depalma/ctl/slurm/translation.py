@@ -149,9 +149,10 @@ class Translation:
         }
 
     def warning_fields(self, limit_s: float) -> dict[str, str | int]:
-        """Returns the fields by which agents send --signal, before evictions too; none if they cannot.
+        """Returns the spec's fields with which agents send --signal, before the time limit and before an eviction.
 
-        Then the job's prologue sends it, before the time limit only.
+        The result is empty without --signal, if its time is not within `limit_s`, or if the agents cannot send it.
+        Where the agents cannot, the job's prologue sends the signal, but only before the time limit.
         """
         if self.signal is None or 0 < limit_s <= self.signal.before_s or not self._lab.sends_signals:
             return {}
@@ -163,7 +164,7 @@ class Translation:
         return {"warn_signal": f"{target}:{name}", "warn_before_s": max(1, self.signal.before_s)}
 
     def _read(self, name: str, parse: Callable[[str], T]) -> T | None:
-        """Returns the parsed value of an option, or None if it is not among the open ones.
+        """Returns the parsed value of an option, or None if it is not given or the setting `slurm` has translated it.
 
         A wrong value also gives None, and is added to `errors`.
         """
@@ -229,6 +230,7 @@ class Translation:
                 self._add(name, "--priority", str(-number if name == "nice" else number))
 
     def _array(self, text: str) -> notation.Array:
+        """Translates --array into arguments of `submit`, and returns the parsed array. Errors: ValueError."""
         array = notation.parse_array(text)
         self._add("array", *array.arguments())
         return array
@@ -252,6 +254,7 @@ class Translation:
         return [host for host in self._lab.hosts if not self._group or self._group in host["groups"]]
 
     def _places(self) -> None:
+        """Translates the options that narrow the choice of hosts: --partition, --constraint and --prefer."""
         self._read("partition", self._partition)
         self._features("constraint", "--label")
         self._features("prefer", "--prefer")
@@ -278,6 +281,9 @@ class Translation:
                 self._note("exclude", "the job may run there too; choose hosts by a group (--partition) or a label")
 
     def _partition(self, text: str) -> None:
+        """Translates --partition into the first of its names that is a group of hosts, and notes if none or several
+        are.
+        """
         groups = {group for host in self._lab.hosts for group in host["groups"]}
         if known := [name for name in text.split(",") if name in groups]:
             self._group = known[0]
@@ -509,6 +515,7 @@ def _moment(text: str) -> float:
 
 
 def _signal(text: str) -> Signal:
+    """Parses --signal, `[B:]SIGNAL[@SECONDS]`. The time defaults to 60 s, and Slurm's prefix `R:` is ignored."""
     match = re.fullmatch(rf"(?:([RB]{{1,2}}):)?(?:SIG)?({_SIGNALS})(?:@([0-9]{{1,5}}))?", text.upper())
     if not match:
         raise ValueError("not a signal and its time (such as USR1@120 or B:TERM)")
@@ -531,6 +538,7 @@ def _generic_resources(text: str, prefix: str) -> list[tuple[str, str, float]]:
 
 
 def _host_names(text: str) -> list[str]:
+    """Returns the hosts of --nodelist or --exclude. As in Slurm, a value with a slash names a file that lists them."""
     return _host_file(text) if "/" in text else parse_hosts(text)
 
 

@@ -158,6 +158,7 @@ def _is_only_here(name: str) -> bool:
 
 
 def _warn_if_only_here(ctx: click.Context, program: str) -> None:
+    """Warns if a program's bare name is a file in this directory, which the hosts' search of PATH will not find."""
     if _is_only_here(program):
         ctx.obj.warn(
             f"hosts will look for {program} in their PATH; for the file in this directory, "
@@ -166,6 +167,7 @@ def _warn_if_only_here(ctx: click.Context, program: str) -> None:
 
 
 def _read_script(ctx: click.Context, name: str) -> Script:
+    """Reads a job script from a file or stdin (`-`), with its directives. Errors: click.UsageError, OSError."""
     from depalma.ctl.spec.script import Script, ScriptError  # with Slurm's options, which most commands never need
 
     try:

@@ -111,6 +111,11 @@ def _parameter_name(option: Option) -> str:
 
 
 def _decorator(options: Iterable[Option], settings_of: Callable[[Option], dict[str, Any]]) -> Callable[[F], F]:
+    """Returns a decorator that adds these job options to a subcommand, each with click's keywords from `settings_of`.
+
+    They are added in reverse, as stacked decorators would be, so that the help lists them in their order.
+    """
+
     def decorate(function: F) -> F:
         for option in reversed(list(options)):
             function = click.option(*option.flags, _parameter_name(option), **settings_of(option))(function)
@@ -135,6 +140,7 @@ def _settings(option: Option) -> dict[str, Any]:
 
 
 def _type_of(option: Option) -> Any:
+    """Returns the click type that parses a job option: its own if it has one, else that of its kind; None for text."""
     if option.keyword in _TYPES_BY_KEYWORD:
         return _TYPES_BY_KEYWORD[option.keyword]
     if option.kind in ("whole", "wholes"):  # Too high a number is left to the masters, whose limits may differ.
@@ -148,6 +154,7 @@ def _new_time_limit(text: str) -> float:
 
 
 def _array(text: str) -> Array:
+    """Parses `--array`, such as `0-99%10`. Unlike Slurm's notation, it refuses a limit of `%0`."""
     array = parse_array(text)
     if "%" in text and not array.max_running:
         raise ValueError(f"{text!r}: the number of tasks at once, after the %, must be at least 1")
@@ -190,6 +197,7 @@ def _alternative(text: str) -> dict[str, Any]:
 
 
 def _mail_types(text: str) -> str:
+    """Checks that each event of `--mail-type` is known, and returns the text unchanged. Errors: ValueError."""
     if unknown := mail.types_of(text).difference(mail.TYPES):
         raise ValueError(f"{min(unknown)!r} given; allowed: {', '.join(mail.TYPES)}")
     return text

@@ -65,6 +65,7 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
     stage_files(session, options, files)
 
     def upload_all() -> list[JobSpec]:
+        """Uploads what each job of the file needs, such as its project, and returns the jobs' specs in order."""
         projects = ClientProjects(" ".join(session.connection.masters), given_options(ctx.params), session.narrate)
         return [session.run(stored(projects.attach(job, session.run, in_loop=True))) for job in prepared_jobs.values()]
 

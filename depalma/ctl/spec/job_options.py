@@ -141,6 +141,7 @@ def stage_files(session: CliSession, options: dict[str, Any], spec: dict[str, An
 
 
 def _stdin(name: str | None) -> bytes:
+    """Returns the content of the file of `--stdin`, where `-` is our own stdin; no bytes without that option."""
     try:
         return b"" if name is None else whole_files.read_or_stdin(name, whole_files.STDIN_BYTES)
     except OSError as error:
@@ -168,6 +169,7 @@ def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
 
 
 def _stage_inputs(session: CliSession, paths: Sequence[str | os.PathLike[str]], spec: dict[str, Any]) -> None:
+    """Packs the local paths of `--input` into an archive, uploads it, and names it in `spec`."""
     from depalma.client.task_archives import pack_inputs, upload_inputs
     from depalma.errors import ArchiveError
 

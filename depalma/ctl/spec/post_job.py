@@ -25,7 +25,10 @@ def post_job(session: CliSession, spec: dict[str, Any]) -> int:
 
 
 def accepted(session: CliSession, answer: JobCreatedJson) -> int:
-    """Prints the leader's warning and note about a new job, makes later requests patient, and returns the job's id."""
+    """Handles the answer to a submission: prints the leader's warning and note, and returns the new job's id.
+
+    The cluster is known to exist by then, so later requests keep retrying while it has no leader.
+    """
     session.be_patient()
     if answer.get("warning"):
         session.warn(clean(answer["warning"]))

@@ -122,6 +122,7 @@ def _with_more_packages(image: Image, request: ProjectRequest) -> Image:
     from depalma.client.images import packages_of
 
     def name_of(requirement: str) -> str:
+        """Returns the normalised name of a requirement's package, without its version, extras and markers."""
         return re.sub(r"[-_.]+", "-", re.split(r"[\s<>=!~\[;@]", requirement)[0]).lower()
 
     added = packages_of(request)

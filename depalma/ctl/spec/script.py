@@ -103,6 +103,10 @@ class Script:
             raise ScriptError(listed(errors) + known)
 
     def _read_directive(self, number: int, line: str) -> None:
+        """Records the options of a `#DEPALMA` or `#SBATCH` line, and a note for one of PBS or LSF.
+
+        Errors: ValueError.
+        """
         if line.startswith("#DEPALMA"):
             self._own.append(Directive(number, shlex.split(line.removeprefix("#DEPALMA"), comments=True)))
         elif line.startswith("#SBATCH"):

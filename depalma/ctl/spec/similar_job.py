@@ -68,6 +68,7 @@ class Earlier(NamedTuple):
         return body if self.task is None else body | {"task": self.task}
 
     def _first_argument(self, session: CliSession) -> str:
+        """Returns the argument of the first task to be copied. That of a map shows the names of its columns."""
         task = next(ids.tasks(session, self.job["id"], self.task, page_size=1))
         return session.run(job_reports.argument(task["id"]))["argument"]
 
@@ -121,7 +122,10 @@ def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], co
 
 
 def _line_of_map(command: Command) -> str:
-    """Returns the line of a command with replacement strings, which the master fits to the earlier arguments."""
+    """Returns a command with replacement strings, such as `{}`, as one shell line; "" for any other command.
+
+    The master fits that line to the arguments of the map that is copied.
+    """
     from depalma.model.map_template import REPLACEMENT
 
     if command.script or not any(map(REPLACEMENT.search, command.words)):

@@ -73,6 +73,7 @@ class Channel:
         return json.loads(frame.data)
 
     def close(self) -> None:
+        """Closes the connection at once, and drops frames that are not sent yet."""
         self._writer.transport.abort()
 
 

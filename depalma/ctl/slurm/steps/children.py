@@ -113,4 +113,5 @@ def _execute(argv: Sequence[str], environ: Mapping[str, str]) -> NoReturn:
 
 
 def _complain(environ: Mapping[str, str], message: str) -> None:
+    """Writes an error in srun's form to descriptor 2. In the forked child, that is the task's own stderr."""
     os.write(2, os.fsencode(f"srun: error: {environ.get('DEPALMA_HOST')}: {message}\n"))

@@ -74,6 +74,7 @@ class Daemon:
         """
 
         async def ask_all(question: object) -> list[Any]:
+            """Sends a value to the daemons of all other nodes, and returns the answer of each."""
             for other in others:
                 other.send_value(question)
             return [await other.receive_value() for other in others]
@@ -105,7 +106,10 @@ class Daemon:
         return nodes.describe(self._environ, *self._endpoints[self._own])
 
     def _settle(self, found: Sequence[Node]) -> dict[str, str]:
-        """Saves the final list of the job's nodes for srun, and returns the variables that it gives this node."""
+        """Ends the handshake: saves the final list of the job's nodes for srun, and returns this node's new variables.
+
+        It also installs the wrappers that the nodes need, and makes this daemon ignore signals from here on.
+        """
         added = [variables.of_job(found, number) for number in range(len(found))]
         self._nodes = [node.with_variables(own) for node, own in zip(found, added, strict=True)]
         self._environ |= added[self._own]

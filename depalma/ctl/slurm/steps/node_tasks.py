@@ -108,6 +108,7 @@ class NodeTasks:
         self._spawn(self._report_exit(rank, exit_code, copiers, is_over))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Runs a coroutine in the background, and keeps it so that `serve` can cancel it at the end of the step."""
         self._work.append(asyncio.create_task(work))
         return self._work[-1]
 

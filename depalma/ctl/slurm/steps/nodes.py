@@ -63,7 +63,10 @@ def load(environ: Mapping[str, str]) -> tuple[list[Node], int]:
 
 
 def moved_text(text: str, origin: Node, target: Node) -> str:
-    """Returns a text with the origin's paths replaced by the same paths of the target."""
+    """Translates the paths in a text from one node to another, such as the scratch directory in an argument.
+
+    Each node has these directories under a path of its own. Only whole paths are replaced, the longest first.
+    """
     pairs = {path: target.paths[name] for name, path in origin.paths.items() if name in target.paths}
     if not pairs:
         return text

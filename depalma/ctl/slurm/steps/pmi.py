@@ -76,6 +76,10 @@ class World:
         self._check_barrier()
 
     def _enter_barrier(self, rank: int) -> Answers:
+        """Records that a rank waits at the barrier. The last rank to arrive gets an answer for each rank, others none.
+
+        Errors: WorldBroken if a rank has exited already.
+        """
         self._at_barrier.add(rank)
         self._check_barrier()
         if len(self._at_barrier) < self._size:

@@ -59,7 +59,7 @@ def _say_once(warning: str, environ: Mapping[str, str]) -> None:
 
 
 def _answer(options: Mapping[str, str]) -> str:
-    """Returns what to print for options that start nothing."""
+    """Returns the text to print for --help, --usage, --version and --mpi=list, which start no step; otherwise ""."""
     if options.keys() & {"help", "usage"}:
         return f"Usage: srun [OPTIONS] COMMAND [ARGUMENT...]\n\nOptions, as in Slurm: {STEP}"
     if "version" in options:

@@ -53,6 +53,7 @@ class Step:
         self._world = pmi.World(name, [positions[node] for _, node in sorted(self._node_of.items())])
         self._channels: dict[int, Channel] = {}
         self._local: asyncio.Task[None] | None = None
+        #: By rank, a semaphore that is released when the task's node has acknowledged a piece of input.
         self._input_taken: dict[int, threading.Semaphore] = {}
         self._highest_code = 0
         self._failure_code: int | None = None  #: of what has made srun end the step
@@ -71,6 +72,7 @@ class Step:
         return self._highest_code if self._failure_code is None else self._failure_code
 
     async def _connect(self, number: int) -> None:
+        """Opens the TLS channel to the step daemon of another node. Errors: OSError that names the host."""
         node, identity = self._nodes[number], state_path(self._launches[number].environ, "identity")
         try:
             self._channels[number] = await channel.connect(node.address, node.port, identity)
@@ -105,6 +107,7 @@ class Step:
         taken = self._input_taken[rank] = threading.Semaphore(0)
 
         def copy() -> None:
+            """Runs in a thread: sends the input, each piece once the last is acknowledged, and then its end."""
             with contextlib.suppress(RuntimeError):  # the step is over, and the loop is closed
                 with contextlib.suppress(OSError):  # input that cannot be read is at its end
                     while data := os.read(source, _INPUT_BYTES):
@@ -179,6 +182,7 @@ class Step:
             asyncio.get_running_loop().call_later(_KILL_WAIT_S, self._signal, signal.SIGKILL)
 
     def _signal(self, number: int) -> None:
+        """Asks every node of the step to send this signal to all of its tasks."""
         for connection in self._channels.values():
             connection.send(Kind.SIGNAL, 0, bytes([number]))
 

@@ -34,6 +34,7 @@ class Streams:
         self._are_direct = len(shares) == 1 and not self._has_labels
         self.descriptors: dict[tuple[int, Kind], int] = {}
         self.nothing = os.open(os.devnull, os.O_RDONLY)  #: the input of tasks that have none
+        #: By rank and stream, the beginning of a line that is held back until its end arrives.
         self._begun: dict[tuple[int, Kind], bytes] = {}
         self._files = dict(_OWN_STREAMS)
         self._appends = options.get("open-mode", environ.get("SLURM_OPEN_MODE", "")).lower().startswith("a")
@@ -75,6 +76,7 @@ class Streams:
             self._write(rank, kind, self._begun.pop((rank, kind), b""))
 
     def _write(self, rank: int, kind: Kind, data: bytes) -> None:
+        """Writes all of `data` to a task's output file. With --label, each line begins with the task's rank."""
         if data and self._has_labels:
             label = b"%d: " % rank
             data = label + data.removesuffix(b"\n").replace(b"\n", b"\n" + label) + b"\n"

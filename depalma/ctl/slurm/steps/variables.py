@@ -16,7 +16,11 @@ _NO_PMIX = "srun-has-no-PMIx--start-this-program-with-mpirun"
 
 
 def inherited(environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns srun's variables, with those of the job that a tool has removed, and without an outer step's PMI."""
+    """Returns the environment from which a step starts, given that of srun.
+
+    Slurm's variables that a tool has removed or emptied are restored from the copies that on_host/job.sh keeps. If srun
+    runs within another step, that step's PMI variables are dropped.
+    """
     kept = {f"SLURM_{name.removeprefix(_KEPT)}": value for name, value in environ.items() if name.startswith(_KEPT)}
     found = {**environ, **{name: value for name, value in kept.items() if value and not environ.get(name)}}
     if found.get("PMIX_SECURITY_MODE") == _NO_PMIX:
@@ -88,6 +92,7 @@ def of_gpus(positions: Sequence[int], environ: Mapping[str, str]) -> dict[str, s
         return {}
 
     def picked(listed: str) -> str:
+        """Returns those entries of a comma-separated list of the job's GPUs that are at the task's `positions`."""
         return ",".join(entry for position, entry in enumerate(listed.split(",")) if position in positions)
 
     found = {"SLURM_STEP_GPUS": picked(environ["DEPALMA_GPUS"])}
