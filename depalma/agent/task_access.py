@@ -54,7 +54,7 @@ class TaskAccessServer:
                     await asyncio.sleep(0.1)
 
     async def _answer_next(self, listener: socket.socket) -> None:
-        """Accepts all waiting connections, and sends each process that belongs to a task its job's token."""
+        """Accepts a batch of waiting connections, and sends each process that belongs to a task its job's token."""
         with contextlib.ExitStack() as stack:
             peers = [stack.enter_context((await asyncio.get_running_loop().sock_accept(listener))[0])]
             with contextlib.suppress(BlockingIOError):

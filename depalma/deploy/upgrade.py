@@ -4,8 +4,8 @@ An upgrade must keep a majority of masters serving and must not end tasks, altho
 crash is easy to miss, because the supervisor restarts the daemon.
 
 So masters go one at a time, and after each one all upgraded masters must serve steadily under the same pid. Agents
-follow when their hosts are drained, singly until the release has worked on one, and then in batches. A drain has a time
-limit, or one endless task would keep its host empty for ever.
+follow when their hosts are drained of all but the commands that can outlive an agent, singly until the release has
+worked on one, and then in batches. A drain has a time limit, or one endless task would keep its host empty for ever.
 
 A rollback starts the old release with its old cluster file, since old daemons refuse new keys. It goes through the new
 remote helper and not the old one, which knows nothing of newer services.

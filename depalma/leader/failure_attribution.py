@@ -3,9 +3,10 @@
 A broken host fails each task at once, and so is always free to take the next: it can use up the retries of a whole
 queue. But a broken job looks just the same until it has run elsewhere. So there are two stages. *Suspicion* comes from
 a streak of failures or a typical symptom; it only moves the task, and keeps that one job from the host. *Conviction*
-takes the host out of service, and needs proof: tasks that failed on it have succeeded on other hosts. Counting failures
-alone would let one faulty job take out every host. Each suspicion that proves wrong doubles the failures that the next
-one needs. See "Bad hosts" in DESIGN.md.
+takes the host out of service, and needs proof: tasks that failed on it have succeeded on other hosts. For tasks that
+are not restartable, a long streak of failed jobs stands in for that. Counting failures alone would let one faulty job
+take out every host. Each suspicion that proves wrong doubles the failures that the next one needs. See "Bad hosts" in
+DESIGN.md.
 """
 
 from __future__ import annotations

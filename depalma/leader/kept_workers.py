@@ -64,7 +64,11 @@ def _beyond_quotas(state: ClusterState) -> Iterator[tuple[str, AttemptRef]]:
 
 
 def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float) -> bool:
-    """Returns whether an idle worker has timed out, or lost its host, its GPUs or the job that it is private to."""
+    """Returns whether an idle worker is to end.
+
+    It is if its host is draining or in use by its owner, its GPUs are not offered, the job that it is private to has
+    ended, or it has been idle for too long.
+    """
     if not worker.is_idle:
         return False
     if host.presence is not None or host.drain is not None or not set(worker.gpus).issubset(host.offered_gpus):

@@ -4,9 +4,8 @@ If every free slot went to the next task that fits, a host would never have room
 empty until that task starts would waste its slots. So one host is reserved, and admits only what cannot delay the
 waiting task. The decision rests on time limits, which are enforced, and not on measured run times.
 
-Without a reservation, small tasks would keep a large one out for ever. When tasks of a job take several slots or
-something that is counted, and find no room, one host that fits is reserved for the next of them. Other tasks may still
-go there if they do not delay it:
+When tasks of a job take several slots or something that is counted, and find no room, one host that fits is reserved
+for the next of them. Other tasks may still go there if they do not delay it:
 
 - beside it: what they take leaves enough for it, even if everything that runs there now goes on for ever;
 - before it: they have a time limit, and must have ended when by the time limits of what runs there now the waiting

@@ -6,7 +6,7 @@ for each task would need privileges that agents lack (docs/adr/0044). The price 
 change the shared files, so they are checked before they are used again.
 
 ```
-trees/USER/DIGEST/           read-only unless it is a snapshot; USER is `-` for jobs of the shared token
+trees/USER/DIGEST/           read-only unless it is a project snapshot; USER is `-` for jobs of the shared token
 trees/USER/DIGEST.index      the chunks that are in no large file, so that a new version needs only its changes
 trees/USER/DIGEST.manifest
 trees/USER/DIGEST.json       a `_Record`; written last and removed first

@@ -159,7 +159,7 @@ def desktop_idle(places: str = _SESSIONS, *, reads_devices: bool = False) -> tup
     """Returns the time of the last desktop input that logind knows, and a name for its source. Blocks.
 
     The time is 0 if a desktop is in use at this moment, and the result is None if logind knows nothing. Some desktops
-    never report idleness, and so always seem in use. They count as in use only unless the agent `reads_devices`.
+    never report idleness, and so always seem in use. They count as in use unless the agent `reads_devices`.
     """
     sessions = [name for name, said in _user_sessions(places).items() if said.get("TYPE") in _DESKTOPS]
     if not sessions or shutil.which("loginctl") is None:

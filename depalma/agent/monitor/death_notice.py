@@ -61,9 +61,9 @@ def tell_gone(identity: dict[str, Any], reason: str, surviving: Sequence[tuple[i
 
 
 def _records(path: str, unwritten: Iterable[bytes] = ()) -> list[bytes]:
-    """Returns the records of a file of reports (see `AgentDirectory`), up to the first damaged one; the newest if many.
+    """Returns the records of the agent's file of reports, up to the first damaged one; the newest if there are many.
 
-    `unwritten` are further ones, which the disk did not take.
+    `unwritten` are further records, which the disk did not take.
     """
     try:
         with open(path, "rb") as file:

@@ -1,12 +1,12 @@
 """Follows the processes of a command from a signal to their ends. Standard library only.
 
+After a signal, the exit code of the main process does not say whether the command has saved. A script dies of SIGTERM
+while its program saves, and `python train.py | tee log` exits with 0 although the program has crashed.
+
 So when a signal is sent, the watch notes each process with its role (`process_roles.py`), and afterwards collects the
 exit codes of those that decide whether the checkpoint is complete. The monitor is seldom their parent. It gets a code
 by reaping an orphan, from a pidfd, or from the zombie below a paused script (`script_pauses.py`). Only where all three
 fail does the parent's code stand in.
-
-After a signal, the exit code of the main process does not say whether the command has saved. A script dies of SIGTERM
-while its program saves, and `python train.py | tee log` exits with 0 although the program has crashed.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ holds a cursor into that order, with which it can resume at any leader (docs/adr
 and a stream buffers nothing: a change only marks its job, and the backlog of a slow reader is the state itself.
 
 A stream that wakes writes one batch for each marked job. Under load many results share a frame, and an idle stream
-costs one keep-alive a second.
+costs one keep-alive every `KEEP_ALIVE_S`.
 """
 
 from __future__ import annotations
