@@ -57,6 +57,7 @@ class EventLoop:
         self._monitor = monitor
         self._alarm = Alarm()
         self._wakeup, waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        #: The output pipes are left out of the next poll, so that small writes are batched.
         self._output_rests = False
         self._poller = select.poll()
         for fd in (self._wakeup, self._alarm.fd, monitor.output.fileno()):
@@ -105,7 +106,10 @@ class EventLoop:
         self._poller.unregister(channel.sock)
 
     def settle(self) -> bool:
-        """Kills all but the outliving commands of an agent that is gone. Returns whether any are left."""
+        """Kills the processes of an agent that is gone, except the commands that may outlive it.
+
+        Returns whether any of those is left and within its deadline, so that the monitor should wait for a new agent.
+        """
         monitor = self._monitor
         if monitor.stopping or not (monitor.outliving or monitor.sandbox_links):
             return False
@@ -168,6 +172,7 @@ def _supervise(monitor: Monitor, await_agent: Callable[[EventLoop], bool]) -> st
     """Runs the monitor until the last agent is gone and all processes are dead. Returns why the agent is gone."""
 
     def stop_waiting(*_: object) -> None:
+        """Handles SIGTERM, which ends the monitor only while the monitor waits for a new agent."""
         if not monitor.has_agent:
             monitor.stopping = "stopped"
 

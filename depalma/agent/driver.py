@@ -401,11 +401,13 @@ class Agent:
         return HostCredentials(name, key, self._token, directory, self._trust, self._use_token, self._revoked)
 
     def _use_token(self, token: str) -> None:
+        """Gives a new token to all parts that use it: HTTP requests, code acknowledgements and the monitor."""
         self._token = self._code_reconciler.token = token
         self._http.headers.update(headers_of(token, self._host.name))
         self._tell_identity()
 
     def _revoked(self, reason: str) -> None:
+        """Exits for good because the host's credentials were revoked, and has the monitor skip its death notice."""
         self._link.send(msg.Identity({"patience_s": 0.0}))  # no master would listen to the monitor
         self._leave(ev.Leave(reason))
 
@@ -546,13 +548,13 @@ class Agent:
         self._sampler.ask_monitor()
 
     def _leave_notes(self) -> None:
-        """Gives the monitor what the next agent needs to take it over."""
+        """Stores with the monitor what the next agent needs for a takeover: socket name, last welcome and version."""
         assert self._welcome is not None
         notes = AgentNotes(self._runner.socket_name, self._welcome, self._outdated_monitor.version)
         self._link.send(msg.Identity({"notes": msgspec.msgpack.encode(notes)}))
 
     async def _learn_limits(self) -> None:
-        """Waits until the monitor has said which control groups it can use, because the first hello names them."""
+        """Waits until the monitor has said which control groups it can use, since the first `Hello` names them."""
         try:
             async with asyncio.timeout(_MONITOR_START_S):
                 await self._monitor_ready.wait()
@@ -613,6 +615,7 @@ class Agent:
         self._link.flush()
 
     def _from_runner(self, event: ev.AnyEvent) -> None:
+        """Gives an event of the runner to the core. Listeners hear of ended attempts first, to add to their reports."""
         self._sampler.tell_ends(event)
         self.deliver(event)
 
@@ -656,6 +659,7 @@ class Agent:
         self._exec_sessions.show_on_terminals(action.attempt, f"[depalma: {action.text}]")
 
     def _keep_reports(self, action: ev.KeepReports) -> None:
+        """Writes reports to the journal on disk, and sends them if asked to. The health checks hear of any failure."""
         self._journal.keep(action.reports)
         for report in action.reports:
             if report.outcome != "succeeded":
@@ -669,6 +673,7 @@ class Agent:
         self._link.send(msg.Identity({"unwritten": records}))
 
     def _tell_health(self) -> None:
+        """Sends a heartbeat ahead of time, since heartbeats carry the host's health report to the leader."""
         if self._core.connected:
             self._session.send_heartbeat()
 
@@ -695,6 +700,7 @@ class Agent:
         self._exit.set()
 
     async def _upload(self, action: ev.Upload) -> None:
+        """Uploads the results of an ended attempt, after committing the checkpoint that it has left, if any."""
         try:
             await self._committer.check_other_rank(action.attempt)
             await self._committer.report_late_failure(action.attempt)
@@ -838,6 +844,7 @@ class Agent:
         self._link.flush()
 
     async def _tick_forever(self) -> None:
+        """Gives the core its ticks. Once a second it also shortens output, pings the monitor and prunes the journal."""
         upkeep_s = 0.0
         while True:
             await self._pace.wait()
@@ -862,6 +869,7 @@ class Agent:
                 self._link.send(msg.Identity({"authority": told_pem}))
 
     def _clean_up(self) -> None:
+        """Empties the trash, refreshes the trusted CAs, and sweeps the staging directory. It runs in a thread."""
         empty_directory(self._root / "trash")
         if self._trust is not None:
             self._trust.refresh()

@@ -350,6 +350,7 @@ class ExecSessions:
             stream.send(frame.message)
 
     def _refuse(self, number: int, error: str) -> None:
+        """Tells a session's user the error, as an exit without a code, and then that the session is over."""
         self._send_frame(ExecMessage(number, talk.encode(Exited(None, error))))
         self._send_frame(ExecEnded(number))
 
@@ -503,4 +504,5 @@ def _task_ended(ref: AttemptRef) -> str:
 
 
 def _side(number: int) -> int:
+    """Clamps the number of rows or columns that a user has sent to a valid terminal size."""
     return min(max(number, 1), MAX_SIDE)

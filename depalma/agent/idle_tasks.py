@@ -47,7 +47,10 @@ class IdleTasks(AttemptListener):
         self._idle: dict[AttemptRef, _Idleness] = {}
 
     async def sampled(self, running: list[Running]) -> None:
-        """Warns and ends what has been idle for too long."""
+        """Updates the idle time of each running attempt with an idle limit, and warns or ends those idle for too long.
+
+        For a member of a gang the time is only noted, since the leader has to compare it with that of the others.
+        """
         now, before, self._idle = boottime(), self._idle, {}
         for attempt, executor, _ in (each for each in running if each.attempt.job.spec.idle_s):
             idleness = self._idle[attempt.ref] = before.get(attempt.ref) or _Idleness(now)

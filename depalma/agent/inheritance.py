@@ -81,7 +81,11 @@ def claim_directory(root: Path, wait_s: float) -> tuple[int, Inheritance | None]
 
 
 def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
-    """Reads what `Monitor.attach` sends. Errors: EOFError, TimeoutError."""
+    """Reads the state that a waiting monitor sends its new agent. Returns the directory's lock and that state.
+
+    The monitor sends `inherit` with the lock, then one `kept` with the running commands of itself and of each sandbox,
+    and then `ready`. Errors: EOFError, TimeoutError.
+    """
     messages: list[Message] = []
     while not any(message[0] == "ready" for message in messages):
         if not select.select([channel.sock], [], [], max(0.0, end_s - time.monotonic()))[0]:

@@ -184,7 +184,10 @@ class LeaderFinder:
                 answer.raise_for_status()
 
     async def _try(self, url: str, try_s: float) -> tuple[Socket | None, str]:
-        """Returns a connection, or the leader that the master names instead."""
+        """Tries once to connect to a master. Returns the WebSocket, or None and the leader that the master names.
+
+        The reason for a failure is noted for the log.
+        """
         try:
             async with asyncio.timeout(try_s):
                 if url.startswith("https:"):

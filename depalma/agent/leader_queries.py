@@ -113,6 +113,7 @@ class LeaderQueries:
         slot, worker = runner.command_slot(ref), runner.worker_of(ref)
 
         def of_command(answer: Output) -> None:
+            """Holds the answer back until the reply to a ping shows whether the command still ran (`confirm`)."""
             self._pings += 1
             self._unsure[self._pings] = ask, answer
             self._link.send(msg.Ping(self._pings))
@@ -140,6 +141,10 @@ class LeaderQueries:
             self._send_if(self._runner.command_slot((ask.job, ask.task, ask.attempt)) is not None, ask, answer)
 
     def _send_if(self, still_runs: bool, ask: AskOutput, answer: Output) -> None:
+        """Sends an answer that was read from an attempt's slot, or the saved output if the attempt has ended meanwhile.
+
+        After the end, the slot's files may already be those of the next task.
+        """
         if still_runs:
             self._send(answer)
         else:
@@ -202,6 +207,7 @@ class LeaderQueries:
         reading.add_done_callback(lambda done: then(done.result()))
 
     def _read_left_files(self, ask: AskOutput) -> Output:
+        """Reads from the files that an ended attempt has left on this host without an upload, or their index."""
         ref = ask.job, ask.task, ask.attempt
         if ref not in self._core.attempts:  # The host may be back before its next sweep.
             self._staging.keep_interrupted(ref)
@@ -215,6 +221,7 @@ class LeaderQueries:
         return Output(ask.request, b"", 0, ended=True, error=problem)
 
     def _read_live_files(self, ask: AskOutput, scratch: str, globs: tuple[str, ...]) -> Output:
+        """Lists an attempt's scratch directory or reads part of one file in it, as the stream's name asks."""
         try:
             if ask.stream == LIVE_INDEX:
                 index = self._staging.live_index((ask.job, ask.task, ask.attempt), scratch, globs)

@@ -150,6 +150,7 @@ class MonitorLink:
         asyncio.get_running_loop().call_soon(self._received, inheritance.unhandled)
 
     def _connect(self, pid: int, channel: MonitorChannel, output_limit_bytes: int) -> None:
+        """Opens the connection to a monitor, and sends it the file in which it confirms deadlines to the watchdog."""
         assert self._watchdog is not None
         self._monitor = self._watchdog.monitor = _identity(pid)
         self._connection = MonitorConnection(channel, self._received, self._died)
@@ -165,7 +166,10 @@ class MonitorLink:
         self._connection.send(message, *fds)
 
     def renew(self, until_s: float, longest_s: float = 0.0, by_key: dict[int, float] | None = None) -> None:
-        """Tells until when tasks may live; see `Deadlines`."""
+        """Tells the watchdog and the monitor until when tasks may live.
+
+        `until_s` ends the host's lease. `by_key` has the later deadlines of single processes, and `longest_s` the last.
+        """
         if self._connection.is_open:  # The watchdog must not expect a confirmation of deadlines that were not sent.
             deadlines = Deadlines(until_s, longest_s, by_key or {}, boottime())
             self._tell_watchdog(deadlines)
@@ -182,6 +186,7 @@ class MonitorLink:
         self._connection.flush()
 
     def _received(self, messages: list[msg.FromMonitor]) -> None:
+        """Passes the monitor's messages on. `AllDead` also clears the watchdog's deadline, since no task is left."""
         if any(isinstance(message, msg.AllDead) for message in messages) and self._watchdog is not None:
             self._watchdog.hold(0.0)
         self._on_messages(messages)
@@ -239,7 +244,7 @@ class MonitorLink:
                 return
 
     def kill(self) -> None:
-        """Kills the monitor: it does not answer."""
+        """Sends SIGKILL to the monitor alone, unless it is gone or its process id has been reused."""
         process_tree.send_same(*self._monitor, signal.SIGKILL)
 
     def end_inherited(self) -> None:

@@ -30,7 +30,7 @@ class OutdatedMonitor(AttemptListener):
         self._replace = replace
 
     async def sampled(self, running: list[Running]) -> None:
-        """Ends idle workers, and replaces the monitor once they have gone."""
+        """Replaces a monitor of another release once the host is idle. Its idle workers are ended first."""
         if self.version == depalma.__version__ or not self._is_host_idle():
             return
         if self._runner.workers:

@@ -44,6 +44,7 @@ class TickPace:
 
     def __init__(self, core: AgentCore) -> None:
         self._core = core
+        #: `look` sets this event to cut a slow tick's wait short when the core gets something to time.
         self._stirred = asyncio.Event()
 
     async def wait(self) -> None:

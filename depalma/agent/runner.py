@@ -169,7 +169,10 @@ class Runner:
         return plan
 
     def inherited_environment(self, user: str) -> int:
-        """Returns the number under which the monitor has the variables that a user's processes inherit."""
+        """Returns the number under which the monitor stores the variables that a user's processes inherit.
+
+        On first use they are sent to the monitor, without the agent's token.
+        """
         number = _INHERITED_IN_SANDBOX if user else _INHERITED
         if number not in self._known_environments:
             passed_on = inherited_variables() if user else os.environ
@@ -222,7 +225,7 @@ class Runner:
             self.link.send(request)
 
     def let_outlive(self, command: OutlivingCommand) -> None:
-        """Tells the monitor that a command is to go on if this agent ends."""
+        """Tells the monitor that a command is to go on if this agent ends, with a description for the next agent."""
         running = self.commands.get(command.ref)
         if running is not None:
             self._outliving[command.ref] = running.key
@@ -236,7 +239,10 @@ class Runner:
         self.link.send(msg.Release(ref))
 
     def take_over(self, inheritance: Inheritance, attempts: Mapping[AttemptRef, LocalAttempt]) -> None:
-        """Takes the commands of an earlier agent, as far as the core has made `attempts` of them."""
+        """Registers the running commands of an earlier agent under their old monitor keys and slots.
+
+        Commands that the core has not put into `attempts` are skipped.
+        """
         for key, _, job_slot, command in inheritance.commands:
             self._next_key = max(self._next_key, key + 1)
             attempt = attempts.get(command.ref)
@@ -358,7 +364,7 @@ class Runner:
             self.emit(WorkersOutdated(frozenset(outdated)))
 
     def _replace_workers_without(self, server_key: WorkerKey, modules: list[str]) -> None:
-        """Has the workers replaced that would still have to import these modules."""
+        """Has the ready workers of a fork server replaced if they lack slow modules that newly forked ones have."""
         handles = [handle for handle in self.workers.values() if handle.worker_key.of_fork_server == server_key]
         outdated = {handle.number for handle in handles if handle.ready and not handle.imported.issuperset(modules)}
         if outdated:
@@ -410,7 +416,10 @@ class Runner:
                 return
 
     def _argument(self, attempt: LocalAttempt, directory: TaskDirectory) -> tuple[bytes | None, str, int]:
-        """Returns (bytes, path, item): where the worker finds the argument."""
+        """Returns where a worker finds an attempt's argument: its bytes, or a file and its item number (-1 = all).
+
+        An argument that is too large for a message is written to a file first.
+        """
         given = attempt.argument
         if given.argument_blob:
             return None, directory.blob(given.argument_blob), given.argument_item
@@ -421,13 +430,17 @@ class Runner:
         return given.argument, "", -1
 
     def _drop_argument(self, ref: AttemptRef) -> None:
+        """Removes the file that held an attempt's large argument, if there is one."""
         path = self._argument_files.pop(ref, None)
         if path is not None:
             with contextlib.suppress(OSError):  # a read-only disk
                 os.unlink(path)
 
     def recall(self, number: int) -> None:
-        """Takes back what has not started on an executor."""
+        """Takes back the unstarted attempts of an executor: a slot's queue of commands, or a worker.
+
+        The core gets them as `Recalled`: at once from a worker, and for commands when the monitor has answered.
+        """
         for slot, queue in self.queues.items():
             if queue.executor == number:
                 self.link.send(msg.Recall(number, slot))
@@ -494,6 +507,7 @@ class Runner:
         return len(handle.sent) == 1 and not any(other.sent for other in self.workers.values() if other is not handle)
 
     def _read_collected(self) -> None:
+        """Reads the answers of the workers that `_readable` has put off for batching, and polls those workers again."""
         self._read_s = time.monotonic()
         unread, self._unread = self._unread, []
         reports: list[Report] = []
@@ -505,7 +519,7 @@ class Runner:
             self.emit(AttemptsEnded(tuple(reports)))
 
     def read_answers(self, handle: WorkerHandle) -> None:
-        """Reads what a worker has answered."""
+        """Reads the reports that a worker has sent, and gives them to the core as ended attempts."""
         if reports := self._answers(handle):
             self.emit(AttemptsEnded(tuple(reports)))
 

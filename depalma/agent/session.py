@@ -127,6 +127,7 @@ class LeaderSession:
         self._heartbeat = self._answered_heartbeat = 0
         self._heartbeat_s = 1.0
         self._unanswered_s: float | None = None  #: when the first frame was sent that still needs an answer
+        #: Wakes `_watch` when a frame has been sent that needs an answer.
         self._asked = asyncio.Event()
         self._progress = LinkProgress()
         self._closing: set[asyncio.Task[Any]] = set()
@@ -171,7 +172,7 @@ class LeaderSession:
         await asyncio.gather(*self._closing, return_exceptions=True)
 
     def _report_frames(self) -> list[bytes]:
-        """Returns the collected reports, in frames of bounded size."""
+        """Empties the collected reports into frames of bounded size, and starts timing the leader's answer."""
         reports, self._reports = self._reports, []
         if reports:
             self._expect_answer(boottime())
@@ -260,6 +261,7 @@ class LeaderSession:
                 raise result
 
     async def _read(self, url: str, socket: Socket) -> None:
+        """Passes on the leader's frames until the connection ends or one is invalid. Each resets the silence timer."""
         async for message in socket:
             if message.type is not aiohttp.WSMsgType.BINARY:
                 continue

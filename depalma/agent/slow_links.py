@@ -68,6 +68,7 @@ class LinkProgress:
         return max(0.0, now_s - self._due_s)
 
     def _count(self) -> _Counts | None:
+        """Returns the kernel's round-trip time and byte counters for the connection; None if they are unreadable."""
         if self._sock is None:
             return None
         try:

@@ -64,7 +64,10 @@ class Streams:
         self._open: dict[tuple[int, str], _OpenStream] = {}
 
     def take(self, leader_url: str, frame: ConnectStream | StreamClosed) -> None:
-        """Handles a frame of the leader."""
+        """Handles the leader's order to connect a user's stream, or its notice that the user's side has closed.
+
+        A new connection replaces the stream's former one. An order for a stream that is unknown or over is declined.
+        """
         name, url = (frame.job, frame.key), f"{leader_url}/v1/agent/streams/{frame.ticket}"
         entry = self._open.get(name)
         if isinstance(frame, StreamClosed):
@@ -160,6 +163,10 @@ class Streams:
             self.look()
 
     def _start_tunnel(self, entry: _OpenStream, started: contextlib.ExitStack) -> None:
+        """Serves each channel of a port tunnel in a task of its own, until `started` is closed.
+
+        Traffic counts as use of the attempt, for its idle limit.
+        """
         tasks: set[asyncio.Task[None]] = set()
 
         def serve(channel: Channel) -> None:
@@ -180,6 +187,7 @@ class Streams:
         entry.channels.on_data = note_use
 
     async def _serve(self, entry: _OpenStream, channel: Channel) -> None:
+        """Connects one channel of a tunnel to a port of the running attempt, and closes the channel afterwards."""
         try:
             if (attempt := self._running(entry.ref)) is not None:
                 await port_channels.serve(attempt, channel, is_guest=bool(entry.guest))

@@ -58,7 +58,7 @@ class WatchdogLink:
         self._logged_missing = True
 
     def dismiss(self) -> None:
-        """Ends it: nothing is left to guard."""
+        """Ends the watchdog in order, by a deadline of NaN, so that it kills nothing. One that lingers is killed."""
         if self._process is None:
             return
         try:

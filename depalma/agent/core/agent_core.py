@@ -240,6 +240,7 @@ class AgentCore:
         self._heartbeats.clear()
 
     def _on_disconnected(self, event: ev.Disconnected, now: float) -> None:
+        """Forgets what held only for the lost connection: heartbeats, lent slots, announced starts and idle jobs."""
         self.connected = False
         self._heartbeats.clear()
         self._lending = frozenset()
@@ -251,6 +252,10 @@ class AgentCore:
         self.jobs = {number: job for number, job in self.jobs.items() if job.has_attempts}
 
     def _on_welcome(self, frame: Welcome, now: float) -> None:
+        """Takes a leader's acceptance of this agent: renews the lease, resends uncommitted reports, and sets the slots.
+
+        The lease runs from when the `Hello` was sent. A leader of an older term is left.
+        """
         if frame.term < self.term:
             self._actions.append(ev.Reconnect(f"{frame.leader} leads term {frame.term}, but term {self.term} was seen"))
             return
@@ -315,6 +320,7 @@ class AgentCore:
                 self._actions.append(ev.RequestLeases(tuple(wanted)))
 
     def _on_leases_granted(self, frame: LeasesGranted, now: float) -> None:
+        """Notes the longer leases that the leader grants to single attempts, and tells the monitor the deadlines."""
         if not self.connected:
             return
         for ref, lease_s in frame.leases:
@@ -343,6 +349,7 @@ class AgentCore:
         self._cut_off(event.reason, must_rejoin=False)
 
     def _cut_off(self, reason: str, *, must_rejoin: bool) -> None:
+        """Ends this incarnation of the agent: forgets all its attempts and reports, and has every process killed."""
         self._clear()
         self._actions.append(ev.KillAll(reason, must_rejoin))
 
@@ -380,6 +387,10 @@ class AgentCore:
     # ------------------------------------------------------------ messages of the leader
 
     def _on_assign(self, frame: Assign, now: float) -> None:
+        """Accepts new attempts from the leader, and ignores duplicates.
+
+        Each waits until its code and files are on this host, unless it fails or is given back at once.
+        """
         if self._is_stale(frame.term):
             return
         for template in frame.jobs:
@@ -417,6 +428,7 @@ class AgentCore:
                 del self.jobs[number]
 
     def _on_kill(self, frame: Kill, now: float) -> None:
+        """Ends attempts on the leader's order; with `frame.warn`, only after a warning that lets them save."""
         if self._is_stale(frame.term):
             return
         for ref in frame.tasks:
@@ -434,6 +446,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _on_forget(self, frame: Forget, now: float) -> None:
+        """Ends attempts that the leader has given up, without a report, and keeps them from being started again."""
         if self._is_stale(frame.term):
             return
         for ref in frame.tasks:
@@ -470,13 +483,17 @@ class AgentCore:
     # ------------------------------------------------------------ code, and what attempts need before they start
 
     def _await_needs(self, attempt: LocalAttempt) -> None:
+        """Makes an attempt wait for its needs: the code, blobs and the like that must be on this host first."""
         for need in needs_of_attempt(attempt.argument, attempt.job.needs):
             self._await_need(need, attempt)
         if not attempt.missing_needs:
             self._ready(attempt)
 
     def _await_need(self, need: Need, attempt: LocalAttempt) -> None:
-        """Makes an attempt wait until a need is prepared."""
+        """Makes an attempt wait for one prerequisite, such as a blob, unless it is already there.
+
+        The first attempt that waits has the driver prepare it.
+        """
         if need not in self.needs:
             self.needs[need] = []
             self._actions.append(ev.Prepare(need))
@@ -486,6 +503,7 @@ class AgentCore:
             attempt.missing_needs += 1
 
     def _on_prepared(self, event: ev.Prepared, now: float) -> None:
+        """Notes that a prerequisite such as a blob is ready, and queues the attempts that lacked only that."""
         if isinstance(event.need, CodeNeed):
             self._code_digests[event.need.index] = event.digest
         waiting = self.needs.pop(event.need, None) or []
@@ -510,6 +528,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _on_evicted(self, event: ev.Evicted, now: float) -> None:
+        """Forgets that a prerequisite such as a blob is on this host, so that it is prepared again when needed."""
         if self.needs.get(event.need, ()) is None:
             del self.needs[event.need]
 
@@ -544,6 +563,10 @@ class AgentCore:
             self._actions += [ev.ResetCode(), ev.Reconnect(reason)]
 
     def _on_code_log(self, frame: CodeLog, now: float) -> None:
+        """Has the driver apply new entries of the code log, the cluster's ordered record of deployed code.
+
+        `frame.again` asks to retry at once the entries that have failed. A frame of a stale leader is ignored.
+        """
         if not self._is_stale(frame.term):
             self._actions.append(ev.ApplyCode(frame.entries, frame.again))
 
@@ -554,6 +577,10 @@ class AgentCore:
         self._reset_code(event.reason)
 
     def _on_code_repaired(self, event: ev.CodeRepaired, now: float) -> None:
+        """Replaces the fork servers and workers of code trees whose changed files were restored.
+
+        They may have imported the changed files.
+        """
         self._actions.append(ev.EndForkServers(event.indices))
         executors = self.executors.by_id.values()
         self._replace(worker for worker in executors if worker.key and worker.key.code_index in event.indices)
@@ -618,6 +645,7 @@ class AgentCore:
                 self._end(attempt, "returned", closed)
 
     def _on_worker_ready(self, event: ev.WorkerReady, now: float) -> None:
+        """Notes that a worker has started up, which resets the count of failed starts for workers of its key."""
         worker = self.executors.by_id.get(event.worker)
         if worker is not None and not worker.ready:
             worker.ready = True
@@ -662,7 +690,10 @@ class AgentCore:
     # ------------------------------------------------------------ warnings and signals
 
     def _evict(self, attempt: LocalAttempt, outcome: str, reason: str, lead_s: float, now: float) -> None:
-        """Ends an attempt that is to run elsewhere, `lead_s` after a warning."""
+        """Ends an attempt `lead_s` after warning it, or at once if it gets no warning time or does not run.
+
+        An earlier warning is only ever shortened. `LetSave` lets the attempt run meanwhile even if it is suspended.
+        """
         if not lead_s or not self.is_running(attempt) or attempt.is_being_ended:
             self._end(attempt, outcome, reason)
         elif attempt.notice is None or now + lead_s < attempt.notice.end_s:
@@ -670,7 +701,12 @@ class AgentCore:
             self._actions.append(ev.LetSave(attempt.ref))
 
     def _warn(self, attempt: LocalAttempt, notice: ev.Notice) -> None:
-        """Notes how an attempt will be ended, and sends its warning signal at most once."""
+        """Warns a running attempt that it will be ended, so that it can save its work.
+
+        The `notice` has the outcome to report and the time of the end. The job's warning signal, if it names one, is
+        sent at most once. A worker is marked for replacement, and a command's description for the next agent is
+        updated.
+        """
         executor, signal = self.executors.by_id[attempt.executor], warnings.signal_of(attempt)
         heard_before = attempt.notice is not None and attempt.notice.heard
         attempt.notice = msgspec.structs.replace(notice, heard=heard_before or bool(signal))
@@ -689,11 +725,16 @@ class AgentCore:
             self._let_outlive(self.executors.by_id[attempt.executor])
 
     def _on_limit_reached(self, event: ev.LimitReached, now: float) -> None:
+        """Ends a running attempt that a feature has found over a limit; with `event.warn`, after time to save."""
         attempt = self.attempts.get(event.attempt)
         if attempt is not None and self.is_running(attempt) and not attempt.is_being_ended:
             self._evict(attempt, event.outcome, event.reason, warnings.lead_time_s(attempt) if event.warn else 0.0, now)
 
     def _on_warn_user(self, event: ev.WarnUser, now: float) -> None:
+        """Sets an attempt's warning text for a topic, or withdraws it if the text is empty.
+
+        A running attempt gets a new text on its stderr, and its description for the next agent is updated.
+        """
         attempt, text = self.attempts.get(event.attempt), as_warning(event.text)
         if attempt is None or attempt.warnings.get(event.topic, "") == text:
             return
@@ -754,7 +795,10 @@ class AgentCore:
         self._finish_event(now)
 
     def _ended(self, attempt: LocalAttempt, report: Report, now: float) -> None:
-        """Takes an attempt off its executor, with the outcome that was seen."""
+        """Handles the exit of an attempt: takes it off its executor, and reports it or first uploads its results.
+
+        An outcome that the agent has forced, such as a timeout, may replace the one in `report`.
+        """
         executor = self.executors.by_id[attempt.executor]
         self.executors.ended(attempt, now)
         warnings.take_back_late_timeout(attempt, now)
@@ -833,6 +877,10 @@ class AgentCore:
         self._actions += [ev.Resume(None, OWNER), ev.Lower(False)]
 
     def _adopt(self, command: ev.OutlivingCommand, now: float) -> None:
+        """Restores a command that the previous agent left running as an attempt on its slot.
+
+        A suspension of its job holds, one for the machine's owner does not, and a stop that had begun is repeated.
+        """
         self._learn_job(command.template)
         executor = outliving_commands.restore(command, self.jobs[command.template.job], self.executors, now)
         attempt = self.attempts[command.ref] = executor.queue[0]
@@ -906,6 +954,10 @@ class AgentCore:
             self._finish_event(now)
 
     def _on_committed(self, frame: ReportsCommitted, now: float) -> None:
+        """Drops the reports that the masters have committed, with their attempts' leases.
+
+        The attempts are remembered against duplicate assignments, except returned ones, which may be assigned again.
+        """
         for ref in frame.tasks:
             self.leases.granted.pop(ref, None)
             report = self.pending.pop(ref, None)
@@ -921,6 +973,11 @@ class AgentCore:
     # ------------------------------------------------------------ the owner of the machine
 
     def _on_owner_changed(self, event: ev.OwnerChanged, now: float) -> None:
+        """Applies the steps that are due when the machine's owner comes, stays or leaves.
+
+        On his arrival, unstarted attempts go back to the leader, and kept workers end once they are idle. Running
+        attempts are then lowered in priority, suspended or moved, as the event says.
+        """
         before, self.owner = self.owner, event
         if event.reason and not before.reason:
             for attempt in list(self.attempts.values()):
@@ -934,6 +991,7 @@ class AgentCore:
         self._finish_event(now)
 
     def _end_for_owner(self, now: float) -> None:
+        """Evicts the attempts that have to make way for the machine's owner, so that they run elsewhere."""
         for attempt, lead_s in owner_steps.evictions(self.owner, self.attempts.values()):
             self._evict(attempt, "moved", self._closed, lead_s, now)
 

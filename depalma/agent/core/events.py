@@ -322,7 +322,10 @@ class LocalJob:
                 job.spec = replace(job.spec, timeout_s=template.spec.timeout_s)
 
     def as_alternative(self, number: int) -> LocalJob:
-        """Returns the job with the resources of one of its alternatives, cached; 0 is the job's own request."""
+        """Returns the job with the resources of one of the alternative requests that it lists; 0 is its main request.
+
+        The result is cached, and has a key of its own, so that workers tell it from the other alternatives.
+        """
         if not number and not self.template.earlier_requests:
             return self
         job = self.alternatives.get(number)

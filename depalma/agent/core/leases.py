@@ -77,7 +77,11 @@ class AgentLeases:
         return wanted
 
     def wanted_for_results(self, attempts: Iterable[LocalAttempt]) -> list[tuple[AttemptRef, float]]:
-        """Returns the hand-over leases needed by ended commands whose upload waits for room and the next agent."""
+        """Returns the leases to request for ended commands whose upload waits for room, and notes them as requested.
+
+        When the agent is restarted, the next agent finishes such an upload. A lease of `HAND_OVER_LEASE_S` keeps the
+        attempt on this host until then.
+        """
         wanted = []
         for attempt in attempts:
             if attempt.awaits_room and attempt.outliving is not None and attempt.asked_lease_s < HAND_OVER_LEASE_S:

@@ -106,6 +106,7 @@ class SlotExecutors:
         self.free_slots = [slot for slot in range(slots) if slot not in busy][:room][::-1]
 
     def _release_slot(self, executor: SlotExecutor) -> None:
+        """Frees an executor's slot. While more slots are taken than the host has, the free list is rebuilt instead."""
         slot, executor.slot = executor.slot, -1
         self.load -= executor.weight
         if self._shrinking:
@@ -125,7 +126,7 @@ class SlotExecutors:
         self._shrinking = True
 
     def adopt(self, attempt: LocalAttempt, slot: int) -> SlotExecutor:
-        """Returns a new executor for a command that runs on a slot already."""
+        """Registers a command that the previous agent left running on a slot, and returns its new executor."""
         executor = self._new_executor(None)
         executor.slot, executor.weight = slot, attempt.job.weight
         self.load += executor.weight
@@ -209,7 +210,10 @@ class SlotExecutors:
     def _kept_worker_for(
         self, name: AttemptRef, call: LocalAttempt, now: float, actions: list[Action]
     ) -> SlotExecutor | None:
-        """Returns the process of a kept worker, with a slot, if it can take the call now."""
+        """Returns the process of a kept worker, with a slot, if it can take the call now; otherwise None.
+
+        A missing process is started. One that is outdated or has another key is stopped once it is idle.
+        """
         worker, key = self.kept.get(name), call.worker_key
         assert key is not None
         if worker is not None and (worker.key != key or worker.outdated or worker.stopping):
@@ -337,6 +341,7 @@ class SlotExecutors:
             self._calls[name] = deque(call for call in calls if id(call) not in gone)
 
     def _became_idle(self, executor: SlotExecutor) -> None:
+        """Frees the slot of an executor whose queue is empty. A worker joins the idle pool, unless it is a kept one."""
         if executor.stopping:
             return  # its slot is free when its process is gone
         self._release_slot(executor)

@@ -52,7 +52,10 @@ def _may_stop_early(attempt: LocalAttempt) -> bool:
 
 
 def take_back_late_timeout(attempt: LocalAttempt, now: float) -> None:
-    """Withdraws a timeout or its warning that came after the command's exit, while its files left its image."""
+    """Withdraws a timeout, or the warning of one, if the command had already exited by then.
+
+    The monitor reports an exit late when it first has to move the command's files out of its container image.
+    """
     if now - attempt.exited_ago_s >= attempt.undisturbed_until_s:
         return
     if attempt.forced_outcome == "timed_out":

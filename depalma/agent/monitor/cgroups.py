@@ -269,14 +269,15 @@ class ControlGroups:
             self._unremoved.append(group)
 
     def _remove_old(self) -> None:
+        """Retries the removal of groups that dying processes still occupied when their task ended."""
         self._unremoved = [group for group in self._unremoved if not group.remove()]
 
     # ------------------------------------------------------------ everything
 
     def lower(self, lowered: bool) -> None:
-        """Gives everything in the groups a tenth of the usual CPU weight, where there is one.
+        """Gives all tasks a tenth of the usual CPU weight, or restores it. Without cgroup v2 this does nothing.
 
-        Not less, because the monitor is in there too, and has deadlines to keep.
+        The weight is no lower because the monitor is in the same group, and has deadlines to keep.
         """
         if self._v2:
             _write(f"{self._v2}/cpu.weight", "10" if lowered else "100")

@@ -93,6 +93,7 @@ class Mounts:
             self._read()
 
     def _read(self) -> None:
+        """Reads the table of mounts, notes the mount points that may hang, and clears the cached results."""
         self._known.clear()
         data, at = b"", 0
         while part := os.pread(self._fd, 1 << 20, at):

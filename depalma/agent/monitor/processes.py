@@ -122,6 +122,7 @@ class Monitor:
         self._exits: list[ProcessExit] = []  #: to be told
         self._exits_since_s = 0.0
         self._tell_now = True  #: the agent waits for what there is to tell
+        #: The deadlines have changed, and `tick` has yet to pass the latest of them on to the sandboxes.
         self._lifelines_due = False
         self._next_sweep_s = self._next_look_s = self._next_leaves_s = 0.0
 
@@ -242,6 +243,7 @@ class Monitor:
             self.suspender.look(self.by_key.values(), self.unattributed, now)
 
     def _watches_with_pauses(self) -> list[SaveWatch]:
+        """Returns the watches of the commands whose shell scripts are being paused while their programs save."""
         return [task.save_watch for task in self.by_key.values() if task.save_watch and task.save_watch.pauses]
 
     def _give_leaves(self) -> None:
@@ -403,6 +405,11 @@ class Monitor:
             process.kill()
 
     def _act_on(self, process: SpawnedProcess, message: msg.ToProcess) -> None:
+        """Carries out a message about one process: a kill, a signal, or a line for its stderr.
+
+        `LetSave` exempts a task from suspension so that it can save before its eviction. `LetOutlive` lets a command go
+        on if the agent ends.
+        """
         match message:
             case msg.Kill(key, grace_s):
                 self._kill(key, grace_s)
@@ -424,6 +431,7 @@ class Monitor:
                 self.outliving[key] = notes
 
     def _set(self, setting: msg.Setting) -> None:
+        """Stores a setting from the agent. `UseWatchdog` and `Link` each come with a file descriptor."""
         match setting:
             case Deadlines():
                 # Only `tick` checks whether the deadlines have passed, since newer ones may be in the next message.
@@ -452,6 +460,7 @@ class Monitor:
                     os.close(fd)
 
     def _answer(self, question: msg.Question) -> None:
+        """Carries out a request of the agent that has a reply, and queues the reply."""
         match question:
             case msg.Recall(executor, slot):
                 # The agent assumes that all commands which are not recalled have ended, except the last.
@@ -660,6 +669,7 @@ class Monitor:
         return LimitExceeded("bad_outputs", f"its output could not be written: {why}")
 
     def _free_resources(self, process: SpawnedProcess) -> None:
+        """Closes the pidfds and removes the control groups of a process that has ended or failed to start."""
         if process.save_watch is not None:
             process.save_watch.close()
         if process.leaf is not None:
@@ -758,6 +768,7 @@ class Monitor:
         self._kill_at_once(self._ending_with_agent())
 
     def _ending_with_agent(self) -> list[SpawnedProcess]:
+        """Returns the processes that die with the agent: all but outliving commands, linked sandboxes and helpers."""
         spared = self.outliving.keys() | self.sandbox_links.keys()
         return [process for process in self.by_key.values() if process.key not in spared and process.slot != HELPER]
 

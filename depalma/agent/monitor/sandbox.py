@@ -101,6 +101,7 @@ def _answering(path: str) -> str:
 
 
 def _unshare() -> None:
+    """Enters a new user namespace with the same ids, and has the next child begin a new process namespace."""
     uid, gid = os.getuid(), os.getgid()
     namespaces.call("unshare", namespaces.NEW_USERS | namespaces.NEW_PROCESSES)
     namespaces.map_ids("self", (uid, uid), (gid, gid))
@@ -170,10 +171,12 @@ def _can_rename(path: str) -> bool:
 
 
 def _has_scratch_links(method: str, view: dict[str, str]) -> bool:
+    """Returns whether the sandbox has a /dev/shm of its own, for the links that give checkpoints a stable path."""
     return method == NAMESPACES and view.get(_MEMORY) == FRESH and scratch_links.TOP not in view
 
 
 def _confine(method: str, view: dict[str, str]) -> None:
+    """Restricts the calling process to the sandbox's `view` of the file system, by namespaces or by Landlock."""
     if method == NAMESPACES:
         namespaces.enter_view(view)
         namespaces.let_root_nest_namespaces()  # A task enters its image that way.

@@ -49,7 +49,7 @@ class SaveWatch:
                     self._pidfds[process.pid] = process_tree.open_pidfd(process.pid)
 
     def has_role(self, process: TaskProcess) -> bool:
-        """Returns whether an earlier signal has given a process a part in the save."""
+        """Returns whether an earlier signal found a process involved in saving, as the saver or its script is."""
         return process.pid in self._processes and self._processes[process.pid].role is not Role.OTHER
 
     def tick(self, now: float) -> None:

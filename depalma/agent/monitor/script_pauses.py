@@ -50,7 +50,10 @@ class ScriptPauses:
         return list(self._before_sigterm)
 
     def keep_exit_codes(self, savers: list[TaskProcess]) -> None:
-        """Pauses the script of each saver whenever that script has nothing to do, if the kernel makes it necessary."""
+        """Pauses the shell script above each saving program whenever that script is idle.
+
+        Before Linux 6.15, a program's exit code is lost once its script has reaped it. A stopped script reaps nothing.
+        """
         for saver in savers:
             script = next((above for above in saver.ancestors() if above.role is Role.SCRIPT), None)
             if script and script not in self._before_sigterm and _can_pause(script) and not process_tree.tells_exits():

@@ -153,7 +153,7 @@ class SpawnedProcess:
         self.save_watch: SaveWatch | None = None  #: of a command that has been sent a signal
 
     def extend_lifeline(self, until_s: float) -> None:
-        """Tells a sandbox until when it may live."""
+        """Writes a new deadline into the pipe that keeps a sandbox alive. If that fails, the sandbox is made to end."""
         if self.lifeline >= 0 and self.slot == SANDBOX:
             try:
                 os.write(self.lifeline, DEADLINE.pack(until_s))
@@ -161,7 +161,7 @@ class SpawnedProcess:
                 self.cut_lifeline()
 
     def cut_lifeline(self) -> None:
-        """Has a sandbox killed, or a relay finish."""
+        """Closes the pipe or socket whose end tells a sandbox to kill itself, or an output relay to finish."""
         if self.lifeline >= 0:
             os.close(self.lifeline)
             self.lifeline = -1
@@ -308,7 +308,10 @@ class SlotDirectories:
         return "", warning
 
     def finish(self, process: SpawnedProcess) -> str:
-        """Moves a task's output and files out of its slot, for the next task. Returns an error message, or nothing."""
+        """Clears an ended command's slot for the next one: moves its spooled output and its scratch files away.
+
+        Returns an error message if that failed, and otherwise an empty string. A process without a slot is ignored.
+        """
         try:
             if process.slot >= 0:
                 self._finish(process)
@@ -317,6 +320,10 @@ class SlotDirectories:
         return ""
 
     def _finish(self, process: SpawnedProcess) -> None:
+        """Saves a slot's spooled output, and renews its scratch and package directories even if that fails.
+
+        It notes on the process whether there were output and files. Errors: OSError.
+        """
         slot = process.slot
         pair = self._open.get(slot)
         try:
@@ -442,6 +449,7 @@ class Spawner:
             self._begin(process, program, opened, pipes=False)
 
     def _environment(self, request: SpawnRequest | ExecRequest) -> dict[bytes, bytes]:
+        """Returns the variables of a new process, with the marker by which the monitor recognizes its orphans."""
         known = self.environments.get(request.environment, {})
         whole = {**self.defaults, **known, **request.variables, MARKER.encode(): marker(request.key).encode()}
         whole.update(attempt_packages.variables(whole))
@@ -528,6 +536,7 @@ class Spawner:
         return shim(watch.limits, watch.group, argv)
 
     def _watch_limits(self, process: SpawnedProcess, limits: TaskLimits, files: list[int]) -> LimitWatch:
+        """Makes the control groups and the watch for a task's limits. Only new output in `files` counts."""
         outputs = [(f"/proc/self/fd/{fd}", os.fstat(fd).st_size) for fd in files]
         named = [(os.readlink(path), size_bytes) for path, size_bytes in outputs]
         scratch = self.slots.scratch_of(process.slot) if process.slot >= 0 else ""

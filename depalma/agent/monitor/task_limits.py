@@ -158,6 +158,7 @@ class LimitWatch:
         return None
 
     def _written(self) -> int:
+        """Returns by how many bytes the task's output files have grown since its start."""
         total = 0
         for path, before in self._outputs:
             try:

@@ -24,7 +24,10 @@ class UnkillableProcesses:
         self._since_s: dict[int, float] = {}  #: since when each key should be dead
 
     def look(self, living: Mapping[int, SpawnedProcess], now: float) -> list[SpawnedProcess]:
-        """Returns the tasks that count as ended although processes of them are still there."""
+        """Marks as ended the killed tasks whose remaining processes hang in the kernel, and returns those tasks.
+
+        A task is examined only after it has had `PATIENCE_S` to die.
+        """
         dying = {
             key: self._since_s.get(key, now)
             for key, process in living.items()

@@ -110,6 +110,7 @@ class Watchdog:
             self._until_s, self._lease_until_s = _boottime(), 0.0
 
     def _kill_if_expired(self) -> None:
+        """Kills all tasks if the last lease is over, or if the monitor has failed to confirm an earlier deadline."""
         self._kill_monitor_if_late()
         if self._is_expired():
             self._kill_strays(self._is_expired)

@@ -72,6 +72,7 @@ class Homes:
         self._budget.evict()
 
     def _evictable(self) -> Iterator[Derived]:
+        """Yields each cache in the users' homes as a candidate for eviction from the host's disk budget."""
         for user, home in self._homes.items():
             for name, cache in home.caches.items():
                 yield Derived("", cache.size_bytes, cache.used_at, partial(self._evict, user, name))

@@ -277,6 +277,7 @@ class MonitorRouter(MonitorLink):
             self._kill(sandbox)
 
     def _kill(self, sandbox: _Sandbox) -> None:
+        """Closes the channel to a sandbox, and has the agent's own monitor kill the sandbox."""
         sandbox.connection.close()
         super().send(msg.Kill(sandbox.key, 0.0))
         super().flush()
@@ -307,6 +308,7 @@ class MonitorRouter(MonitorLink):
         self._receive(sandbox, owed)
 
     def _forget_all(self) -> None:
+        """Drops all sandboxes and held commands. Questions that waited only for sandboxes are answered without them."""
         for sandbox in self._by_key.values():
             sandbox.connection.close()
             sandbox.keys.clear()

@@ -51,13 +51,23 @@ class TaskDirectory:
         return f"{self.path}/blobs/cache/{digest}"
 
     def hand_over(self, attempt: LocalAttempt) -> None:
-        """Makes the input files, code and data of an attempt available to its tasks. Errors: OSError."""
+        """Makes the input files, code and data of an attempt available to its tasks. Errors: OSError.
+
+        This does nothing here, since tasks outside of sandboxes read the agent's own files. `UserDirectory` overrides
+        it.
+        """
 
     def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool, left_files: bool = False) -> None:
-        """Moves the result, output and output files of an ended attempt to their places in the agent's directory."""
+        """Moves the result, output and output files of an ended attempt to their places in the agent's directory.
+
+        This does nothing here, since tasks outside of sandboxes write there directly. `UserDirectory` overrides it.
+        """
 
     def collect_slot(self, slot: str) -> None:
-        """Moves the spools and the scratch directory of a dead worker to their places in the agent's directory."""
+        """Moves the spools and the scratch directory of a dead worker to their places in the agent's directory.
+
+        This does nothing here, since workers outside of sandboxes write there directly. `UserDirectory` overrides it.
+        """
 
 
 class UserDirectory(TaskDirectory):
@@ -85,6 +95,7 @@ class UserDirectory(TaskDirectory):
         self.spool, self.scratch = Path(self._parts["spool"]), self._parts["scratch"]
 
     def blob(self, digest: str) -> str:
+        """Hard-links a cached blob into the user's directory, since her sandbox hides the cache. Returns its path."""
         if digest not in self._blobs:
             with contextlib.suppress(FileExistsError):
                 os.link(f"{self._root}/blobs/cache/{digest}", f"{self.given}/blobs/{digest}")
@@ -92,6 +103,10 @@ class UserDirectory(TaskDirectory):
         return super().blob(digest)
 
     def hand_over(self, attempt: LocalAttempt) -> None:
+        """Moves or links an attempt's inputs, code and data into the user's directory. Errors: OSError.
+
+        The job is also noted in `jobs/`, so that its output can be saved if the sandbox is killed.
+        """
         if attempt.job.id not in self._jobs:
             os.close(os.open(f"{self._own}/jobs/{attempt.job.id}", os.O_CREAT, 0o600))
             self._jobs.add(attempt.job.id)
@@ -103,6 +118,7 @@ class UserDirectory(TaskDirectory):
                 os.rename(f"{self._root}/staged/{name}", f"{self._parts['staged']}/{name}")
 
     def collect(self, ref: AttemptRef, result_digest: str, *, wrote: bool, left_files: bool = False) -> None:
+        """Moves an ended attempt's result, scratch files and output from the user's directory to the agent's."""
         if result_digest:
             self._take("blobs/out", result_digest, stat.S_ISREG)
         if left_files:
@@ -116,6 +132,7 @@ class UserDirectory(TaskDirectory):
                     self._move_out(f"{directory}/{name}", f"{self._root}/output/{job}/{name}", stat.S_ISREG)
 
     def collect_slot(self, slot: str) -> None:
+        """Moves a dead worker's spool files and scratch directory from the user's directory to the agent's."""
         self._take("spool", f"{slot}.out", stat.S_ISREG)
         self._take("spool", f"{slot}.err", stat.S_ISREG)
         self._take("spool", f"{slot}.order", stat.S_ISREG)

@@ -235,6 +235,7 @@ class Baseline:
 
 
 def _broken_by(error: BaseException) -> str:
+    """Returns the reason to give for replacing a worker whose clean-up or inspection has raised an error."""
     return f"what the worker relies on ({type(error).__name__})"
 
 
@@ -252,6 +253,7 @@ def _count_pipes() -> int:
 
 
 def _free_descriptor() -> int:
+    """Returns the lowest file descriptor that is not in use."""
     fd = os.dup(0)
     os.close(fd)
     return fd

@@ -113,6 +113,7 @@ class _ObservedEnviron(type(environ)):  # type: ignore[misc]
     listed: dict[str, str]
 
     def __iter__(self) -> Iterator[str]:
+        """Yields the names and remembers each object, so that `__getitem__` can tell a full copy from a real lookup."""
         for name in super().__iter__():
             self.listed[name] = name
             yield name

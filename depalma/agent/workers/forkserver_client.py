@@ -115,6 +115,7 @@ class ForkServerClients:
             self._spawn_unforked(handle)
 
     def _spawn_unforked(self, handle: WorkerHandle) -> None:
+        """Starts a worker as a new interpreter, and repeats any order to suspend or kill it that came before."""
         self._spawn(handle)
         self._repeat(handle)
 
@@ -148,6 +149,7 @@ class ForkServerClients:
             self._link.flush()
 
     def _open(self, first_worker: WorkerHandle) -> None:
+        """Starts a fork server for workers like this one. At the limit, the least recently used one is ended."""
         if len(self._by_key) >= _KEEP:
             self._retire(next(iter(self._by_key)))
         server = ForkServerClient(first_worker)
@@ -157,6 +159,7 @@ class ForkServerClients:
         asyncio.get_running_loop().add_reader(server.near, self._readable, server)
 
     def _retire(self, key: WorkerKey) -> None:
+        """Kills a fork server without counting that as a failure, and forgets the modules learnt from its code tree."""
         server = self._by_key.pop(key)
         server.retired = True
         self._imports_of(key).own.pop(key.code_index, None)
@@ -200,6 +203,7 @@ class ForkServerClients:
             server.importing.append(names)
 
     def _readable(self, server: ForkServerClient) -> None:
+        """Handles all pending messages of a fork server, and registers the workers it has forked with the monitor."""
         while True:
             try:
                 data = server.near.recv(_MESSAGE_BYTES)

@@ -76,6 +76,7 @@ class _WrappedLoader:
         return getattr(object.__getattribute__(self, "_loader"), name)
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
+        """Creates the module with the real loader in its spec, and then puts this wrapper back for `exec_module`."""
         wrapper, spec.loader = spec.loader, self._loader
         try:
             if isinstance(self._loader, SourceFileLoader):
@@ -87,6 +88,7 @@ class _WrappedLoader:
             spec.loader = wrapper
 
     def exec_module(self, module: ModuleType) -> None:
+        """Runs the module's code with the real loader, inside the hook that tells the worker of the import."""
         spec = getattr(module, "__spec__", None)
         if spec is not None and spec.loader is self:
             spec.loader = self._loader

@@ -50,7 +50,10 @@ class IsolatedTasks:
         process_tree.become_subreaper()  # what a task leaves behind becomes a child of this process, which kills it
 
     def preload(self, unforkable: Collection[str]) -> str:
-        """Imports what the last task had to import; see `Preloader.load`."""
+        """Imports the modules that the last task needed, so that later forks have them.
+
+        Returns the name of a package that has made this process unsafe to fork, or else an empty string.
+        """
         found, self.learnt = self.learnt, []
         return self._preloader.load([name for name, _ in found], unforkable)
 
@@ -112,6 +115,10 @@ class IsolatedTasks:
         return self._outcome(status, data, over)
 
     def _outcome(self, status: int, data: bytearray, over: LimitExceeded | None) -> Outcome:
+        """Returns the outcome that a task's process has sent, or else a failure that says how it died.
+
+        The modules that the task has imported are noted. `over` is the limit that the task has exceeded, if any.
+        """
         code = os.waitstatus_to_exitcode(status)
         record = _decoded(data)
         if record is not None and code == 0:

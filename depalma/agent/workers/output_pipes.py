@@ -62,6 +62,7 @@ def _open_spool(spool: str) -> int:
 
 
 def _note_loss(loss_pipe: int, error: OSError) -> None:
+    """Writes the errno of a failed write to the loss pipe, so that the worker fails the task at its end."""
     with suppress(BlockingIOError):  # The pipe is full of earlier notes.
         os.write(loss_pipe, bytes([error.errno or errno.EIO]))
 
@@ -172,6 +173,7 @@ class WorkerOutput:
         return list(filter(self._has_spool, self._pipes))
 
     def _move(self, spool: str, target: str) -> bool:
+        """Renames a spool file to `target`, shortened to the limit. An empty one is removed, and False is returned."""
         size_bytes = os.stat(spool).st_size
         if not size_bytes:
             os.unlink(spool)
@@ -208,6 +210,7 @@ class _PipeFile(io.FileIO):
 
 
 def _text_stream(original: Any) -> io.TextIOWrapper:
+    """Returns a replacement for stdout or stderr that escapes what it cannot encode, and flushes at least each line."""
     raw = _PipeFile(original.fileno(), "w", closefd=False)
     raw.name = original.name
     is_unbuffered = original.write_through

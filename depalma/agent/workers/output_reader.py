@@ -46,6 +46,7 @@ class OutputReader:
             os.write(self._pipe, line)
 
     def _readable(self) -> None:
+        """Copies the worker's output. After a small piece it stops polling for a moment, to batch further writes."""
         if self.other is not None:
             self.other.catch_up()
         if self._copy_unless_locked() < _SMALL_BYTES:

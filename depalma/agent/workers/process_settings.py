@@ -53,6 +53,7 @@ class ProcessSettings:
         self._readers += [setting.read for setting in settings]
 
     def _add_libraries(self) -> None:
+        """Begins to track the settings of the known libraries that have been imported since the last call."""
         for name in [name for name in self._not_imported if name in sys.modules]:
             with suppress(AttributeError):  # another version, or somebody's own module of that name
                 self._add([Setting(f"the settings of {name}", *self._not_imported.pop(name)(sys.modules[name]))])
@@ -197,11 +198,14 @@ def _logging(logging: Any) -> tuple[Any, ...]:
 
 
 def _decimal(decimal: Any) -> tuple[Any, ...]:
+    """Returns the function that reads the `decimal` context. It is not restored, so a change ends the worker."""
     numbers = attrgetter("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
     return (lambda: (numbers(context := decimal.getcontext()), context.traps.copy()),)
 
 
 def _numpy(numpy: Any) -> tuple[Any, ...]:
+    """Returns the functions that read and restore NumPy's error handling and print options."""
+
     def write(clean: tuple[dict[str, Any], dict[str, Any]]) -> None:
         numpy.seterr(**clean[0])
         numpy.set_printoptions(**clean[1])

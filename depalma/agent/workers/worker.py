@@ -130,10 +130,12 @@ class Worker:
         self.jobs: dict[int, WorkerJob] = {}
         self.pid = os.getpid()
         self._code_dir = sys.path[0]
+        #: The job whose environment and code are set up in this process.
         self._entered: WorkerJob | None = None
         self._project: ProjectCopy | None = None
         self._prepared: PreparedFiles | None = None  #: in the scratch directory, if there are any
         self._prepared_in_project: PreparedFiles | None = None
+        #: An initializer or `setup` has begun and not succeeded, so this worker must not be reused.
         self._is_half_prepared = False
         self._libraries = libraries
         self._baseline: Baseline | None = None
@@ -209,7 +211,7 @@ class Worker:
         return self._run_here(task, started_at)
 
     def _end_job(self, last: WorkerJob) -> str | None:
-        """Returns what the last job has changed so that this worker cannot run another one."""
+        """Runs the checks that are due between two jobs. Returns why this worker cannot run another job, or None."""
         if self._dropped is not None and self._dropped.are_too_many() and not last.environment.get(KEEP_STATE):
             return "many files in its image"
         return self._baseline.end_job() if self._baseline is not None else None
@@ -282,6 +284,7 @@ class Worker:
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
     def _warn_of_lost_files(self, ref: tuple[int, int, int], warning: str) -> None:
+        """Warns that files of a call are not kept: in the attempt's warnings, through the agent, and on its stderr."""
         self._say("dropped", ref, warning)
         with suppress(OSError):  # The function has closed its standard error.
             os.write(2, os.fsencode(f"depalma: {warning}\n"))
@@ -366,6 +369,7 @@ class Worker:
                 reporting.end_task()
 
     def _call(self, task: WorkerTask) -> Any:
+        """Sets up a task's environment, loads its argument and function, and calls it. A coroutine is awaited."""
         job, argument = self.jobs[task.job_key], task.argument
         self._enter_task(task, job)
         source_results.begin_task(task.source_results)

@@ -210,6 +210,7 @@ class WorkerHandle:
         wrote: bool,
         left_files: bool,
     ) -> Report:
+        """Turns a worker's answer into a report. Errors: ValueError if the name of its result file is no digest."""
         if outcome.digest and len(bytes.fromhex(outcome.digest)) != 32:  # It becomes the name of a file.
             raise ValueError("that is no SHA-256")
         result = None
