@@ -13,8 +13,10 @@ KEPT = 16
 
 
 def unpacked(blob: str, parent: str) -> str:
-    """Returns the directory with the files of a bundle; it stays while this process lives. Errors: OSError,
-    ValueError."""
+    """Returns the directory with the files of a bundle of user code, and unpacks the file `blob` if necessary.
+
+    The directory is locked against eviction while this process lives. Errors: OSError, ValueError.
+    """
     directory = f"{parent}/{os.path.basename(blob)}"
     while _hold(directory) is None:
         _unpack(blob, directory)

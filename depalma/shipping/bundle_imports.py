@@ -88,6 +88,11 @@ class _Finder:
         self._homes = homes
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: object = None) -> ModuleSpec | None:
+        """Finds a module of the shipped user code for Python's import system; None leaves it to the other finders.
+
+        If the host has the same sources, the module gets the host's path, so that it finds the files around it. It
+        still runs the source that was sent, since the host's may be edited meanwhile.
+        """
         home = self._homes.get(name.partition(".")[0])
         if home is None:
             return None
@@ -120,4 +125,5 @@ class _SentSource(SourceFileLoader):
         self._sent = SourceFileLoader(name, sent)
 
     def get_code(self, fullname: str) -> CodeType | None:
+        """Returns the code of the source that was sent, although the module's path is that of the host's file."""
         return self._sent.get_code(fullname)

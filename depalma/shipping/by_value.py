@@ -84,8 +84,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return NotImplemented
 
     def _amend(self, value: Any, reduced: Reduction) -> Reduction:
-        """Returns cloudpickle's reduction of a function or class that goes by value, with the steps of `rebuilding.py`
-        added.
+        """Amends cloudpickle's reduction of a function or class that goes by value with `rebuilding.py`'s steps.
+
+        Those steps make the copy behave like the original when it is unpickled.
         """
         if type(value) is FunctionType:
             return self._reduce_function(value, reduced)

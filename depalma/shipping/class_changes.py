@@ -75,9 +75,11 @@ class _Fingerprinter(pickle.Pickler):
     """Writes all that can be seen of an object's state. The result is only compared, and cannot be unpickled."""
 
     def persistent_id(self, value: object) -> int | None:
+        """Makes the pickler write functions, modules and classes as their identity, without looking into them."""
         return id(value) if isinstance(value, FunctionType | ModuleType | type) else None
 
     def reducer_override(self, value: Any) -> Any:
+        """Makes the pickler write all of an object's state, even what the object's own pickle would leave out."""
         # The contents take the place of the state, which is the only part of a reduction that may refer to `value`.
         return list, (), [_contents(value), _items(value), object.__getstate__(value)]
 

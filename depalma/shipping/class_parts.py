@@ -79,6 +79,7 @@ def _attributes(cls: type) -> dict[str, Any]:
 
 
 def _is_made_anew(cls: type, name: str, value: object) -> bool:
+    """Returns whether a class attribute need not be sent, because creating the copy of the class makes it again."""
     is_slot = type(value) is types.MemberDescriptorType and value.__objclass__ is cls
     is_field_of_ctypes = type(value).__name__ == "CField"
     return name in _NOT_SENT or is_slot or is_field_of_ctypes

@@ -89,6 +89,7 @@ def _warn_if_seen_late(by_call: Collection[str], by_initializers_code: Collectio
 
 
 def _is_copy(one: object, other: object) -> bool:
+    """Returns whether two values are functions with equal code, such as copies of one function from two pickles."""
     return isinstance(one, FunctionType) and isinstance(other, FunctionType) and one.__code__ == other.__code__
 
 

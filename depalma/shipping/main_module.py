@@ -33,6 +33,7 @@ class _ScriptModule(ModuleType):
 
     @property
     def __spec__(self) -> ModuleSpec:  # type: ignore[override]
+        """A spec whose name brings the task's script along when `multiprocessing` pickles it for a child process."""
         return ModuleSpec(_NameForChildren("__main__"), None)
 
     def __getattr__(self, name: str) -> Any:
@@ -62,6 +63,7 @@ class _NameForChildren(str):
     """
 
     def __reduce__(self) -> tuple[Any, ...]:
+        """Unpickles as the plain name `__main__`, after loading the task's script into the child process."""
         current = script.current()
         if current is None or not current.pickles:
             return str, ("__main__",)

@@ -58,6 +58,7 @@ class Nested:
     is_placeholder = False
 
     def _opener(self) -> Callable[[bytes], Any]:
+        """Returns the function that the worker calls on `data` to get the value back."""
         return pickle.loads
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -68,6 +69,7 @@ class FutureArgument:
     """The base of futures that may stand anywhere in a call. The task gets the future's value in its place."""
 
     def _as_argument(self) -> Nested:
+        """Returns what is pickled in place of this future, from which the worker gets the future's value."""
         raise NotImplementedError
 
     def __copy__(self) -> Self:
@@ -284,9 +286,15 @@ class _Dump:
         return blob is None
 
     def _blob_of(self, view: memoryview) -> Blob:
+        """Returns the attachment for a large buffer: a copy for `Client.put`, else one that recent calls may share."""
         return Blob(bytes(view)) if self._stored else recent.blob_of(view)
 
     def _pieces_of(self, data: bytes) -> list[Piece]:
+        """Splits a part of the pickle into bytes that stay inline, and ranges of attachments.
+
+        A value of `Client.put` becomes an attachment whole unless it is tiny. For a call, what recent calls had too is
+        referred to, so that it is uploaded once.
+        """
         if self._stored and len(data) > _STORED_BYTES:
             return [BlobRange(Blob(data), 0, len(data))]
         return recent.pieces_of(data, STEADY_BYTES if self._buffers and steady_arrays.get() else REPEATED_BYTES)
@@ -352,6 +360,7 @@ class _PlainPickler(pickle.Pickler):
     found: _Dump
 
     def reducer_override(self, value: Any) -> Any:
+        """Notes each value's module. Errors: PicklingError if it needs the script, so that cloudpickle takes over."""
         if isinstance(value, (Nested, FutureArgument)):
             if isinstance(value, FutureArgument) or value._step == "stored_value":
                 raise pickle.PicklingError("the value may have definitions, which need the function to be loaded first")

@@ -169,6 +169,7 @@ def _fill_named(default: Default, target: object, state: object) -> None:
 
 
 def _set_attributes(default: Default, target: object, attributes: dict[str, Any]) -> None:
+    """Sets the attributes of an object that is being unpickled, bypassing its class's own `__setattr__`."""
     for name, value in attributes.items():
         object.__setattr__(target, name, value)
 

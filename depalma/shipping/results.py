@@ -100,7 +100,7 @@ def _aligned(parts: _Parts) -> tuple[list[Data], list[_BufferPlace]]:
 
 
 def _header_of(before: Data, size_bytes: int) -> bytes:
-    """Returns the opcode and length with which the write before a buffer ends; nothing if it ends otherwise."""
+    """Returns the opcode and length with which the write before a buffer ends; empty bytes if it ends otherwise."""
     for opcode, width in _LENGTH_BYTES.items():
         header = opcode + size_bytes.to_bytes(8, "little")[:width]
         if before[-len(header) :] == header:
@@ -203,5 +203,6 @@ def _with_details(data: bytes, details: dict[str, Any]) -> bytes:
 
 
 def _trailer(details: dict[str, Any]) -> bytes:
+    """Returns the bytes that follow a result's pickle: the details with this Python's version, and their length."""
     packed = pickle.dumps({"python": PYTHON, **details}, 5)
     return b"".join((packed, len(packed).to_bytes(8, "little"), MAGIC))

@@ -116,6 +116,7 @@ def name_of(definition: Any) -> str:
 
 
 def _is_importable(definition: Any) -> bool:
+    """Returns whether another process finds this very object by its module and name, so pickle can refer to it."""
     module = getattr(definition, "__module__", "__main__")
     try:
         return module != "__main__" and operator.attrgetter(name_of(definition))(sys.modules[module]) is definition

@@ -101,6 +101,7 @@ def user_code(modules: frozenset[str]) -> UserCode:
 
 
 def _after_fork() -> None:
+    """Gives a forked child a new lock, since another thread of its parent may have held the inherited one."""
     global _lock
     _lock = threading.RLock()
 

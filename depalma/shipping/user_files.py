@@ -68,8 +68,8 @@ class OwnFiles:
         self.left_out: dict[str, str] = {}  #: the reason, by path in the bundle
         self.importable: frozenset[str] = frozenset()  #: top-level names in own directories, if the code computes names
         self._units: dict[str, object] = {}  #: modules and whole packages, with their `__file__` if they are imported
-        self._young: set[str] = set()
-        self._watched: dict[str, Stamp | None] = {}
+        self._young: set[str] = set()  #: paths modified so recently that their stamps might miss another edit
+        self._watched: dict[str, Stamp | None] = {}  #: the paths whose change makes these files outdated
         self._metadata: dict[str, bytes] = {}
         self._located: dict[str, tuple[str, list[str]]] = {}
         self._search_path = _search_path()
@@ -144,6 +144,7 @@ class OwnFiles:
         return self._located[name]
 
     def _own_directories(self) -> list[str]:
+        """Returns the directories of the import path that may hold user code, and not installed packages."""
         return [
             directory for directory in self._search_path if directory and not installed.is_installed(f"{directory}/_")
         ]

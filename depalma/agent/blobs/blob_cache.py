@@ -76,6 +76,7 @@ class BlobCache:
         self.directory = root / "blobs" / "cache"
         self.notes = NoteFiles(self.directory)
         self.chunked = ChunkedFiles(self.directory, synced=False, on_change=self.note_file)
+        #: Each function lists directories, such as unpacked data sets, that share the budget.
         self.derived: list[Callable[[], Iterable[Derived]]] = []
         self.needed_checkpoints: Callable[[], set[str]] = self.notes.newest
         self.spared: set[str] = set()  #: what only a full disk evicts, since a restored cluster may lack it
@@ -84,14 +85,14 @@ class BlobCache:
         self.chunked.maybe_unwritten = self.chunked.sizes.keys() - self.durable
         self.budget_bytes = min(budget_of(self.directory, budget_bytes), shutil.disk_usage(self.directory).total)
         self.home_bytes = 0  #: the files in users' homes that are no caches, and so cannot be evicted
-        self._reads = ReadLeases()
+        self._reads = ReadLeases()  #: the blobs that clients have been reading lately
         self._owners_bytes = min(shutil.disk_usage(self.directory).total // 20, _OWNERS_BYTES)
         self._in_use = in_use
         self._on_evicted = on_evicted
         self._entries: dict[str, _Entry] = {}
         self._total_bytes = 0
         self._pinned: Counter[str] = Counter()
-        self._changed: set[str] = set()
+        self._changed: set[str] = set()  #: the blobs that the next report to the leader has to list
         self._reported_derived: set[str] = set()
         _drop_doubtful(self.directory, root / "blobs" / "boot", self.notes.by_digest)
         self._note_unknown_files()
@@ -191,6 +192,7 @@ class BlobCache:
         return sum(self._entries[digest].size_bytes for digest in self.durable)
 
     def _evictable_bytes(self) -> int:
+        """Returns the bytes that are in no durable copy: cached blobs, partial transfers and unpacked directories."""
         parts_bytes = sum(self.chunked.part_sizes.values())
         return (
             self._total_bytes - self._durable_bytes() + parts_bytes + sum(each.size_bytes for each in self._derived())

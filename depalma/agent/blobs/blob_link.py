@@ -133,6 +133,7 @@ class BlobLink:
                     await self._cache.chunked.is_sound(digest, read_again=is_due)
 
     async def _stay_connected(self) -> None:
+        """Keeps the WebSocket for blobs open to the leader, and reconnects with back-off, until cancelled."""
         back_off = pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S)
         while True:
             try:
@@ -164,6 +165,7 @@ class BlobLink:
                 await asyncio.wait_for(socket.close(), 0.1)
 
     async def _report_changes(self, socket: aiohttp.ClientWebSocketResponse) -> None:
+        """Reports changed blobs to the leader as they come, and every `_REPORT_S` anyway, to notice a dead link."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_REPORT_S):

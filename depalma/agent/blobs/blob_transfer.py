@@ -85,7 +85,7 @@ class BlobTransfer:
         self._tasks = SharedTasks()
         self._upload_turn = asyncio.Semaphore(_UPLOADS_AT_ONCE)
         self._fetch_turn = asyncio.Semaphore(_FETCHES_AT_ONCE)
-        self._avoid_until: dict[str, float] = {}
+        self._avoid_until: dict[str, float] = {}  #: until when each unreachable host is skipped as a source
         self._bytes_per_s = 0.0  #: of the latest large fetch
         self.offer = self._plain.offer
 
@@ -138,6 +138,7 @@ class BlobTransfer:
         self.spare(digest)
 
     async def _fetch_chunked(self, digest: str, for_s: float, reuse: Reuse | None) -> None:
+        """Waits for a free download slot, and fetches a chunked blob, which is marked as arriving meanwhile."""
         async with self._fetch_turn:
             with self._files.expecting(digest):
                 await self._keep_trying(digest, for_s, reuse)
@@ -327,6 +328,7 @@ def _sha256_of_file(path: Path) -> str:
 
 
 def _copy(source: Path, target: Path) -> None:
+    """Copies a file under a temporary name and renames it, so that `target` is complete and has a new inode."""
     part = target.with_name(f"{target.name}.part")
     try:
         shutil.copyfile(source, part)

@@ -78,6 +78,7 @@ class Peers:
             await self._http.close()
 
     async def _start_listening(self, address: str) -> int:
+        """Starts the HTTPS server for blobs on a free port of `address`, and returns that port."""
         from aiohttp import web  # Most agents never need the server, which is slow to import.
 
         from depalma.http_server import HttpServerConnections, abort
@@ -167,6 +168,7 @@ class Peers:
         return True
 
     async def _store(self, request: web.BaseRequest, digest: str, numbers: list[int]) -> None:
+        """Receives a batch of chunks that a client uploads, and writes it into the blob. Errors: BadBlob."""
         if not request.content_length or request.content_length > BATCH_BYTES:
             raise BadBlob(f"chunks need a Content-Length of at most {BATCH_BYTES}", code="too_large")
         try:

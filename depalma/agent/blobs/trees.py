@@ -212,6 +212,7 @@ class HostTrees:
         return sorted((held for held in self._held.values() if held.record.name == name), key=lambda held: held.used_at)
 
     def _in_budget(self) -> list[Derived]:
+        """Returns the unpacked trees as entries that the blob cache counts against its disk budget, and may evict."""
         return [
             Derived(usual.name, held.record.disk_bytes, held.used_at, partial(self._remove, held))
             for usual, held in self._held.items()
@@ -242,12 +243,14 @@ class HostTrees:
         self._check_retired_later()
 
     def _remove_retired(self) -> None:
+        """Deletes the trees that were replaced after a change and that no attempt reads; the rest is checked later."""
         for directory in list(self._retired):
             if not self._readers_of(directory):
                 self._discard_tree(directory)
         self._check_retired_later()
 
     def _check_retired_later(self) -> None:
+        """Restarts the timer that deletes replaced trees once no attempt reads them, if any such tree is left."""
         if self._retired_check is not None:
             self._retired_check.cancel()
         if self._retired:
@@ -289,6 +292,7 @@ class _ChunksOf:
         self._numbers: dict[bytes, int] | None = None
 
     def read(self, chunk: Chunk) -> bytes | None:
+        """Returns a chunk from the unpacked tree, which saves its download; None if the tree cannot supply it."""
         try:
             if self._numbers is None:
                 self._unpacked = _opened(self._held.directory)
@@ -309,6 +313,10 @@ class _EarlierTree:
         self._current: Entry | None = None
 
     def _trusted_entries(self) -> Iterator[Entry]:
+        """Yields the entries of the earlier tree whose files a new tree may share as hard links.
+
+        A tree from an earlier boot yields none, since its contents were never synced to disk.
+        """
         if self._held.record.boot == boot_id():
             with contextlib.suppress(ArchiveError, BadBlob, OSError):
                 tree = _opened(self._held.directory).tree
@@ -382,6 +390,7 @@ def _survey(directory: Path) -> tuple[int, int]:
 
 
 def _is_untouched(held: _Held) -> bool:
+    """Returns whether the names, modes, sizes and times of a tree's files are as they were after unpacking."""
     try:
         signature, _ = _survey(held.directory)
     except OSError:

@@ -67,12 +67,14 @@ class _Commits:
     """What is known of the commits of one attempt."""
 
     def __init__(self) -> None:
+        """Starts the record of an attempt that has not committed a checkpoint through this agent yet."""
         self.one_at_a_time = asyncio.Lock()
         self.compare_at_s = 0.0  #: when files that look unchanged are next read, for a commit at an interval
-        self.unrequested_at_s = -math.inf  #: of the last commit, if that was one at an interval
+        #: when the last commit was made, if the job's interval caused it and not the task
+        self.unrequested_at_s = -math.inf
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
-        self.stored: deque[Checkpoint] = deque(maxlen=MAX_PENDING)  #: the last ones that the leader has taken
-        self.warnings: tuple[CommitWarning, ...] = ()  #: those that were sent with the last one
+        self.stored: deque[Checkpoint] = deque(maxlen=MAX_PENDING)  #: the last checkpoints that the leader has recorded
+        self.warnings: tuple[CommitWarning, ...] = ()  #: the warnings that were sent with the last checkpoint
 
 
 class Committer(AttemptListener):
@@ -413,6 +415,7 @@ class Committer(AttemptListener):
         return attempt
 
     def _runs(self, attempt: LocalAttempt) -> bool:
+        """Returns whether an attempt is running and still has its scratch directory, which a later task may reuse."""
         return self._core.is_running(attempt) and bool(self._runner.scratch_of(attempt))
 
     def _live_directory(self, attempt: LocalAttempt) -> CheckpointDirectory:

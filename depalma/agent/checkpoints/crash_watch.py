@@ -99,6 +99,7 @@ class Program:
         )
 
     def _has_launched(self, other: Program) -> bool:
+        """Returns whether this program is a launcher of `other`: an ancestor of it, and not a shell."""
         return any(above == self.process and not above.is_shell for above in other.process.ancestors())
 
     def excuses(self, failed: Program) -> bool:
@@ -220,7 +221,11 @@ class CrashWatch:
             program.last_change = self._events
 
     def accept_changes(self, *, is_requested: bool) -> None:
-        """Notes that the directory is committed as it is now. Only a request proves that it is complete."""
+        """Notes that the checkpoint directory is committed as it is, so that earlier writes count as saved.
+
+        `is_requested` says that the task asked for the commit. Only that proves the files complete, and clears the
+        programs that failed before.
+        """
         self.take_events()
         self._accepted_change = self._last_change
         if is_requested:
@@ -228,16 +233,23 @@ class CrashWatch:
         self._changes = DirectoryChanges()
 
     def suspects(self) -> list[Program]:
-        """Returns the failed programs that ran during or before a change, if that came after the last request."""
+        """Reads pending events, and returns the programs whose failure may have damaged the checkpoint.
+
+        Those are the programs that failed or were killed during or before a change of the directory, if that change
+        came after the task's last request for a commit.
+        """
         self.take_events()
         return list(filter(self._is_suspect, self._ended))
 
     def has_accepted_suspect(self) -> bool:
-        """Returns whether a suspect's last change came before the last commit."""
+        """Returns whether a failed program's last write is in a commit that the task did not ask for."""
         return any(self._requested_at < suspect.last_change <= self._accepted_change for suspect in self.suspects())
 
     def crashes(self) -> list[Program]:
-        """Returns those suspects that have probably written, and that no other program excuses."""
+        """Returns the failed programs that have probably left the checkpoint half written, and so prevent a commit.
+
+        A program is left out if another one may be the real writer, or a successful retry.
+        """
         suspects = [one for one in self.suspects() if one.has_failed() and self._has_written(one)]
         programs = [*self._ended, *self._by_pidfd.values()]
         return [suspect for suspect in suspects if not any(other.excuses(suspect) for other in programs)]
@@ -257,6 +269,10 @@ class CrashWatch:
         return self._changes.has_whole_state(committed, present, saves, crash.first_change)
 
     def _is_suspect(self, program: Program) -> bool:
+        """Returns whether a program ended early, and the checkpoint directory changed during or after its run.
+
+        Changes before the task's last request for a commit do not count, since the request vouches for them.
+        """
         if 0 < self._main_ended_at < program.ended_at:
             return False  # The monitor has killed it as a leftover or, after a signal, judges its exit itself.
         return program.has_ended_early() and self._last_change > max(program.seen_at, self._requested_at)

@@ -109,6 +109,7 @@ class CheckpointDirectory(NamedTuple):
                     raise NotReady(f"{min(changed).name!r} changed while it was read")
 
     def _entries(self, path: str) -> Iterator[Found]:
+        """Yields the entries of the checkpoint directory, without the links to data sets, which no version holds."""
         return (entry for entry in scratch_walk.readable(path) if not (entry.link and entry.name in self.data_sets))
 
     @contextlib.contextmanager

@@ -83,6 +83,7 @@ class DirectoryChanges:
         return all(entry.changed_at < began for entry in older) and all(map(is_in_save, removals))
 
     def _changed_at(self, path: str) -> int:
+        """Returns the number of the last event that changed a path or a directory above it; 0 for none."""
         return max((entry.changed_at for entry in self._along(path)), default=0)
 
     def _along(self, path: str) -> Iterator[_Entry]:

@@ -24,13 +24,13 @@ class NeededVersions:
         self._core = core
         self._notes = notes
         self._stored = stored
-        self._from_outage: set[str] = set()
+        self._from_outage: set[str] = set()  #: the newest checkpoints at the time when a leader last accepted the agent
         self._welcomed_s = 0.0
 
     def welcomed(self) -> None:
-        """Notes that a leader has accepted the agent.
+        """Notes that a leader has accepted the agent, and protects the newest checkpoints for `_AFTER_OUTAGE_S`.
 
-        Its state may be restored, so the newest versions are held.
+        That leader's cluster may have been restored from a backup, and then needs time to fetch them from this host.
         """
         self._from_outage, self._welcomed_s = self._notes.newest(), time.monotonic()
 

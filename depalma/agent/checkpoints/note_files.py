@@ -34,7 +34,7 @@ class NoteFiles:
         self._cache = cache
         self._directory = cache.with_name("commits")
         self.by_digest: dict[str, list[CommitNote]] = {}
-        self._evicted: dict[str, list[CommitNote]] = {}
+        self._evicted: dict[str, list[CommitNote]] = {}  #: the notes whose blobs are not on this host, by digest
         self._writing = asyncio.Lock()
         for file in self._directory.glob("*"):
             self._load(file)
@@ -83,6 +83,7 @@ class NoteFiles:
                 self._forget_evicted(digest)
 
     def _limit_evicted(self) -> None:
+        """Forgets the oldest commit notes whose blob was evicted, if there are more than `_MOST_EVICTED` such blobs."""
         if len(self._evicted) > _MOST_EVICTED:
             self._forget_evicted(min(self._evicted, key=lambda digest: self._evicted[digest][-1].committed_at))
 

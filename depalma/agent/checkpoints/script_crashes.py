@@ -38,7 +38,7 @@ class ScriptCrashes(AttemptListener):
         self._runner = runner
         self._sampler = sampler
         self._watches: dict[AttemptRef, CrashWatch] = {}
-        self._pollers: dict[AttemptRef, deque[int]] = {}
+        self._pollers: dict[AttemptRef, deque[int]] = {}  #: the latest processes that have called `should_stop()`
         self._in_thread = asyncio.Lock()  #: A watch must not be closed while a thread adds directories to it.
 
     def has_suspects(self, ref: AttemptRef) -> bool:
@@ -87,7 +87,10 @@ class ScriptCrashes(AttemptListener):
             self._watches[ref].accept_changes(is_requested=is_requested)
 
     def note_poll(self, attempt: LocalAttempt, pid: int) -> None:
-        """Notes a process to which `should_stop()` returns False."""
+        """Remembers a process to which `should_stop()` returns False.
+
+        `expect_save` awaits a checkpoint only from a process that has polled before.
+        """
         if _is_followed(attempt):
             self._pollers.setdefault(attempt.ref, deque(maxlen=_REMEMBERED_POLLS)).append(pid)
 
@@ -148,4 +151,5 @@ class ScriptCrashes(AttemptListener):
 
 
 def _is_followed(attempt: LocalAttempt) -> bool:
+    """Returns whether an attempt is watched for crashed saves: it runs a command, and its checkpoints are kept."""
     return attempt.keeps_checkpoints and not attempt.job.is_function

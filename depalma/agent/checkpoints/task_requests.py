@@ -38,7 +38,7 @@ class TaskRequests:
         self._deliver = deliver
 
     async def serve(self, socket_name: str) -> None:
-        """Runs until cancelled."""
+        """Answers tasks' commit requests and `should_stop()` polls on an abstract Unix socket, until cancelled."""
         server = await asyncio.start_unix_server(
             self._serve_one, f"\0{socket_name}{SOCKET_SUFFIX}", limit=_REQUEST_BYTES
         )

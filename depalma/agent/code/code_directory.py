@@ -53,6 +53,7 @@ class CodeDirectory:
         self.index = self.entries[-1].index if self.entries else 0
 
     def _load(self) -> list[CodeEntry]:
+        """Reads this host's copy of the code log; an empty list if the file is missing, damaged or has a gap."""
         try:
             entries = msgspec.msgpack.decode((self.root / "entries").read_bytes(), type=list[CodeEntry])
         except (FileNotFoundError, msgspec.DecodeError):

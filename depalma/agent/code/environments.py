@@ -68,7 +68,7 @@ class Environments:
         return hashlib.sha256("\n".join([python, *needs]).encode()).hexdigest()[:32]
 
     def path(self, needs: tuple[str, ...]) -> Path | None:
-        """Returns the directory of the environment; None if none is needed."""
+        """Returns the virtual environment for the requirements files with these digests; None if there are none."""
         return self._root / self.lock_of(needs) if needs else None
 
     def variables(self, needs: tuple[str, ...], inherited_path: str) -> dict[str, str]:
@@ -83,7 +83,11 @@ class Environments:
         self._failed.clear()
 
     async def have(self, needs: tuple[str, ...]) -> None:
-        """Installs the environment if need be. Errors: EnvironmentFailed, BlobUnavailable, Interrupted, OSError."""
+        """Installs the virtual environment for the requirements files with the digests `needs`, unless it exists.
+
+        A failure is raised again for `_FAILED_FOR_S` without a retry. Errors: EnvironmentFailed, BlobUnavailable,
+        Interrupted, OSError.
+        """
         name = self.lock_of(needs)
         path = self._root / name
         async with self._locks.setdefault(name, asyncio.Lock()):
@@ -104,6 +108,10 @@ class Environments:
                     await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
 
     async def _install(self, path: Path, needs: tuple[str, ...]) -> None:
+        """Creates a virtual environment at `path` with uv, installs requirements, and marks it as complete.
+
+        `needs` are the digests of the requirements files. Errors: as `have`.
+        """
         await asyncio.to_thread(shutil.rmtree, path, ignore_errors=True)
         files: list[str] = []
         for digest in needs:

@@ -57,12 +57,13 @@ class CodeLogReplay:
         self._blobs = blobs
         self._applying = asyncio.Lock()
         self._lock = asyncio.Lock()  #: of the files; not held during installations and commands
-        self._coming: dict[int, CodeEntry] = {}
-        self._again: set[int] = set()  #: to be acknowledged once more
+        self._coming: dict[int, CodeEntry] = {}  #: entries that have arrived and are not applied yet, by index
+        self._again: set[int] = set()  #: the indices of applied entries that are to be acknowledged once more
+        #: the host-wide command that has failed, until a user asks for a retry
         self._failed: CommandFailed | None = None
-        self._one_by_one = False
+        self._one_by_one = False  #: set after a batch has failed, to find the entry that fails
         self._resets = 0
-        self._advanced = asyncio.Event()
+        self._advanced = asyncio.Event()  #: set, and then replaced, whenever entries have been applied
 
     def take(self, entries: tuple[CodeEntry, ...], *, again: bool) -> str:
         """Queues entries for `apply`. Those that were applied before are to be acknowledged once more.

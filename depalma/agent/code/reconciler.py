@@ -51,7 +51,7 @@ class CodeReconciler:
         self._applying = False
         self._wake = asyncio.Event()
         self._reported: tuple[int, str] | None = None  #: the problem that this leader was told
-        self.takes_problems = False
+        self.takes_problems = False  #: whether the leader understands `CodeProblem` frames
         core.code_index = sync.directory.index
 
     def welcomed(self, takes_problems: bool) -> None:
@@ -61,9 +61,10 @@ class CodeReconciler:
         self._wake.set()
 
     async def apply(self, entries: tuple[CodeEntry, ...], *, again: bool) -> None:
-        """Queues entries of the code log and applies them.
+        """Queues entries of the code log (the cluster's history of shipped code), and applies them on this host.
 
-        If an earlier call is still applying, that takes them over.
+        If an earlier call is still applying, that call takes them over. With `again`, a host-wide command or an
+        installation that has failed is retried.
         """
         contradiction = self.sync.take(entries, again=again)
         if contradiction:
@@ -121,6 +122,7 @@ class CodeReconciler:
                 self._send(CodeProblem(index, printable(reason), exit_code, printable(output)))
 
     def _acknowledge(self, reached: list[EntryApplied]) -> None:
+        """Tells the core how far the code log is applied, and sends the leader a signed digest of each new tree."""
         self._reported = None
         self._deliver(ev.CodeReached(self.sync.directory.index))
         for each in reached:
@@ -158,6 +160,7 @@ class CodeReconciler:
             pause_s, before_s = pause_after(took_s, before_s), took_s
 
     def _in_use(self) -> frozenset[int]:
+        """Returns the code log indices whose trees must stay: those of attempts and workers, and the newest."""
         used = {attempt.job.code_index for attempt in self._core.attempts.values()}
         used |= {worker.key.code_index for worker in self._core.executors.by_id.values() if worker.key}
         return frozenset(index for index in used | {self.sync.directory.index} if index > 0)

@@ -167,6 +167,7 @@ class OutputFiles:
     def __init__(self, root: Path) -> None:
         self.root = root / "output"
         self.spool = root / "spool"
+        #: the streams that were over the limit at the last check, so that each is logged once
         self._cut: set[tuple[AttemptRef, str]] = set()
         self.gone: dict[int, str] = {}  #: jobs of which output was removed, and why (leftovers/retention.py)
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -194,7 +195,7 @@ class OutputFiles:
         return AttemptTail(out, out_bytes, err, err_bytes)
 
     def short_tail(self, ref: AttemptRef) -> OutputTail:
-        """Returns the output of an ended attempt if it fits into a report; otherwise a tail that is still due."""
+        """Returns an ended attempt's output if it fits into a report; else an empty tail, which is uploaded later."""
         sizes_bytes = [_size(self.final(*ref, stream)) for stream in ("stdout", "stderr")]
         if 0 < sum(sizes_bytes) <= INLINE_TAIL_BYTES:
             with contextlib.suppress(OSError):
@@ -219,7 +220,10 @@ class OutputFiles:
             log.info("task %d.%d: %s is cut at %d bytes", ref[0], ref[1], stream, limit_bytes)
 
     def salvage(self, slot: str, ref: AttemptRef | None, trash: Path) -> OutputTail | None:
-        """Keeps the output of an attempt whose worker has died. Returns the end of it."""
+        """Cleans up the slot of a dead worker: keeps the output of the attempt `ref`, and moves scratch to `trash`.
+
+        Returns the output's tail for the attempt's report; None if there is no attempt, or it wrote nothing.
+        """
         wrote = False
         for stream in ("stdout", "stderr"):
             source = self.live(slot, stream)

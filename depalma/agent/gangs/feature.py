@@ -23,6 +23,7 @@ class GangFeature(Feature):
 
 
 def _of_gang(attempt: LocalAttempt) -> dict[str, str]:
+    """Returns the `DEPALMA_GANG_*` variables, which tell a task its rank and where the other members are."""
     hosts, roster = attempt.argument.gang, attempt.argument.roster
     if not hosts:
         return {}

@@ -46,7 +46,10 @@ class Rendezvous:
         self._probes: dict[ev.LocalAttempt, asyncio.Queue[Probe]] = {}
 
     async def prepare(self, need: RendezvousNeed) -> None:
-        """Takes part until the attempt that waits for this need has started or ended."""
+        """Exchanges addresses with the other members of a gang, until the attempt that waits has started or ended.
+
+        `need` is the core's record of what the attempt waits for before it can start.
+        """
         for attempt in self._core.needs.get(need) or ():
             self._probes[attempt] = asyncio.Queue()
             try:

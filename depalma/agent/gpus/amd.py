@@ -41,6 +41,7 @@ def read_driver(root: Path) -> DriverReading:
 
 
 def _read_card(root: Path, node: Path, properties: Counter[str], names: tuple[str, str]) -> CardReading:
+    """Reads the model, load and memory of one AMD card from sysfs. Integrated graphics get only their names."""
     device = root / f"sys/class/drm/renderD{properties['drm_render_minor']}/device"
     version = properties["gfx_target_version"]
     pools = ("vram", "gtt") if version in _UNIFIED_VERSIONS else ("vram",)

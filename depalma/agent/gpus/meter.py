@@ -46,7 +46,7 @@ class GpuMeter:
 
     @property
     def readings(self) -> dict[str, CardReading]:
-        """Returns the newest readings by UUID, a new object after each; nothing once they are old."""
+        """The newest reading of each card by UUID; empty once they are stale. Each measurement makes a new dict."""
         return self._readings if time.monotonic() - self._read_s < 3 * self.idle_period_s else {}
 
     @property
@@ -87,6 +87,7 @@ class GpuMeter:
             self._nvidia.interrupt()
 
     def _run(self) -> None:
+        """Measures the GPUs until `stop`: often while a task has one, and else once in `idle_period_s`."""
         while not self._stop.is_set():
             if self.is_in_use or time.monotonic() >= self._read_s + self.idle_period_s:
                 self.measure()
@@ -99,7 +100,7 @@ class GpuMeter:
             self._nvidia.close()
 
     def measure(self) -> None:
-        """Takes one reading (blocks)."""
+        """Asks the driver once, and updates the list of cards, their readings and the current problem. Blocks."""
         self._asked_s = time.monotonic()
         try:
             reading = self._read_visible()

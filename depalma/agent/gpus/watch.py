@@ -56,13 +56,14 @@ class GpuWatch(AttemptListener):
         self._tell_cards()
 
     def _tell_cards(self) -> None:
+        """Sends the leader this host's list of GPUs if it has changed, and the cluster's feature level allows it."""
         cards = self._meter.cards
         if self._leader_listens and cards is not None and cards != self._told:
             self._told = cards
             self._send(CardList(cards))
 
     async def sampled(self, running: list[Running]) -> None:
-        """Attributes a new reading of the cards, if there is one."""
+        """Reports a changed list of GPUs, and charges a new reading of them, if any, to the running attempts."""
         self._tell_cards()
         self._meter.is_in_use = any(each.attempt.argument.cards for each in running)
         before, self._readings = self._readings, self._meter.readings
@@ -96,6 +97,10 @@ class GpuWatch(AttemptListener):
             self._deliver(event)
 
     def _use(self, card: Card, own: set[int], of_tasks: set[int], *, shares: bool) -> CardUse:
+        """Returns the load and memory that a task's processes (`own`) have on a card, as far as they are known.
+
+        `of_tasks` are the processes of all tasks, and `shares` says that the task has only a fraction of the card.
+        """
         reading = self._meter.readings.get(card.uuid)
         if reading is None:
             return CardUse()

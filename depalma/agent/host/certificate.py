@@ -88,6 +88,7 @@ class HostCertificate:
         return True
 
     async def _learn_ca(self) -> bool:
+        """Fetches the masters' current certificate authorities and stores them. Returns whether a master answered."""
         told = await self._ask("GET", "/v1/authority", b"")
         if told is None:
             return False
@@ -150,6 +151,7 @@ def keep_secret(file: Path, text: str) -> bool:
 
 
 def _times(file: Path) -> tuple[float, float]:
+    """Returns the remaining and the total lifetime of the first certificate in a file, in seconds."""
     (certificate, *_) = load_certificates(file)
     begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     return (end - datetime.now(UTC)).total_seconds(), (end - begin).total_seconds()

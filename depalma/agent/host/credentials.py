@@ -67,9 +67,11 @@ class HostCredentials:
             self._note(end.url, error)
 
     def _own_file(self, url: str) -> Path | None:
+        """Returns the file of the client certificate that this host presents at `url`; None if it presents none."""
         return self._trust.own if self._trust is not None and url.startswith("https:") else None
 
     def _note(self, url: URL, error: BaseException | None) -> None:
+        """Records that a master has refused this host, and wakes `watch`. `error` is None for a refused token."""
         self._refusals[str(url.origin())] = error
         self._refused.set()
 

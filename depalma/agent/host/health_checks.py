@@ -67,7 +67,9 @@ class HealthChecks:
         environment |= {OWNER: str(root), "DEPALMA_HOST": host}
         timeout_s = max(_LEAST_TIMEOUT_S, self._interval_s)
         self._programs = {key: CheckProgram(command, environment, timeout_s) for key, command in commands.items()}
+        #: Each event makes a check program run early, after a task has failed.
         self._task_failed = {key: asyncio.Event() for key in commands}
+        #: Each event is set when a check program has given a result.
         self._answered = {key: asyncio.Event() for key in commands}
 
     def report(self, hanging: tuple[AttemptRef, ...]) -> HealthReport:
@@ -141,6 +143,7 @@ class HealthChecks:
         self._note(("gpu", ""), self._gpu_problem())
 
     def _look_at_space(self, directory: str) -> None:
+        """Records whether a directory's disk is full. A full disk needs extra room to recover, to avoid flapping."""
         self._note(
             ("disk", directory), shortage(directory, _RECOVER_MARGIN if ("disk", directory) in self._problems else 1.0)
         )

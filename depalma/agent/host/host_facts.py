@@ -75,10 +75,12 @@ class ProcessTable:
         return views
 
     def _process(self, pid: int) -> psutil.Process:
+        """Returns the cached object of a process, which remembers its CPU times, or a new one if the id was reused."""
         known = self._known.get(pid)
         return known if known is not None and known.is_running() else psutil.Process(pid)
 
     def _view(self, task: str, process: psutil.Process) -> ProcessView:
+        """Describes one process. Its CPU use is that since the last call or, when first seen, since its start."""
         first = process.pid not in self._known
         with process.oneshot():
             elapsed_s = max(0.0, time.time() - process.create_time())

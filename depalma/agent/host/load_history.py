@@ -55,6 +55,7 @@ class _Ring:
         self._steps: deque[_Step] = deque()
 
     def add(self, at_s: float, sample: Sequence[float]) -> None:
+        """Adds a sample to the time step that contains `at_s`, and drops the steps that have become too old."""
         number = int(at_s // self.step_s)
         if self._steps and self._steps[-1].number >= number:
             self._steps[-1].add(sample)
@@ -64,6 +65,7 @@ class _Ring:
             self._steps.popleft()
 
     def since(self, begin_s: float, epoch_s: float) -> Iterator[LoadPoint]:
+        """Yields the mean and peak of each step that ends after `begin_s`. `epoch_s` is the wall time of the boot."""
         for step in self._steps:
             if (step.number + 1) * self.step_s > begin_s:
                 mean = (_rounded(total / step.samples) for total in step.sums)

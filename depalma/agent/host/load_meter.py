@@ -74,6 +74,7 @@ class LoadMeter:
             return self._ring.history(last_s, now, time.time() - now)
 
     def _run(self) -> None:
+        """Samples the host's load until `stop`. Of a series of failures, only the first is logged."""
         works = True
         while not self._stop.is_set():
             try:
@@ -137,6 +138,7 @@ class _TasksCpu:
 
     def __init__(self, busy: int, ticks: int) -> None:
         self.tasks_percent = self.foreign_percent = 0.0
+        #: the process above all tasks, and the CPU ticks below it, at the last measurement
         self._above = self._used = 0
         self._busy, self._ticks = busy, ticks
         self._next_s = 0.0

@@ -60,9 +60,9 @@ class InputActivity:
         self._open: dict[str, int] = {}
         self._rescan_s = 0.0
         self._found: list[tuple[float, str, int]] = []  #: terminals: last input, name, number; the last one first
-        self._sure_s = 0.0
-        self._latest: list[tuple[float, str, int]] = []
-        self._device_at: tuple[float, str] = (0.0, "")
+        self._sure_s = 0.0  #: until when the terminals of tasks are looked up again, after a change
+        self._latest: list[tuple[float, str, int]] = []  #: the last used terminal that no task has, if any
+        self._device_at: tuple[float, str] = (0.0, "")  #: when and on which input device an event was last seen
 
     @property
     def reads_devices(self) -> bool:
@@ -114,6 +114,7 @@ class InputActivity:
         return self._device_at
 
     def _reopen(self) -> None:
+        """Opens the keyboards and mice that are not open yet, as far as this account may read them."""
         for name in glob.glob(self._devices):
             if name not in self._open and self._has_keys(name):
                 with contextlib.suppress(OSError):

@@ -61,7 +61,7 @@ class OwnerWatch:
         self._thread = ThreadPoolExecutor(1, "owner")
 
     def welcomed(self, frame: Welcome) -> None:
-        """Takes the policy from the leader, and what it knows of this host."""
+        """Takes from a leader's welcome the owner policy, any pause of this host, and the owner's state it knows."""
         if frame.owner_policy != self._policy:
             self._policy = frame.owner_policy
             self._look_s = 0.0
@@ -137,6 +137,7 @@ class OwnerWatch:
             self._send(news)
 
     async def _repeat(self, every_s: float, work: Callable[[], Awaitable[None]]) -> None:
+        """Repeats `work` with pauses of `every_s`, from the moment when an owner policy first needs measurements."""
         await self._watches.wait()
         while True:
             await work()

@@ -66,6 +66,7 @@ def _install(argv: Sequence[str]) -> int:
 
 
 def _plain_unit(config: Path, host: str, *, to_stdout: bool) -> None:
+    """Prints, or writes without starting it, a systemd unit that runs the agent without Depalma's supervisor."""
     text = systemd_unit.unit_text(sys.executable, config, host)
     file = systemd_unit.units_directory() / systemd_unit.unit_name(host)
     if Path(sys.executable).is_relative_to(clusters_directory().with_name("env")):

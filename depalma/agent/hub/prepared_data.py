@@ -34,7 +34,7 @@ def variables(repositories: Sequence[DataVersion], given: Mapping[str, str]) -> 
 
 
 def confusion_warning(repositories: Sequence[DataVersion], claims: Mapping[DataVersion, Claim]) -> str:
-    """Returns a warning if `load_dataset` may take one data set of a job for another, or else nothing."""
+    """Returns a warning if `load_dataset` may take one data set of a job for another; else an empty string."""
     by_default = [data for data in claims if _is_data_set(data) and not data.path]
     for data in repositories:
         for other in by_default if _is_data_set(data) and not data.path else ():

@@ -121,6 +121,7 @@ class ApplicationFiles:
         ]
 
     def _within_entries(self, paths: Collection[str]) -> set[str]:
+        """Returns, normalised, those relative paths that begin with an entry of the image's working directory."""
         return {path for path in map(os.path.normpath, paths) if _entry(path) in self._entries}
 
     def _scripts(self) -> list[str]:
@@ -168,6 +169,7 @@ class ApplicationFiles:
         return set(filter(self._has, paths))
 
     def _is_program(self, word: str) -> bool:
+        """Returns whether a word is the relative path of a script or executable in the image's working directory."""
         path = f"{self._directory}/{word}"
         is_here = not os.path.isabs(word) and os.path.isfile(path)
         return is_here and (word.endswith(_SCRIPT_ENDINGS) or ("/" in word and _is_code(path)))
@@ -176,6 +178,7 @@ class ApplicationFiles:
         return os.path.exists(f"{self._directory}/{path}")
 
     def _find(self, program: str) -> str:
+        """Returns the file that a shell would run for a program's name or path; an empty string if there is none."""
         paths = [program] if "/" in program else [f"{directory}/{program}" for directory in self._search_path]
         return next(filter(os.path.isfile, paths), "")
 
@@ -243,6 +246,7 @@ def _listed(names: list[str]) -> str:
 
 
 def _before_cd(text: str) -> str:
+    """Returns the shell code before the first `cd` or `pushd`, after which relative paths mean other files."""
     return re.split(_CD, text)[0]
 
 
@@ -258,6 +262,6 @@ def _is_code(path: str) -> bool:
 
 
 def _shell_script(path: str) -> str:
-    """Returns the beginning of a shell script without its comments; nothing for any other file."""
+    """Returns the beginning of a shell script without its comments; an empty string for any other file."""
     text = _head(path).replace("\\\n", "")
     return re.sub(r"(?m)^\s*#.*", "", text) if path.endswith(".sh") or re.match(r"#!.*sh\b", text) else ""

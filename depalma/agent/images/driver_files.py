@@ -78,6 +78,7 @@ def _libraries() -> list[str]:
 
 
 def _elf_class(path: str) -> bytes:
+    """Returns the first bytes of an ELF file, which tell 32 from 64 bits; empty if the file cannot be read."""
     try:
         with open(path, "rb") as file:
             return file.read(_ELF_CLASS_BYTES)

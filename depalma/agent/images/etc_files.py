@@ -30,6 +30,7 @@ def _read(path: str) -> bytes:
 
 
 def _replace(path: str, data: bytes) -> None:
+    """Writes a new file at `path`. The old one is unlinked first, so that a symbolic link is not followed."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
     if os.path.lexists(path):
         os.unlink(path)

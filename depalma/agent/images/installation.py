@@ -103,6 +103,7 @@ class ImageInstallation:
                 self._directory.discard(path)
 
     async def _install(self) -> None:
+        """Fetches and unpacks the image's layers, tests the image, adds the job's packages, and marks it as ready."""
         image = self._image
         own = image.for_machine(platform.machine())
         if own is None:
@@ -203,6 +204,7 @@ class ImageInstallation:
         return done
 
     async def _run_in_sandbox(self, argv: list[str], variables: dict[str, str], timeout_s: float) -> HostCommandResult:
+        """Runs a step of the installation in the sandbox of the image's user, and returns how it ended."""
         self._task_directories.prepare(self._user)  # The agent removes the directory of a user who has no process.
         output = Path(f"{self._stem}.log")
         return await self._commands.run(

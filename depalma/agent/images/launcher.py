@@ -92,7 +92,11 @@ class Launch(NamedTuple):
 
 
 def _create(launch: Launch) -> None:
-    """Makes the image the root of this process."""
+    """Makes the image the root of this process, in a new namespace and with a writable overlay.
+
+    The host's devices, GPU driver and shared directories are mounted inside. They are opened before the root changes,
+    since their paths are out of reach afterwards.
+    """
     lent, shared = dict(launch.lent), list(launch.shared)
     driver = None
     if launch.has_gpus:
@@ -273,6 +277,7 @@ def _warn_of_other_start(launch: Launch) -> None:
 
 
 def _application_directory(launch: Launch) -> str:
+    """Returns the path of the image's working directory, which is another one if a host directory covers it."""
     return _UNCOVERED if os.path.isdir(_UNCOVERED) else os.path.realpath(launch.working_directory)
 
 

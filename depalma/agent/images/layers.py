@@ -111,6 +111,7 @@ def _decompressed(archive: IO[bytes]) -> IO[bytes]:
 
 
 def _entry_of(member: tarfile.TarInfo, number: int) -> Entry:
+    """Converts a tar member into a layer's entry, with a safe mode and time. A file is stored under `number`."""
     kind = _KINDS.get(member.type, "file")
     # The task's account owns everything and stands in for root, so it may do whatever anybody may.
     # Set-uid and set-gid bits would lend out the agent's account.

@@ -69,6 +69,7 @@ class MergedLayers:
             directory.children.pop(name.removeprefix(_WHITEOUT), None)
 
     def _add(self, entry: Entry, layer: Path) -> None:
+        """Puts one entry of a layer into the in-memory file system, over whatever lower layers have at its path."""
         parent, name = _split(entry.path)
         if not name:
             return
@@ -89,6 +90,7 @@ class MergedLayers:
             directory.children[name] = _Leaf(entry.kind, entry.target, layer)
 
     def _linked(self, entry: Entry) -> _Leaf:
+        """Returns the file of the image that a hard link entry points to. Errors: ImageError if there is none."""
         parent, name = _split(entry.target)
         directory = self._directory(parent)
         found = directory.children.get(name) if directory is not None else None

@@ -151,6 +151,7 @@ class PackageInstaller:
             raise UvFailed(f"{error}{_advice(str(error), constraints)}") from None
 
     def _installed(self) -> list[Package]:
+        """Returns every package that the image's Python can import, including those in directories that uv ignores."""
         search_path = _ask_python(
             self._python.executable
         ).search_path  # A site directory is listed only once it exists.
@@ -209,6 +210,7 @@ def _advice(output: str, constraints: Sequence[str]) -> str:
 
 
 def _write_placeholder(package: Package, directory: Path) -> None:
+    """Writes a wheel that has only a package's metadata, so that uv takes the image's copy as installed."""
     stem = f"{package.name.replace('-', '_')}-{Version(package.version)}"
     fields = ["Metadata-Version: 2.1", f"Name: {package.name}", f"Version: {package.version}"]
     fields += [f"Provides-Extra: {extra}" for extra in (*package.extras, _PLACEHOLDER_MARK)]

@@ -35,6 +35,10 @@ def _configured_files(prefix: str) -> str:
 
 
 def _lines(name: str, directory: Path, seen: set[Path]) -> Iterator[str]:
+    """Yields the requirements in a constraint file, and in the files that it includes, without comments.
+
+    A URL is yielded as a `-c` line, for uv to fetch. `seen` has the files that were read, which stops cycles.
+    """
     if name.startswith(("http://", "https://")):
         yield f"-c {name}"
         return

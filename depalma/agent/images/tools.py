@@ -75,6 +75,7 @@ def _write_virtual_environment(directory: Path, python: str) -> list[str]:
 
 
 def _write(path: Path, text: str) -> None:
+    """Atomically replaces a file by an executable one with this text."""
     path.parent.mkdir(parents=True, exist_ok=True)
     new = path.with_name(f"{path.name}.new")
     new.write_bytes(os.fsencode(text))

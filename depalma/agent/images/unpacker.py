@@ -84,7 +84,11 @@ class Unpacker:
         self._done_bytes[name] = 2 * layer.size_bytes
 
     def _has_archive(self, name: str, layer: Layer) -> bool:
-        """Returns whether the agent has got a sound archive from the store."""
+        """Returns whether the agent has fetched a sound archive of a layer from the store, so it needs no download.
+
+        A damaged archive is deleted. For a layer that only the store has (`layer.blob`), a missing or damaged archive
+        is an error. The layer of added packages has no digest to verify.
+        """
         archive = self._work / name
         if not layer.digest:
             return True
@@ -120,6 +124,7 @@ class Unpacker:
         directory.rename(self._layers / name)
 
     def _require_room(self, size_bytes: int) -> None:
+        """Raises ENOSPC if writing `size_bytes` would use up the disk space that is kept free for running tasks."""
         disk = shutil.disk_usage(self._work)
         if disk.free - size_bytes < min(_RESERVE_BYTES, disk.total * _RESERVE_SHARE):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -136,7 +141,7 @@ class Unpacker:
 
 
 def main() -> int:
-    """Returns the exit code."""
+    """Makes the image that the working directory's order describes, prints any failure, and returns the exit code."""
     with contextlib.suppress(ValueError):  # The agent may have a lower limit.
         resource.setrlimit(resource.RLIMIT_DATA, (_MAX_MEMORY_BYTES, _MAX_MEMORY_BYTES))
     try:

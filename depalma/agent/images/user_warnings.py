@@ -43,6 +43,7 @@ class ImageWarnings(AttemptListener):
                 attempt.warnings.update(by_job[key])
 
     def _warnings(self, attempt: ev.LocalAttempt) -> dict[str, str]:
+        """Returns an attempt's warnings by topic: of packages replaced in its image, and of a too old GPU driver."""
         spec, cards = attempt.job.spec, attempt.argument.cards
         warnings = {}
         if spec.image is not None and spec.image.packages:

@@ -21,6 +21,7 @@ class AttemptNotes(AttemptListener):
         self._staging = staging
 
     async def started(self, attempt: LocalAttempt) -> None:
+        """Records an attempt's slot and output patterns on disk, so that its files are kept if this agent dies."""
         if scratch := self._runner.scratch_of(attempt):
             try:
                 self._staging.note_named(attempt.ref, attempt.job.spec.outputs)
@@ -29,5 +30,6 @@ class AttemptNotes(AttemptListener):
                 log.warning("the files of attempt %s would not outlive this agent: %s", name_of(attempt.ref), error)
 
     def ended(self, attempts: dict[LocalAttempt, float]) -> None:
+        """Deletes the notes on where these attempts ran, which only an interrupted attempt needs."""
         for attempt in attempts:
             self._runner.interrupted.forget(attempt.ref)

@@ -49,7 +49,10 @@ class InterruptedAttempts:
             del self._places[ref]
 
     def put_aside(self, live: Container[AttemptRef]) -> None:
-        """Moves the directories of all other noted attempts to `staged`, whose next sweep keeps their files."""
+        """Moves the scratch directories of the noted attempts that are not `live` to `staged`, and drops their notes.
+
+        Those attempts were interrupted. The next sweep of `staged` keeps the files that they have written.
+        """
         for ref, (slot, user) in list(self._places.items()):
             if ref in live:
                 continue

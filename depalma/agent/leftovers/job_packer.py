@@ -85,6 +85,7 @@ class JobPacker:
         self._forget(list(self._works))
 
     def _forget(self, orders: Iterable[_Order]) -> None:
+        """Cancels the work on these packing orders, and unpins their blobs so that the cache may evict them."""
         for order in orders:
             if work := self._works.pop(order, None):
                 work.task.cancel()
@@ -158,6 +159,7 @@ def _write_archive(directory: Path, target: Path) -> None:
 
 
 def _lay_out(packer: TreePacker, directory: Path) -> Manifest:
+    """Adds all files below a directory to the packer of a data set, and returns the manifest of its blob."""
     # `tree_packing.scan` must not be used here: it follows links, which could lead to the agent's own files.
     for found in walker.walk(os.path.realpath(directory)):
         packer.add(found)

@@ -158,6 +158,7 @@ def remove_unnamed(directory: Path) -> None:
 
 
 def _named_count(directory: Path) -> int:
+    """Returns how many of an attempt's kept files, from the first on, its job has named as outputs; 0 if unknown."""
     try:
         return int((directory / "named").read_text())
     except (OSError, ValueError):
@@ -165,6 +166,7 @@ def _named_count(directory: Path) -> int:
 
 
 def _files_from(directory: Path, first: int) -> list[Path]:
+    """Returns an attempt's kept files, which are named by their place in the index, from the number `first` on."""
     return [path for path in directory.iterdir() if path.name.isdecimal() and int(path.name) >= first]
 
 
@@ -239,6 +241,7 @@ def restore(output: Path, ref: AttemptRef, target: Path) -> dict[str, str]:
 
 
 def _add_file(writer: DirectoryWriter, found: Found, size_bytes: int) -> None:
+    """Restores a kept file as a hard link, or else as a copy. Errors: BadEntry if its type or size has changed."""
     status = found.status
     if not stat.S_ISREG(status.st_mode) or status.st_size != size_bytes:  # A power failure may have cut it short.
         raise BadEntry(found.name, "it has changed since")

@@ -80,7 +80,7 @@ class OutputRetention:
         self._keep_days = keep_days
         self._keep_bytes = keep_bytes
         self._days_of_tag = dict(days_of_tag)
-        self._noted: dict[int, None] = {}
+        self._noted: dict[int, None] = {}  #: the latest jobs whose tags have been written down, as an ordered set
         self._file = output.root / "gone"
         with contextlib.suppress(OSError, msgspec.MsgspecError):
             output.gone.update(_gone.decode(self._file.read_bytes()))
@@ -108,6 +108,7 @@ class OutputRetention:
         return attempts
 
     def _note(self, job: int, tags: tuple[str, ...]) -> None:
+        """Writes those tags of a job that have a retention time beside its output, where later sweeps read them."""
         self._noted[job] = None
         while len(self._noted) > _REMEMBERED:
             del self._noted[next(iter(self._noted))]

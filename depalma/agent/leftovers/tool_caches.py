@@ -20,7 +20,7 @@ class ToolCaches:
         self._current = ""  #: the last cache directory that the walk has entered, with a final slash
 
     def include(self, found: Found) -> bool:
-        """Returns whether the next entry of the walk is a cache, or is inside of one."""
+        """Returns whether the walk's next entry is a tool's cache or inside one, and remembers a cache it enters."""
         if self._current and found.name.startswith(self._current):
             return True
         is_cache = found.is_directory and (

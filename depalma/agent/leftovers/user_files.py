@@ -35,6 +35,7 @@ class UserFiles:
         return FileSizes(self._left_bytes, self._homes.sizes())
 
     def _measure_left_files(self) -> None:
+        """Measures each job's leftover files, and lets the result stand for longer the more CPU time that took."""
         began_s, left_bytes = time.thread_time(), Counter[int]()
         for directory in self.output.glob(f"*/*{leftover_files.ENDING}"):
             if directory.parent.name.isdecimal():

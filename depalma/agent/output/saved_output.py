@@ -117,7 +117,7 @@ class SavedOutput:
         return here
 
     def _turns_up_to(self, offset: int) -> int:
-        """Returns how many turns lie at or before an offset."""
+        """Returns how many turns (switches from stdout to stderr) lie at or before an offset of the merged stream."""
         return bisect_right(range(self._turns), offset, key=lambda turn: next(self._positions_from(turn, 1)).offset)
 
     def _positions_from(self, first_turn: int, most_turns: int) -> Iterator[Position]:
@@ -129,6 +129,7 @@ class SavedOutput:
         yield from self._ends
 
     def _read_turns(self, first: int, count: int) -> Iterator[Position]:
+        """Reads `count` turns from the order file: the sizes of both streams whenever stderr followed stdout."""
         records = _read(self._order, first * TURN.size, count * TURN.size)
         whole_records = records[: len(records) - len(records) % TURN.size]
         return map(Position._make, TURN.iter_unpack(whole_records))
@@ -143,6 +144,7 @@ def _read(path: Path, offset: int, size_bytes: int) -> bytes:
 
 
 def _line_feeds(attempt: AttemptRef, path: Path, size_bytes: int) -> int:
+    """Counts the line feeds in the first `size_bytes` of an output file. The counts of whole blocks are cached."""
     blocks, rest_bytes = divmod(size_bytes, _BLOCK_BYTES)
     in_blocks = sum(_line_feeds_in_block(attempt, path, block) for block in range(blocks))
     return in_blocks + _read(path, blocks * _BLOCK_BYTES, rest_bytes).count(b"\n")

@@ -35,6 +35,7 @@ class PortsFeature(Feature):
         return {variable_of(name): str(port) for name, port in self._ports_of(attempt).items()}
 
     def _with_numbers(self, process: Process) -> Process:
+        """Replaces the placeholders of named ports in a task's command line by the attempt's port numbers."""
         if process.role is not Role.COMMAND or process.attempt is None:
             return process
         return process._replace(argv=with_numbers(process.argv, self._ports_of(process.attempt)))

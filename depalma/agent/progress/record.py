@@ -60,6 +60,7 @@ class AttemptRecord(Struct):
                 self._note_progress(running_s, readings[-1].value)
 
     def _note_progress(self, running_s: float, fraction: float) -> None:
+        """Records a reported fraction of work done, from which `total_s` estimates the attempt's running time."""
         # The speed is not counted from 0: a task may load for minutes, or resume from a checkpoint at 80 %.
         if self.last_progress is None or fraction < self.last_progress[1]:
             self.first_progress = running_s, fraction

@@ -62,7 +62,7 @@ class ProgressTracker(AttemptListener):
         self._sampler = sampler
         self._send = send
         self._followed: dict[AttemptRef, _Followed] = {}
-        self._has_news = False
+        self._has_news = False  #: whether the leader has to be sent new samples
         self._next_measuring_s = 0.0
         self._warnings: dict[AttemptRef, tuple[str, ...]] = {}  #: as of the last sample
 
@@ -108,7 +108,7 @@ class ProgressTracker(AttemptListener):
         return self._followed[attempt.ref]
 
     def gpu_record(self, attempt: ev.LocalAttempt, running_s: float) -> GpuRecord:
-        """Returns what is known of a running attempt's use of GPUs, to be brought up to date."""
+        """Returns a running attempt's record of GPU use for the caller to update, and has the next sample sent."""
         record = self._follow(attempt, running_s).record
         record.gpu = record.gpu or GpuRecord()
         self._has_news = True

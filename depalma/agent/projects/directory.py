@@ -102,6 +102,7 @@ class EnvironmentDirectory:
         (self._ready / digest).write_bytes(self._contents(digest))
 
     def mark_used(self, digest: str) -> None:
+        """Records that an environment was used, in the time of its `ready` file, which outlasts the agent."""
         os.utime(self._ready / digest)
 
     def is_intact(self, digest: str) -> bool:
@@ -118,7 +119,7 @@ class EnvironmentDirectory:
         return os.fsencode("\n".join(sorted(names)))
 
     def activation(self, digest: str) -> bytes:
-        """Returns the contents of an environment's file ACTIVATION; nothing if there is no such file."""
+        """Returns the stored variables that activate a conda environment; empty bytes for any other environment."""
         try:
             with self._open(f"{digest}/{ACTIVATION}") as file:
                 return file.read(_MAX_ACTIVATION_BYTES)

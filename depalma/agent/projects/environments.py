@@ -130,11 +130,13 @@ class ProjectEnvironments:
         self._tell_leader()
 
     def _tell_of_images(self) -> None:
+        """Sends the leader this host's image layers and the progress of their installation, if either has changed."""
         if self._leader_level >= Capability.IMAGES and (report := self._images.report()) != self._told_of_images:
             self._told_of_images = report
             self._send(report)
 
     def _tell_leader(self) -> None:
+        """Sends the leader the environments and images that are ready or being installed, if the cluster knows them."""
         self._tell_of_images()
         if self._leader_level >= Capability.PROJECTS:
             ready, installing = tuple(self._used_at), tuple(self._installations)
@@ -207,6 +209,7 @@ class ProjectEnvironments:
             await self._prune(user)
 
     async def _install_image(self, order: protocol.InstallImage) -> Failure | None:
+        """Installs a container image. Returns None on success, and otherwise why it failed or was interrupted."""
         connection = self._connections
         try:
             self._task_directories.prepare(user_of(order.key))  # This refuses users who may run nothing here.
@@ -262,6 +265,7 @@ class ProjectEnvironments:
                 log.warning("the packages of environment %s are downloaded again: %s", order.key, error)
 
     async def _run_installer(self, user: str, *arguments: str, timeout_s: float = _INSTALL_FOR_S) -> HostCommandResult:
+        """Runs installer.py with these arguments in a user's sandbox, and returns how it ended."""
         own = self._directory(user).own
         variables = _network_variables() | {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
         self._task_directories.prepare(user)
@@ -296,6 +300,7 @@ class ProjectEnvironments:
             return False
 
     def _has_started_tasks(self, need: EnvironmentNeed) -> bool:
+        """Returns whether an attempt that uses the environment which `need` names is past its preparation."""
         return any(
             need in attempt.job.needs and attempt.state != "preparing" for attempt in self._core.attempts.values()
         )
@@ -346,6 +351,7 @@ class ProjectEnvironments:
         return True
 
     def _remove(self, key: str) -> None:
+        """Deletes an environment or image, even one that is needed, and tells the core and the leader."""
         self._used_at.pop(key, None)
         self._deliver(ev.Evicted(EnvironmentNeed(key)))
         try:

@@ -52,7 +52,7 @@ class ProjectFeature(Feature):
             self._add_project_files(plan, project, project.source.digest)
 
     def _add_python(self, plan: LaunchPlan, project: Project, python: str) -> None:
-        """`python` is the path of an interpreter, or the key of an environment."""
+        """Makes a task run with its project's Python. `python` is an interpreter's path or an environment's key."""
         variables = plan.variables
         variables.set(Source.TASK, {"VIRTUAL_ENV": "", "CONDA_PREFIX": ""})
         if os.path.isabs(python):
@@ -67,6 +67,7 @@ class ProjectFeature(Feature):
         plan.package_directory = self._runtime.package_directory
 
     def _add_environment(self, plan: LaunchPlan, user: str, digest: str) -> None:
+        """Activates a user's installed virtual or conda environment for a task: its interpreter and variables."""
         prefix = EnvironmentDirectory.path_of(self._root, user, digest)
         is_conda = os.path.lexists(f"{prefix}/conda-meta")
         plan.interpreter = f"{prefix}/bin/python"

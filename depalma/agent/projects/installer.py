@@ -111,6 +111,7 @@ class Installation:
     # ------------------------------------------------------------ the interpreter
 
     def _create_with_uv(self) -> None:
+        """Creates an empty virtual environment, after getting the wanted version of Python if this host lacks it."""
         version = self._wanted.python
         Target(version, self._platform)  # This raises an error for an invalid version.
         archives = self._directory_for(f"python {version}")
@@ -148,6 +149,7 @@ class Installation:
         unpacked.rename(self._own / "pythons" / unpacked.name)
 
     def _create_with_micromamba(self) -> None:
+        """Gets the conda packages that were solved for this platform, and installs exactly those, offline."""
         name = self._platform.conda_name
         if name not in self._wanted.conda:
             raise PackageProblem(f"the conda environment was solved for {', '.join(self._wanted.conda)}, not {name}")
@@ -162,6 +164,7 @@ class Installation:
             run_tool(micromamba, "create", *options, "-p", self._path, "-f", explicit, variables=variables)
 
     def _micromamba(self) -> Path:
+        """Returns the host's micromamba, or else installs the copy that came with the environment's package files."""
         installed = shutil.which("micromamba")
         if installed is not None:
             return Path(installed)
@@ -255,9 +258,11 @@ class Installation:
         return self._wanted.builds.get(source.package, BuildSettings())
 
     def _directory_of(self, file: PackageFile) -> Path:
+        """Returns the directory for a package file. Environments share it if the file has a hash or a URL."""
         return self._directory_for(file.sha256 or file.url or f"{self._path.name} {file.name}")
 
     def _directory_for(self, identity: str) -> Path:
+        """Returns the directory in the user's package store that is named by the hash of `identity`, and makes it."""
         directory = self._own / "files" / hashlib.sha256(identity.encode()).hexdigest()[:32]
         directory.mkdir(exist_ok=True)
         return directory
@@ -300,6 +305,7 @@ def prune(own: Path, remaining: list[str]) -> None:
 
 
 def _disk_error(error: Exception) -> str:
+    """Returns the words of a full or failing disk that occur in an error's text; empty if there are none."""
     return next((words for words in _DISK_ERRORS if words in str(error)), "")
 
 

@@ -15,7 +15,7 @@ def uv_pythons() -> str:
 
 
 def search_path() -> str:
-    """Returns a PATH on which uv finds all of them: those on the agent's PATH, of pyenv and of uv, and its own."""
+    """Returns a PATH on which uv finds all Pythons of this host: on the agent's PATH, pyenv's, uv's and its own."""
     directories = []
     for directory in os.get_exec_path():
         if os.path.basename(directory) == "shims":  # pyenv's shims run only the version that is selected.

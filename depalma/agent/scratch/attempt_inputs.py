@@ -139,7 +139,10 @@ class AttemptInputs:
             self._deliver(ev.WarnUser(attempt.ref, topic, text))
 
     async def _fetch_left(self, output: JobOutput, ref: AttemptRef, pins: contextlib.ExitStack) -> str:
-        """Returns the digest of the files that a job has left on a host."""
+        """Fetches and pins the archive of the files that another job has left on a host, and returns its digest.
+
+        A warning from the packing of those files is passed on to the user of the attempt `ref`.
+        """
         packed = await self._left_files.fetch(output, pins)
         if packed.warning:
             self._warn_about(output, ref, packed.warning)
@@ -179,11 +182,13 @@ class AttemptInputs:
             self._deliver(ev.WarnUser(attempt.ref, "data sets of the hub", warning))
 
     def _attempts_with_tree(self, digest: str, user: str) -> set[AttemptRef]:
+        """Returns a user's attempts on this host whose jobs use the data set or project snapshot with this digest."""
         jobs = {attempt.job for attempt in self._core.attempts.values() if attempt.job.template.proven_user == user}
         with_tree = {job for job in jobs if any(tree.digest == digest for tree in trees_of(job.spec))}
         return {ref for ref, attempt in self._core.attempts.items() if attempt.job in with_tree}
 
     def _on_tree_removed(self, digest: str, user: str) -> None:
+        """Tells the core that an unpacked directory was evicted, so that a project snapshot is unpacked again."""
         self._deliver(ev.Evicted(ProjectSnapshotNeed(user, digest)))
 
 

@@ -43,4 +43,5 @@ def changed(before: Hashes, entries: Iterable[Found]) -> set[str]:
 
 
 def _hash(_: os.stat_result, data: FileData) -> bytes:
+    """Hashes a file's data together with its extents, so that the holes of a sparse file need not be read."""
     return chunk_hash(b"".join([repr(data.extents).encode(), *map(chunk_hash, data.pieces())]))

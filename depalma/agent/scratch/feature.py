@@ -37,6 +37,7 @@ class FilesFeature(Feature):
         return process._replace(argv=[*process.argv, text])
 
     def _argument_of(self, assignment: Assignment) -> bytes | None:
+        """Returns a task's argument, from its assignment or the cached blob that this names; None if it has none."""
         if not assignment.argument_blob:
             return assignment.argument
         path, item = self._blobs / assignment.argument_blob, assignment.argument_item

@@ -24,4 +24,5 @@ class StagedFilesNeed(Need, frozen=True):
 
     @property
     def stays_prepared(self) -> bool:
+        """False, because the staged directory serves only one attempt, whose scratch directory it becomes."""
         return False

@@ -112,6 +112,10 @@ class ScratchLayout:
         return self._warnings
 
     def _add_inputs(self) -> None:
+        """Unpacks the job's input files into the directory in which the task starts.
+
+        Depalma's own directory among them moves to the top of the scratch directory.
+        """
         start = self._spare / self._files.start_in
         if self._files.inputs is None:
             start.mkdir(parents=True)
@@ -165,7 +169,11 @@ class ScratchLayout:
         return f"To go on from job {job}, submit with --checkpoint {option}"
 
     def _merge(self, claim: Claim) -> None:
-        """Moves the files of a claim from the spare directory into the scratch directory."""
+        """Moves the files of one claim (a source of files, such as an input) into the scratch directory.
+
+        They have been unpacked into the spare directory. Where an earlier claim has the same path, model/path_claims.py
+        says which one wins. Errors: ArchiveError if neither does.
+        """
         for path in list(merging.conflicts(self._spare, self._top)):
             name = str(path.relative_to(self._top))
             owner = self._owners.get(name, PROJECT_CLAIM)
@@ -186,6 +194,7 @@ class ScratchLayout:
         merging.merge(self._spare, self._top, replaces_equal=meaning_of(claim, PROJECT_CLAIM) is Meaning.REPLACES)
 
     def _add_checkpoint_directory(self) -> None:
+        """Creates the job's checkpoint directory. Errors: ArchiveError if a file or link of an input is in the way."""
         directory = self._checkpoint.path
         if obstacle := _first_non_directory(self._top, directory):
             owner = self._owners.get(obstacle, PROJECT_CLAIM)

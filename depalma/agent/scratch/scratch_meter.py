@@ -37,7 +37,7 @@ class ScratchMeter(AttemptListener):
             await asyncio.sleep(took_s / _SHARE)
 
     def report(self, ref: AttemptRef, *, left_files: bool, in_submit_dir: bool = False) -> DirectoryReport | None:
-        """Returns what is known of the directory of an attempt that has just ended."""
+        """Returns what is known of an ended attempt's scratch directory, if anything, and forgets its peak size."""
         peak = self.peaks.pop(ref, 0)
         return DirectoryReport(in_submit_dir, peak, is_due=left_files) if peak or left_files or in_submit_dir else None
 

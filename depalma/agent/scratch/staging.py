@@ -109,6 +109,7 @@ class StagingDirectory:
         return self._root / f"{name_of(ref)}.given"
 
     def _given(self, ref: AttemptRef) -> _Given:
+        """Reads which input files an attempt has started with, to tell them from the files that it has written."""
         try:
             versions, has_project_files = json.loads(self._given_file(ref).read_bytes())
         except (OSError, ValueError):  # The attempt has no inputs, or an agent of 0.4 has started it.
@@ -199,6 +200,7 @@ class StagingDirectory:
         return PackedOutputs(archive, left_out)
 
     def _outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> task_files.Outputs:
+        """Returns the selection of an ended attempt's files that its job's output patterns name."""
         directory = str(self.ended(ref))
         outputs = task_files.Outputs(
             directory, scratch_walk.readable(directory), self._scratch, self._given_at_end(ref).includes
@@ -242,6 +244,7 @@ class StagingDirectory:
         return live_files.index(scratch, globs, self._given(ref).includes, self._scratch)
 
     def _named_files(self, ref: AttemptRef, globs: tuple[str, ...]) -> set[str]:
+        """Returns the names of an ended attempt's files that match its job's output patterns."""
         try:
             return set(self._outputs(ref, globs).members) if globs else set()
         except OSError:  # The task has left no directory.

@@ -76,7 +76,7 @@ class TaskData:
             self.evict()
 
     async def build_code_tree(self, need: CodeNeed) -> None:
-        """Completes the code tree that attempts need, and tells the core by Prepared or Unprepared."""
+        """Builds the version of the code log's files that attempts wait for, and tells the core the outcome."""
         try:
             digest = await self._code.have(need.index, _FETCH_FOR_S)
         except _FETCH_ERRORS as error:
@@ -187,7 +187,11 @@ class TaskData:
                 self._deliver(ev.WarnUser(action.attempt, ev.AWAITS_ROOM, ""))
 
     async def _pack_outputs(self, action: ev.Upload) -> tuple[Path | None, tuple[int, ...]]:
-        """Returns the archive, if any file matches, and `Report.unwritten_outputs`. Errors: ArchiveError, OSError."""
+        """Packs an ended attempt's output files, and warns its user of any that are left out.
+
+        Returns the archive, if any file matches, and the positions of the named outputs that the task did not write.
+        Those are an error unless `action.may_lack_outputs`. Errors: ArchiveError, OSError.
+        """
         pack = partial(self._staging.pack_outputs, action.attempt, any_size=self._blobs.cluster_takes_chunks)
         unwritten: tuple[int, ...] = ()
         try:

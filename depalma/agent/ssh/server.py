@@ -31,18 +31,23 @@ class _Server(asyncssh.SSHServer):
     """Connects to whatever the task could. Requests to listen (`ssh -R`) are refused."""
 
     def begin_auth(self, username: str) -> bool:
+        """Tells asyncssh that no authentication is needed: the leader has already let this user into the task."""
         return False
 
     def connection_requested(self, dest_host: str, dest_port: int, orig_host: str, orig_port: int) -> bool:
+        """Lets asyncssh forward any TCP connection (`ssh -L`), since the task could make it too."""
         return True
 
     def unix_connection_requested(self, dest_path: str) -> bool:
+        """Lets asyncssh forward any connection to a Unix socket, since the task could make it too."""
         return True
 
     def server_requested(self, listen_host: str, listen_port: int) -> bool:
+        """Tells asyncssh to refuse `ssh -R` for a TCP port, which would listen on a shared host."""
         return _refuse_to_listen()
 
     def unix_server_requested(self, listen_path: str) -> bool:
+        """Tells asyncssh to refuse `ssh -R` for a Unix socket, which would listen on a shared host."""
         return _refuse_to_listen()
 
 
@@ -79,6 +84,7 @@ class _Files(asyncssh.SFTPServer):
         return path
 
     def _has_two_places(self) -> bool:
+        """Returns whether the home is not the working directory, so that a relative path of scp is ambiguous."""
         return os.path.realpath(self._home) != os.getcwdb()
 
     def realpath(self, path: bytes) -> bytes:
@@ -98,6 +104,10 @@ class _Files(asyncssh.SFTPServer):
 
 
 async def _serve(sock: socket.socket, scp_place: str) -> None:
+    """Serves one SSH connection on a socket until it closes.
+
+    `scp_place` says where the relative paths of scp start, and holds only for the connection's first session.
+    """
     places = iter([scp_place])  # Later sessions are those of other programs, which share the connection.
 
     async def run(session: Session) -> None:
@@ -120,6 +130,7 @@ async def _serve(sock: socket.socket, scp_place: str) -> None:
 
 
 def _pass_input(sock: socket.socket) -> None:
+    """Copies this process's stdin, which has the SSH client's bytes, to the server's socket. Runs in a thread."""
     with suppress(OSError):  # The connection has ended.
         while data := os.read(sys.stdin.fileno(), CHUNK_BYTES):
             sock.sendall(data)
@@ -127,6 +138,7 @@ def _pass_input(sock: socket.socket) -> None:
 
 
 def _pass_output(sock: socket.socket) -> None:
+    """Copies what the SSH server sends to this process's stdout, and so to the client. Runs in a thread."""
     with suppress(OSError):  # The connection has ended.
         while data := sock.recv(CHUNK_BYTES):
             sys.stdout.buffer.write(data)

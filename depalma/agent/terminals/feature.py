@@ -24,6 +24,7 @@ def viewer(plan: LaunchPlan) -> Process:
 
 
 def _on_terminal(keeper: tuple[str, ...], process: Process) -> Process:
+    """Wraps a task's command in the terminal server `keeper`. In a job over several hosts, only the first gets it."""
     if process.role is not Role.COMMAND or process.attempt is None:
         return process
     spec = process.attempt.job.spec
@@ -33,6 +34,7 @@ def _on_terminal(keeper: tuple[str, ...], process: Process) -> Process:
 
 
 def _program(name: str, plan: LaunchPlan) -> tuple[str, ...]:
+    """Returns the command line of the terminal server or its viewer, with the socket at which the two meet."""
     # The socket is a file, which other users' sandboxes do not see, and is not among the files that the user works on.
     path = os.path.join(os.path.dirname(__file__), name)
     return sys.executable, "-I", "-S", path, f"{plan.directory}/spool/{plan.slot}.terminal"

@@ -102,6 +102,7 @@ class TerminalServer:
         return 128 - code if code < 0 else code
 
     def _is_deserted(self) -> bool:
+        """Returns whether the command is to be hung up: it runs only while a viewer is attached, and none is."""
         return self._needs_viewer and self._viewer is None
 
     def _copy(self, child_changed: int) -> None:
