@@ -112,7 +112,7 @@ class ImageSender:
         # The store frees what no job names, so it is reminded of the first layers after each further upload.
         for turn in range(2 * len(blobs) + 1):
             known = tuple(filter(None, blobs.values()))
-            lost = decoded(self._run(blob_routes.missing(known)), AttachmentsMissing).missing
+            lost = decoded(self._run(blob_routes.missing(known, extra_time_s=_ANSWER_S)), AttachmentsMissing).missing
             missing = [layer for layer, blob in blobs.items() if not blob or blob in lost]
             if not missing:
                 break

@@ -49,9 +49,10 @@ def put(digest: str, data: bytes) -> ApiCall[None]:
     yield Request("PUT", blob_path(digest), data, BYTES)
 
 
-def missing(digests: Sequence[str] = ()) -> ApiCall[AttachmentsMissingJson]:
+def missing(digests: Sequence[str] = (), *, extra_time_s: float = 0.0) -> ApiCall[AttachmentsMissingJson]:
     """Returns which of these blobs the cluster lacks, and which formats of blobs it can read.
 
+    The master first makes the blobs that it has durable, which for large ones needs `extra_time_s`.
     Errors: Rejected (not_found, from masters of 0.1).
     """
-    return send("POST", "/v1/attachments", {"digests": list(digests)})
+    return send("POST", "/v1/attachments", {"digests": list(digests)}, extra_time_s=extra_time_s)

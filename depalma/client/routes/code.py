@@ -62,7 +62,7 @@ def entry(index: int) -> ApiCall[CodeViewJson]:
 
 def entry_when_acknowledged(index: int, wait_s: float) -> ApiCall[CodeViewJson]:
     """Returns an entry as soon as every live host has it, or as it is after `wait_s` seconds."""
-    return get(f"{_PATH}/{index}", {"wait": "0s", "until": "acknowledged"}, wait_s=wait_s)
+    return get(f"{_PATH}/{index}", {"until": "acknowledged"}, wait_s=wait_s)
 
 
 def is_settled(view: CodeViewJson) -> bool:

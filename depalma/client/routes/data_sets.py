@@ -55,7 +55,7 @@ def add_from_job(name: str, job: int, task: int | None) -> ApiCall[JobAddedJson]
     Errors: Rejected (not_finished).
     """
     source = {"job": job} if task is None else {"job": job, "task": task}
-    return send("POST", f"{_PATH}/{segment(name)}/from-job", source, wait_s=_PACKING_ANSWER_S)
+    return send("POST", f"{_PATH}/{segment(name)}/from-job", source, extra_time_s=_PACKING_ANSWER_S)
 
 
 def remove(name: str) -> ApiCall[DataSetRemovedJson]:

@@ -24,7 +24,9 @@ def event_page(after: int | None, limit: int, *, wait_s: float = 0.0) -> ApiCall
 
     Errors: Rejected (events_gone) if events after that index are no longer kept.
     """
-    answer = yield from ask("/v1/events", {"after": after or 0, "limit": limit}, wait_s=wait_s, raw=after is None)
+    answer = yield from ask(
+        "/v1/events", {"after": after or 0, "limit": limit}, wait_s=wait_s or None, raw=after is None
+    )
     if answer.status < 400:
         page: EventPageJson = answer.json()
         return page

@@ -33,7 +33,7 @@ def host(name: str) -> ApiCall[HostViewJson]:
 
 def host_when_drained(name: str, wait_s: float) -> ApiCall[HostViewJson]:
     """Returns a host as soon as it is drained, or as it is after `wait_s` seconds."""
-    return get(_path(name), {"wait": "0.000s", "until": "drained"}, wait_s=wait_s)
+    return get(_path(name), {"until": "drained"}, wait_s=wait_s)
 
 
 def search(words: str, filters: Mapping[str, object]) -> ApiCall[HostsFoundJson]:

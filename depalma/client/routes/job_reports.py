@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from depalma.client.http.transport import Request, segment, with_query
-from depalma.client.routes.jobs import PAGE, get_unless_refused, task_path
-from depalma.client.routes.plain import get
+from depalma.client.http.transport import segment
+from depalma.client.routes.jobs import PAGE, task_path
+from depalma.client.routes.plain import get, get_unless_refused
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -115,9 +115,7 @@ def curves(job_id: int, indices: tuple[int, ...]) -> ApiCall[JobCurvesJson]:
 
 def ranking_page(query: Mapping[str, object], *, extra_time_s: float) -> ApiCall[RankedTasksJson]:
     """Returns tasks of several jobs with their parameters and values. `extra_time_s` is added to the timeout."""
-    answer = yield Request("GET", with_query(_RANKING_PATH, query), wait_s=extra_time_s)
-    page: RankedTasksJson = answer.json()
-    return page
+    return get(_RANKING_PATH, query, extra_time_s=extra_time_s)
 
 
 def parameters_unless_refused(job_id: int, offset: int, limit: int) -> ApiCall[RankedTasksJson | None]:

@@ -6,8 +6,8 @@ import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from depalma.client.http.transport import Request, segment, with_query
-from depalma.client.routes.plain import ask, get
+from depalma.client.http.transport import segment
+from depalma.client.routes.plain import ask, get, get_unless_refused
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -26,12 +26,6 @@ if TYPE_CHECKING:
 PAGE = 1000
 
 
-def get_unless_refused(path: str, params: Mapping[str, object] = {}) -> ApiCall[Any]:
-    """Returns the decoded answer to `GET path`, or None if the master refuses the request or lacks the route."""
-    answer = yield from ask(path, params, raw=True)
-    return answer.json() if answer.status == 200 else None
-
-
 def _when_changed(
     path: str, params: Mapping[str, object], index: str | None, wait_s: float
 ) -> ApiCall[tuple[Any, str | None]]:
@@ -39,7 +33,7 @@ def _when_changed(
 
     The master answers when its state is newer than `index`, or after `wait_s`. Without an index it answers at once.
     """
-    answer = yield from ask(path, {**params, "index": index}, wait_s=wait_s if index else 0.0)
+    answer = yield from ask(path, {**params, "index": index}, wait_s=wait_s if index else None)
     return answer.json(), answer.headers.get("depalma-index")
 
 
@@ -57,7 +51,7 @@ def job(job_id: int | str, *, stale: bool = False) -> ApiCall[JobViewJson]:
 
 def job_when_over(job_id: int, wait_s: float) -> ApiCall[JobViewJson]:
     """Returns a job as soon as it is over, or as it is after `wait_s` seconds."""
-    return get(_job_path(job_id), {"until": "final", "wait": "0s"}, wait_s=wait_s)
+    return get(_job_path(job_id), {"until": "final"}, wait_s=wait_s)
 
 
 def job_when_changed(job_id: int, index: str | None, wait_s: float) -> ApiCall[tuple[JobViewJson, str | None]]:
@@ -89,9 +83,9 @@ def explanation_unless_refused(job_id: int) -> ApiCall[LinesJson | None]:
 _JOBS_PATH = "/v1/jobs"
 
 
-def job_page(filters: Mapping[str, object], *, wait_s: float = 0.0) -> ApiCall[JobListJson]:
+def job_page(filters: Mapping[str, object]) -> ApiCall[JobListJson]:
     """Returns one page of jobs, newest first. Its `next` is the filter `before` of the following page."""
-    return get(_JOBS_PATH, filters, wait_s=wait_s)
+    return get(_JOBS_PATH, filters)
 
 
 def job_page_when_changed(
@@ -115,9 +109,7 @@ def job_list(filters: Mapping[str, object], limit: int = sys.maxsize) -> ApiCall
 
 def search_page(query: Mapping[str, object], *, extra_time_s: float = 0.0) -> ApiCall[JobsFoundJson]:
     """Returns one page of a search for jobs. `extra_time_s` is added to the timeout, for a search that is slow."""
-    answer = yield Request("GET", with_query("/v1/search/jobs", query), wait_s=extra_time_s)
-    found: JobsFoundJson = answer.json()
-    return found
+    return get("/v1/search/jobs", query, extra_time_s=extra_time_s)
 
 
 def queue_page(offset: int, limit: int) -> ApiCall[QueuePageJson]:
@@ -145,7 +137,7 @@ def task_unless_refused(name: str) -> ApiCall[TaskViewJson | None]:
 
 def task_when_over(name: str, wait_s: float) -> ApiCall[TaskViewJson]:
     """Returns a task as soon as it is over, or as it is after `wait_s` seconds."""
-    return get(task_path(name), {"until": "final", "wait": "0s"}, wait_s=wait_s)
+    return get(task_path(name), {"until": "final"}, wait_s=wait_s)
 
 
 def task_when_changed(name: str, index: str | None, wait_s: float) -> ApiCall[tuple[TaskViewJson, str | None]]:
@@ -157,9 +149,9 @@ def _tasks_path(job_id: int | str) -> str:
     return f"{_job_path(job_id)}/tasks"
 
 
-def task_page(job_id: int | str, filters: Mapping[str, object], *, wait_s: float = 0.0) -> ApiCall[TaskListJson]:
+def task_page(job_id: int | str, filters: Mapping[str, object]) -> ApiCall[TaskListJson]:
     """Returns one page of a job's tasks, by index. The filter `after` is the last index of the page before."""
-    return get(_tasks_path(job_id), filters, wait_s=wait_s)
+    return get(_tasks_path(job_id), filters)
 
 
 def task_page_when_changed(job_id: int, index: str | None, wait_s: float) -> ApiCall[tuple[TaskListJson, str | None]]:

@@ -41,7 +41,7 @@ def add(master_id: str, host: str, *, port: int, raft_port: int, timeout_s: floa
         wait_s = max(0.0, min(_WAIT_S, deadline - time.monotonic()))
         body = {"id": master_id, "host": host, "port": port, "raft_port": raft_port, "wait_s": wait_s}
         try:
-            yield from send("POST", "/v1/masters", body, wait_s=wait_s)
+            yield from send("POST", "/v1/masters", body, extra_time_s=wait_s)
             return
         except Rejected as error:
             if error.code not in _NOT_YET or time.monotonic() >= deadline:
@@ -52,17 +52,17 @@ def move(master_id: str, host: str | None, port: int | None, raft_port: int | No
     """Changes the address of a master. The parts that are None keep their values."""
     address = {"host": host, "port": port, "raft_port": raft_port}
     changed = {name: value for name, value in address.items() if value is not None}
-    return send("PATCH", _path(master_id), changed, wait_s=2 * _WAIT_S)
+    return send("PATCH", _path(master_id), changed, extra_time_s=2 * _WAIT_S)
 
 
 def remove(master_id: str) -> ApiCall[MasterPlacesJson]:
     """Removes a master. If it is the leader, it hands over the leadership first."""
-    return send("DELETE", _path(master_id), wait_s=2 * _WAIT_S)
+    return send("DELETE", _path(master_id), extra_time_s=2 * _WAIT_S)
 
 
 def transfer(master_id: str) -> ApiCall[LeaderViewJson]:
     """Makes a master the leader. Errors: Rejected (transfer_failed)."""
-    return send("POST", f"{_path(master_id)}/transfer", wait_s=_WAIT_S)
+    return send("POST", f"{_path(master_id)}/transfer", extra_time_s=_WAIT_S)
 
 
 def _path(master_id: str) -> str:

@@ -70,7 +70,7 @@ def close(job: int) -> ApiCall[None]:
 
 def end_workers(job: int, hosts: Sequence[str], wait_s: float) -> ApiCall[list[str]]:
     """Waits until a job's own workers on these hosts have exited. Returns a line for each problem with that."""
-    answer: LinesJson = yield from send("POST", f"/v1/jobs/{job}/end-workers", {"hosts": hosts}, wait_s=wait_s)
+    answer: LinesJson = yield from send("POST", f"/v1/jobs/{job}/end-workers", {"hosts": hosts}, extra_time_s=wait_s)
     return answer["lines"]
 
 
