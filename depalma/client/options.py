@@ -143,7 +143,9 @@ class JobOptions(ChangeOptions, total=False):
     `hf://ORG/NAME[@REVISION]` is a model of the Hugging Face Hub, and `/PATTERN` after that takes only some of its
     files. Default: none."""
     outputs: Sequence[str]
-    """Patterns of the files to keep when a task has succeeded. `task.outputs()` fetches them. Default: none."""
+    """Patterns of the files to keep; the cluster stores them if the task succeeds.
+
+    `task.outputs()` fetches them. Default: none."""
     stdin: str | os.PathLike[str] | bytes
     """What each task of a command reads: a file on this machine, or the bytes themselves. Default: nothing."""
     stdout: str | os.PathLike[str]

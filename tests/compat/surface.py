@@ -30,7 +30,7 @@ from tests.compat.python_surface import python_surface
 from tests.compat.schema_surface import file_surface
 
 #: How the source says a code: what refuses something takes it first, or as `code=`.
-REFUSAL = r'(?:\b(?:Problem|LogCommandRejected|Rejected)\(\s*|\bcode=)"([a-z_]+)"'
+REFUSAL = r'(?:\b(?:Problem|(?:Log)?CommandRejected|Rejected)\(\s*|\bcode=)"([a-z_]+)"'
 #: By these Depalma knows its own processes; nobody else reads or sets them.
 MARKS = frozenset(["DEPALMA_CGROUPS", "DEPALMA_DEPLOYED", "DEPALMA_LOCAL_CLUSTER", "DEPALMA_PROCESS"])
 SURFACES = Path(__file__).parent / "surfaces"

@@ -111,7 +111,7 @@ def _master(url: str, trust: Trust | None) -> Finding:
         answer = connection.getresponse()
         body = answer.read()
     except (OSError, http.client.HTTPException) as error:
-        return Finding("fail", f"master {url}", f"{error or type(error).__name__}: start it, or remove it here")
+        return Finding("fail", f"master {url}", f"{str(error) or type(error).__name__}: start it, or remove it here")
     finally:
         connection.close()
     skew = _skew(answer.getheader("Date"))
