@@ -335,7 +335,7 @@ class Master:
         return dict(self._listener.refused) if self._listener is not None else {}
 
     async def masters_have(self, level: int) -> bool:
-        """Returns whether all masters have a feature level."""
+        """Returns whether the release of every master supports this feature level, and so its log commands."""
         return self._runner is not None and await self._runner.app[API].features.allows(level)
 
     async def record_masters(self) -> None:
@@ -362,7 +362,10 @@ class Master:
         return version
 
     async def _flush_log(self) -> bool:
-        """Returns whether this master still leads, once everything that it has proposed so far is applied."""
+        """Waits until everything proposed so far is applied, by committing a log command that changes nothing.
+
+        Returns False if that fails, as when this master has ceased to lead.
+        """
         try:
             await self.execute(ForgetJobs((), self.wall()))  # This log command changes nothing.
         except (NotLeader, OutcomeUnknown, Rejected):

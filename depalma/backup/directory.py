@@ -130,6 +130,7 @@ class BackupDirectory:
         return digest
 
     def _link(self, source: Path, digest: str) -> None:
+        """Stores a file under its digest by a hard link, or by a copy where no link can be made."""
         try:
             os.link(source, self.path(digest))
         except OSError:  # another file system, or one without links

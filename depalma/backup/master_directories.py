@@ -308,6 +308,7 @@ async def _store(directory: Path, blobs: Iterable[BlobFile], machine: ClusterSta
 
 
 async def _stream(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
+    """Wraps an iterator of chunks as the asynchronous stream that `BlobStore.put` takes."""
     for chunk in chunks:
         yield chunk
 

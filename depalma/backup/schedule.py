@@ -86,8 +86,8 @@ class BackupSchedule:
             known.get(directory) or _Place(directory)
             for directory in (str(self._file.parent), config.settings.backup_dir)
         )
-        self._saved = asyncio.Event()
-        self._noting = asyncio.Lock()
+        self._saved = asyncio.Event()  #: wakes `_keep_copying` after each new backup
+        self._noting = asyncio.Lock()  #: held while the status file is written
 
     def view(self) -> BackupView:
         """Returns how old the newest backup and its copy are."""

@@ -103,6 +103,7 @@ def main() -> None:
     told_s = 0.0
 
     def progress() -> None:
+        """Writes a space to stdout, at most twice a second, which tells the master that this worker does not hang."""
         nonlocal told_s
         if time.monotonic() > told_s + 0.5:
             told_s = time.monotonic()

@@ -100,8 +100,8 @@ class ChunkedFiles:
         #: Blobs that an earlier process has not synced, and that this one has not found to be sound yet.
         self.maybe_unwritten: set[str] = set()
         self._incoming: dict[str, _Incoming] = {}
-        self._expected: Counter[str] = Counter()
-        self._arrived = asyncio.Event()
+        self._expected: Counter[str] = Counter()  #: by digest, the open `expecting` blocks
+        self._arrived = asyncio.Event()  #: wakes the readers that wait for chunks
         self._freeing: dict[asyncio.Future[None], int] = {}  #: the sizes of deleted files that still take space
         self._tasks = SharedTasks()
         self._manifests: dict[str, Manifest] = {}  #: those that were last read from disk, the oldest first
@@ -312,6 +312,7 @@ class ChunkedFiles:
             raise NoRoom(f"{self._directory} cannot be written: {error.strerror}") from error
 
     def _wake_readers(self) -> None:
+        """Wakes all readers that wait for chunks, so that they check again. Later ones wait on a new event."""
         self._arrived.set()
         self._arrived = asyncio.Event()
 

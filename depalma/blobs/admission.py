@@ -54,6 +54,7 @@ class _UserUploads:
             self._host_bytes += upload.size_bytes
 
     def remove(self, digest: str) -> _Admitted | None:
+        """Stops counting an upload, and returns it; None if it was not counted."""
         self._master_bytes, self._host_bytes = self.bytes_beside(digest)
         return self.by_digest.pop(digest, None)
 
@@ -134,7 +135,10 @@ class Admission:
     # ------------------------------------------------------------ submissions
 
     async def admit_submission(self, holders: Collection[Holder], *, has_token: bool) -> None:
-        """Errors: OverQuota if one of these users, tags or groups stores more than it may."""
+        """Refuses a submission if one of these users, tags or groups exceeds its storage quota.
+
+        The ledger may be out of date, so it is refreshed before a refusal. Errors: OverQuota.
+        """
         is_over = partial(self._is_over, has_token=has_token)
         if any(map(is_over, holders)):
             await self._ledger.refresh()
@@ -230,7 +234,7 @@ class Admission:
                     uploads.remove(digest)
 
     def _takes_room(self, digest: str) -> bool:
-        """Returns whether a blob is stored on this master or on a host, or is arriving here."""
+        """Returns whether a blob uses storage: it is on this master, arriving here, or durable on a host."""
         blobs = self._blobs
         is_stored = blobs.has(digest) or bool(blobs.copies.durable_holders(digest))
         return is_stored or blobs.store.chunked.is_arriving(digest)
@@ -245,7 +249,10 @@ class Admission:
         self._named.setdefault(asyncio.current_task(), set()).add(digest)
 
     def note_committed(self) -> None:
-        """Moves the uploads that the current request has named to the ledger."""
+        """Charges the uploads that the current request has named to their users' accounts in the ledger.
+
+        Call it once the request is committed. They then stop counting as uploads that no job or data set names.
+        """
         for digest in self._named.pop(asyncio.current_task(), ()):
             for user, uploads in self._admitted.items():
                 if upload := uploads.remove(digest):

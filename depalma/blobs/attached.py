@@ -52,7 +52,10 @@ def payloads_of_spec(spec: JobSpec) -> list[NeededPayload]:
 
 
 def transient_results(job: Job) -> Iterator[str]:
-    """Yields the digests of a job's results that stay on their hosts and may be lost; "" for each other task."""
+    """Yields the digests of a job's results that stay on their hosts and may be lost.
+
+    It yields "" for each other task, so that the caller can pause during a long scan.
+    """
     if job.spec.durable:
         return
     for index, task_state in enumerate(bytes(job.states), job.first):

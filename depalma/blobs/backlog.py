@@ -40,9 +40,10 @@ class Claims:
     def choose(
         self, sizes: Mapping[str, int], counted: Container[str], room_bytes: int, share_left: Callable[[str], float]
     ) -> Iterator[str]:
-        """Yields the blobs for which the masters have room, the most pressing first and else in their given order.
+        """Yields the blobs that the masters are to fetch from hosts, the most urgent first, as far as room lasts.
 
-        `counted` have their room already. `share_left` says how many bytes of a user's uploads the masters still take.
+        Small blobs and those in `counted` need no further room. `share_left` says how many more bytes of a user's
+        uploads the masters take.
         """
         shares = {user: share_left(user) for user in set(self.uploaders.values())}
         for digest in sorted(sizes, key=lambda digest: self.turns.get(digest, Turn.OTHER)):

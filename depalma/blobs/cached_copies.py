@@ -28,7 +28,10 @@ _LAST_REVIEW_S = 600.0
 
 
 def should_spare_cache(restore: Restore | None, now: float) -> bool:
-    """Returns whether a host that is welcomed now has to spare its whole cache."""
+    """Returns whether a connecting host must evict nothing from its cache, because of a recent restore.
+
+    The cache may have the last copies of blobs that were lost with the former masters.
+    """
     return restore is not None and now < restore.after(HOLD_S - _LAST_REVIEW_S)
 
 

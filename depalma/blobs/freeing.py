@@ -56,11 +56,11 @@ class Freeing:
         self._blobs = blobs
         self._reads = ReadLeases()
         self._relied_on: dict[asyncio.Task[object], set[str]] = {}  #: by the request that may propose a reference
-        self._pauses = 0
+        self._pauses = 0  #: how many `paused` blocks are open; nothing is freed meanwhile
         self._round, self._asked_s = "", 0.0  #: the last round in which this master was asked, and when that was
-        self._is_due = asyncio.Event()
+        self._is_due = asyncio.Event()  #: a round was asked for
         self._next_round_over = asyncio.Event()
-        self._scan_s = 0.0
+        self._scan_s = 0.0  #: processor time of the last round's scans
 
     # ------------------------------------------------------------ what is in use
 
@@ -125,13 +125,19 @@ class Freeing:
                 await self._next_round_over.wait()
 
     async def note_checkpoint(self, digest: str) -> None:
-        """Frees the version that a committed checkpoint has superseded, and marks the new one as short-lived."""
+        """Marks a committed checkpoint to be deleted without a grace period once it is superseded.
+
+        It then waits a moment for a round of freeing, which deletes the version that this one has superseded.
+        """
         if is_chunked(digest):
             self._blobs.referenced.short_lived.add(digest)
             await self.free_now()
 
     async def run(self, flush_log: Callable[[], Awaitable[bool]]) -> None:
-        """Runs the rounds that are asked for, until it is cancelled."""
+        """Runs a round of freeing (deleting without a grace period) whenever one is asked for, until cancelled.
+
+        The pause after a round limits the share of time that goes into scanning for references.
+        """
         while True:
             await self._is_due.wait()
             self._is_due.clear()

@@ -115,7 +115,7 @@ class HostCopies:
         return [digest for digest in link.blobs if self.relies_on(link, digest) and self._is_needed(digest, host)]
 
     def relies_on(self, link: HostLink, digest: str) -> bool:
-        """Returns whether the copy that a host has listed is one of those on which the durability of a blob rests."""
+        """Returns whether the cluster depends on a host's copy of a blob to keep that blob durable."""
         if link.is_durable(digest):
             # A host that is away cannot be told that the masters have its blob.
             return link.is_open or digest in self.required or digest in self.bound_for_masters
@@ -241,9 +241,10 @@ class HostCopies:
         return list(by_machine.values())
 
     def _machine_budgets(self) -> list[int] | None:
-        """Returns the budget of each machine, the largest first; None while no host has reported one.
+        """Returns each machine's storage budget in bytes, the largest first; None while no host has reported one.
 
-        A host that has not reported its budget is assumed to have the average one.
+        Reported budgets are remembered for hosts that disconnect. A host that has never reported one is assumed to have
+        the average.
         """
         hosts = self._links.state().hosts
         self._budgets.update((link.host, link.budget_bytes) for link in self._links.connected() if link.budget_bytes)
@@ -297,7 +298,10 @@ class HostCopies:
         return len(self._copying_to_peers) > 0
 
     async def copy_to_peers(self, digest: str, size_bytes: int) -> bool:
-        """Tries once to have `safe` hosts confirm a durable copy, which renews its grace period."""
+        """Tries once to store a blob durably on enough hosts that it can be acknowledged before the masters have it.
+
+        Returns whether all of them confirmed, which renews the blob's grace period. Concurrent calls share one try.
+        """
         return await self._copying_to_peers.run(digest, partial(self._copy_to_peers, digest, size_bytes))
 
     async def _copy_to_peers(self, digest: str, size_bytes: int) -> bool:
@@ -405,7 +409,10 @@ class HostCopies:
             self._repairs.start(digest, partial(self._repair, digest))
 
     async def take_over_from(self, link: HostLink) -> None:
-        """Tries once to copy the blobs that stay on hosts, and that would be out of reach without a leaving one."""
+        """Tries once to copy to other hosts the blobs whose last durable copies are on a host that is leaving.
+
+        Blobs that the masters are going to fetch are left to them.
+        """
         last = [digest for digest in self.needed_from(link.host) if digest in self.staying and not self.count(digest)]
         await asyncio.gather(*(self._repairs.run(digest, partial(self._repair, digest)) for digest in last))
 
@@ -448,7 +455,7 @@ class HostCopies:
         await self.drop(expired - held(), since.__contains__)
 
     async def drop(self, unreferenced: set[str], is_still_unused: Callable[[str], bool]) -> None:
-        """Deletes blobs from all connected hosts."""
+        """Deletes blobs from all connected hosts, except those that are in use again or are being copied."""
 
         async def drop_from(link: HostLink) -> None:
             # This is decided in the same step in which the order is sent, so the order cannot pass a later `Keep`.
@@ -464,7 +471,10 @@ class HostCopies:
         await asyncio.gather(*map(drop_from, self._links.connected()))
 
     async def file_sizes(self) -> FileSizes:
-        """Returns what users take apart from blobs, on all hosts that answer in time."""
+        """Asks the hosts for the sizes of the files that jobs have left and of users' homes, and adds them up.
+
+        A host that does not answer in time is left out.
+        """
         left_bytes, home_bytes = Counter[int](), Counter[str]()
 
         async def ask(link: HostLink) -> None:

@@ -67,7 +67,10 @@ class HostLink:
         self._peer: Peer | None = None
 
     async def call(self, order: Order, timeout_s: float | None = None) -> Reply:
-        """Returns the agent's reply. Errors: Unreachable, and the UnknownBlob or BadBlob that the agent reports."""
+        """Sends the agent an order, and returns its reply.
+
+        Errors: Unreachable after a timeout or a disconnect, and the UnknownBlob or BadBlob that the agent reports.
+        """
         number = next(self._numbers)
         self._waiting[number] = asyncio.get_running_loop().create_future()
         reply = None
@@ -137,14 +140,17 @@ class HostLinks:
         self._links: dict[str, HostLink] = {}
         self._by_digest: dict[str, dict[str, HostLink]] = {}
         self._chains: dict[str, Chains] = {}  #: of the blobs that are being fetched
-        self._turns = count(1)
-        self._connected = asyncio.Event()
+        self._turns = count(1)  #: numbers the times that a host is chosen to serve, for `HostLink.last_served`
+        self._connected = asyncio.Event()  #: set whenever a host connects
         self._elected_s = time.monotonic()
         self._durable: set[str] = set()
         self.last_transfer_s = -inf  #: when a host or a client was last seen to move a blob
 
     def receive(self, link: HostLink, message: Holdings | Reply) -> None:
-        """Handles a message of an agent. A link counts from its first holdings on."""
+        """Handles an agent's reply to a call, or its report of the blobs and the room that it has.
+
+        With its first such report, a link replaces the earlier link of its host.
+        """
         if not link.is_open:
             return
         if isinstance(message, Reply):
@@ -314,7 +320,10 @@ class HostLinks:
         return sorted(idle if idle or spare_owners else usable, key=lambda link: link.last_served)
 
     async def introduce_reader(self, digest: str, avoid: Collection[str], *, is_on_masters: bool) -> Introduction:
-        """Returns a host that now lets a client read a blob; an empty introduction if there is none."""
+        """Chooses a host that has a blob, and gives it a ticket with which a client may read the blob directly.
+
+        Returns the host's address and the ticket; an empty introduction if no host can serve.
+        """
         self.last_transfer_s = time.monotonic()
         candidates = self.ticket_holders(digest, avoid, spare_owners=is_on_masters)
         if not candidates:
@@ -349,7 +358,10 @@ class HostLinks:
             prolonging.cancel()
 
     async def admit(self, link: HostLink, order: Admit) -> Introduction:
-        """Gives a host a client's ticket. Returns an empty introduction if the host is too old or does not answer."""
+        """Tells a host to accept a ticket, a one-blob password for a direct transfer, and returns how to reach it.
+
+        The introduction is empty if the host is too old or does not answer.
+        """
         if self.understands(link, Capability.DIRECT_TRANSFERS):
             with contextlib.suppress(BadBlob, TimeoutError):
                 async with asyncio.timeout(_ANSWER_S / 2):  # The client has to hear from us before it gives up.
@@ -361,10 +373,11 @@ class HostLinks:
     # ------------------------------------------------------------ between hosts
 
     async def introduce(self, host: str, digest: str, avoid: Collection[str], size_bytes: int = 0) -> list[Peer]:
-        """Returns hosts that now let `host` read a blob, its source first; none if it has to ask the masters.
+        """Chooses the hosts from which `host` is to fetch a blob, and has them allow that.
 
-        Hosts that are still fetching the blob count too, so the masters send it only to the first. `size_bytes` is
-        needed only while no host has all of it.
+        Returns them, the source first and then spares; none if `host` has to ask the masters. Hosts that are still
+        fetching the blob count too, so the masters send it only to the first. `size_bytes` is needed only while no host
+        has all of it.
         """
         link = self.of(host)
         if link is None:

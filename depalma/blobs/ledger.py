@@ -77,7 +77,7 @@ class Ledger:
         self.old_accounts: dict[str, Account] = {}
         self.old_small_bytes = 0  #: of the blobs outside the budgets that only old jobs have
         self._sizes: dict[str, int] = {}  #: spares a system call for each blob, and outlasts the hosts that are down
-        self._good_until_s = 0.0
+        self._good_until_s = 0.0  #: `refresh_if_cheap` does nothing before this time
 
     def of(self, holder: Holder) -> Account:
         """Returns an account as of the last refresh."""
@@ -207,7 +207,10 @@ class _Count:
             self.old_small_bytes += sum(self.sizes[digest] for digest in small)
 
     async def split_by_sharing(self) -> None:
-        """Finds out what a removal would free, which is known only once all references have been seen."""
+        """Splits the bytes charged for each job, data set or schedule into its own and those shared with others.
+
+        Removing it would free only its own. Call this last, once all references have been seen.
+        """
         for thing, account, digests in self._charges:
             alone = (thing,)
             for digest in digests:

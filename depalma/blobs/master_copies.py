@@ -47,25 +47,28 @@ class MasterCopies:
         self._links, self._copies = blobs.hosts, blobs.copies
         self.backlog: dict[str, None] = {}  #: digests, in the order of their turns
         self._behind_since_s = 0.0  #: when the backlog was last empty
-        self._patient: deque[str] = deque()
-        self._urgent: deque[str] = deque()
+        self._patient: deque[str] = deque()  #: blobs to fetch that give way to other transfers
+        self._urgent: deque[str] = deque()  #: blobs to fetch at once, since they lack copies
         self._under_way: set[str] = set()
         #: The sizes of the blobs for which room is set aside: the backlog, and uploads that nothing names yet.
         self._reserved: dict[str, int] = {}
         self._copies.bound_for_masters = self._reserved.keys()
-        self._is_full_until_s = 0.0
+        self._is_full_until_s = 0.0  #: until then the store counts as full, and the backlog gets no more room
         self._straggling: dict[str, asyncio.Task[bool]] = {}  #: by follower, a transfer that another one has overtaken
         self._silent_until_s: dict[str, float] = {}  #: by follower
         self._reviews_begun = self._reviews_done = 0
         self._refused_until_s: dict[str, float] = {}  #: by digest
         self._blocked_until_s: dict[tuple[str, str], float] = {}  #: by master and host
         self._reviewing = asyncio.Lock()
-        self._progress = asyncio.Event()
+        self._progress = asyncio.Event()  #: set whenever the fetch of a blob ends
 
     # ------------------------------------------------------------ room
 
     def can_take(self, digest: str, size_bytes: int) -> bool:
-        """Returns whether the masters have room for a blob, as far as the leader can tell by its own files."""
+        """Returns whether the masters have room for a blob, as far as the leader can tell by its own files.
+
+        Before it says no, it deletes stale partial files and ends obsolete reservations.
+        """
         if self._fits(digest, size_bytes, self._room_bytes()):
             return True
         self._files.remove_parts(RESUMABLE_IF_FULL_S)
@@ -290,6 +293,7 @@ class MasterCopies:
             self._progress.set()
 
     def _forget(self, digest: str) -> None:
+        """Takes a blob out of the backlog of blobs to fetch, and gives up the room that was reserved for it."""
         self.backlog.pop(digest, None)
         self._reserved.pop(digest, None)
 

@@ -55,13 +55,20 @@ class Readers:
     # ------------------------------------------------------------ users
 
     def is_known_reader(self, caller: Requester, digest: str) -> bool:
-        """Returns whether this master already knows that the caller may read a blob."""
+        """Returns whether this master already knows that the caller may read a blob.
+
+        A user may if there is a receipt (a record that they uploaded it), or if they may read something that refers to
+        it.
+        """
         if not is_restricted(caller) or self.receipts.has(f"user {caller.name}", digest):
             return True
         return any(_lets_read(owner, caller) for owner in self._referenced.owners(digest))
 
     async def may_read(self, caller: Requester, digest: str) -> bool:
-        """Returns whether the caller may read a blob, if it exists."""
+        """Returns whether the caller may read a blob, if it exists.
+
+        Before it says no, it rescans the references, and asks other masters for a receipt (a record of an upload).
+        """
         if self.is_known_reader(caller, digest):
             return True
         if caller.reads_all and self._blobs.state().feature_level < Capability.BLOB_PERMISSIONS:
@@ -71,7 +78,7 @@ class Readers:
         return self.is_known_reader(caller, digest) or await self.receipts.find(holders, digest)
 
     async def check(self, caller: Requester, digest: str) -> None:
-        """Errors: UnknownBlob unless the caller may read the blob."""
+        """Refuses a caller who may not read a blob, without telling whether it exists. Errors: UnknownBlob."""
         if not await self.may_read(caller, digest):
             raise not_readable(digest)
 
@@ -91,7 +98,7 @@ class Readers:
             await self.receipts.issue(f"user {caller.name}", digest)
 
     async def note_spared_upload(self, caller: Requester, digest: str) -> None:
-        """Issues a receipt to a caller who skipped an upload because they may read the blob already.
+        """Records a caller as a blob's uploader, although they skipped the upload because they may read it already.
 
         The reference that lets them read it may be gone before their job comes.
         """
@@ -112,7 +119,10 @@ class Readers:
     # ------------------------------------------------------------ hosts
 
     def is_known_need(self, name: str, digest: str) -> bool:
-        """Returns whether this master already knows that a host needs a blob."""
+        """Returns whether this master already knows that a host needs a blob, and so may download it.
+
+        It does if the leader told it to fetch the blob, or for an environment, the code log or a job that it runs.
+        """
         state = self._blobs.state()
         host = state.hosts.get(name)
         if host is None:
@@ -125,7 +135,11 @@ class Readers:
         )
 
     async def is_needed_by(self, name: str, digest: str) -> bool:
-        """Returns whether a host needs a blob, also for a task that an earlier leader has sent it."""
+        """Returns whether a host needs a blob, and so may download it.
+
+        Unlike `is_known_need`, it rescans the references and asks other masters, since an earlier leader may have sent
+        the task or made the blob.
+        """
         if self.is_known_need(name, digest):
             return True
         await self._referenced.refresh()

@@ -63,33 +63,46 @@ class Receipts:
         self._known = OrderedDict.fromkeys(lines[-MOST_RECEIPTS:])
 
     def _of_earlier_release(self) -> list[str]:
-        """Returns receipts for the recent blobs that an earlier release has stored, whose jobs may still come."""
+        """Returns records of an upload by an unknown user, for the recent blobs in the store.
+
+        An earlier release recorded no uploaders, and the jobs for these blobs may still come after the upgrade.
+        """
         files = ((path.stat().st_mtime, path) for path in self._blobs.store.directory.glob("??/*"))
         recent = sorted((at, path) for at, path in files if at > time.time() - _BEFORE_UPGRADE_S)
         return [_receipt(UNKNOWN_UPLOADER, path.parent.name + path.name) for _, path in recent]
 
     def has(self, uploader: str, digest: str) -> bool:
-        """Returns whether this master has a receipt."""
+        """Returns whether this master has a record that `uploader` has uploaded the blob."""
         return _receipt(uploader, digest) in self._known
 
     async def find(self, uploaders: Iterable[str], digest: str) -> bool:
-        """Returns whether this master or another has a receipt of any of the uploaders."""
+        """Returns whether any of the uploaders is recorded as having uploaded a blob, here or on other masters.
+
+        Records are stored on a majority, so asking a majority suffices.
+        """
         request = ReceiptRequest([_receipt(uploader, digest) for uploader in uploaders])
         return await self.answer(request) or any(await self._ask_majority(request))
 
     async def issue(self, uploader: str, digest: str) -> None:
-        """Records a receipt on a majority of masters, or on as many as answer."""
+        """Records that `uploader` has uploaded a blob, on a majority of masters or on as many as answer."""
         request = ReceiptRequest([_receipt(uploader, digest)], keep=True)
         await asyncio.gather(self.answer(request), self._ask_majority(request))
 
     async def answer(self, request: ReceiptRequest) -> bool:
-        """Carries out a request on this master. Returns whether it has any of the receipts."""
+        """Looks up receipts on this master, after storing them if the request says `keep`.
+
+        A receipt is a hash that records who has uploaded which blob, and so may read it. Returns whether this master
+        has any of the request's receipts.
+        """
         if request.keep:
             await self._keep(request.receipts)
         return not self._known.keys().isdisjoint(request.receipts)
 
     async def _ask_majority(self, request: ReceiptRequest) -> list[bool]:
-        """Returns the first answers that make a majority with this master, so that a frozen one delays nobody."""
+        """Has the other masters store or look up records of uploads, and returns their answers.
+
+        It waits only for as many as make a majority with this master, so that a frozen one delays nobody.
+        """
         blobs, body = self._blobs, msgspec.msgpack.encode(request)
         peers = blobs.peers()
         pending = {
@@ -104,7 +117,10 @@ class Receipts:
         return answers
 
     async def _keep(self, receipts: list[str]) -> None:
-        """Stores receipts in memory and in the file. Evicts the oldest, and compacts the file when it is long."""
+        """Stores receipts (hashes that record who uploaded which blob) in memory and in the file.
+
+        Evicts the oldest, and compacts the file when it is long.
+        """
         for receipt in receipts:
             self._known[receipt] = None
             self._known.move_to_end(receipt)
@@ -119,7 +135,10 @@ class Receipts:
                     await asyncio.to_thread(replace_file, self._file, "\n".join(self._known).encode())
 
     def _append(self, receipts: list[str]) -> None:
-        """Appends receipts to the file. A failure is only logged, since a lost receipt costs just another upload."""
+        """Appends receipts (hashes that record who uploaded which blob) to the file.
+
+        A failure is only logged, since a lost receipt costs just another upload.
+        """
         try:
             with self._file.open("a") as file:
                 # The line break comes first, since a crash may have cut the last line short.

@@ -113,7 +113,7 @@ class ReferencedBlobs:
             by_job.pop(job, None)
 
     async def released(self) -> set[str]:
-        """Returns the short-lived blobs that nothing refers to."""
+        """Returns the blobs to delete without a grace period: the `short_lived` ones that nothing refers to."""
         await self.refresh_owners()
         if not self.short_lived:
             return set()
@@ -255,7 +255,10 @@ class ReferencedBlobs:
         return digests
 
     async def outside_jobs(self) -> set[str]:
-        """Returns the blobs of the code log, the data sets and the schedules."""
+        """Returns the blobs of the code log, the data sets and the schedules, and records their owners.
+
+        The blobs of data sets are also marked to be deleted without a grace period once they are unreferenced.
+        """
         state = self._state()
         found = blobs_of_code(state)
         self.note_owner(found, EVERYBODY)

@@ -40,6 +40,7 @@ class Relay:
         return not self._sending.cancelled() and self._sending.result()
 
     async def _chunks(self) -> AsyncIterator[Bytes]:
+        """Yields the queued chunks to the sender until the end mark, and counts each as no longer waiting."""
         while (chunk := await self._queue.get()) is not None:
             self._behind_bytes -= len(chunk)
             yield chunk

@@ -68,21 +68,28 @@ class RestoreHold:
         return time.time() < self._after_beginning(HOLD_S + _MARGIN_S)
 
     def holds_here(self, digest: str) -> bool:
-        """Returns whether this master has to keep an unreferenced blob."""
+        """Returns whether this master has to keep an unreferenced blob, because it predates a recent restore.
+
+        In a cluster that was never restored, the founding takes the place of the restore.
+        """
         return self._is_on() and (
             was_written_before(self._blobs.path(digest), self._after_beginning(0.0))
             or any(digest in found.digests for found in self._found.values())
         )
 
     def on_hosts(self) -> set[str]:
-        """Returns the blobs that the connected hosts have to keep, even if they are unreferenced."""
+        """Returns the blobs on connected hosts that must not be deleted, because they predate a recent restore.
+
+        In a cluster that was never restored, the founding takes the place of the restore. All blobs of a host count
+        until it has said which are that old.
+        """
         held: set[str] = set()
         for link in self._blobs.hosts.connected() if self._is_on() else ():
             held.update(link.blobs.keys() & self._found[link].digests if link in self._found else link.blobs)
         return held
 
     def _counted_on_hosts(self) -> set[str]:
-        """Returns the blobs on hosts that are reported as held.
+        """Returns the blobs on hosts that are reported as kept from before a restore or the cluster's founding.
 
         Most new clusters replace no earlier one, so without a restore a blob counts only if its host has said that it
         is older than the cluster.
@@ -92,9 +99,9 @@ class RestoreHold:
         return {digest for found in self._found.values() for digest in found.digests} if self._is_on() else set()
 
     def among(self, unreferenced: set[str]) -> set[str]:
-        """Returns those of the unreferenced blobs that the hold keeps, here or on hosts.
+        """Returns those of the unreferenced blobs that are kept, here or on hosts, as data from before a restore.
 
-        Superseded checkpoints and removed data are freed despite the hold.
+        Superseded checkpoints and removed data are freed all the same.
         """
         on_hosts, lasting = self._counted_on_hosts(), unreferenced - self._blobs.referenced.short_lived
         return {digest for digest in lasting if digest in on_hosts or self.holds_here(digest)}
@@ -108,7 +115,10 @@ class RestoreHold:
             await self.ask_hosts()
 
     async def ask_hosts(self) -> bool:
-        """Asks the hosts that have connected since the last call. Returns whether all have answered."""
+        """Asks newly connected hosts which blobs and checkpoints they have from before the restore or the founding.
+
+        Returns whether all connected hosts have answered.
+        """
         links = self._blobs.hosts.connected()
         self._found = {link: self._found[link] for link in links if link in self._found}
         await asyncio.gather(*(self._ask(link) for link in links if link not in self._found))
@@ -138,7 +148,7 @@ class RestoreHold:
         return sorted(host.name for host in hosts if host.facts and self._blobs.hosts.of(host.name) not in self._found)
 
     def notes(self) -> set[CommitNote]:
-        """Returns the commits from before the restore. Their hosts may have evicted the archives."""
+        """Returns the hosts' records of checkpoints committed before the restore. The archives may be evicted."""
         return {note for found in self._found.values() for note in found.notes}
 
     def has_archive(self, note: CommitNote) -> bool:
@@ -147,7 +157,10 @@ class RestoreHold:
         return bool(self._blobs.hosts.holders(digest)) or digest in self._on_followers or self._blobs.has(digest)
 
     async def ask_followers(self) -> None:
-        """Looks for the noted archives that no other machine has. Errors: Unreachable."""
+        """Finds out which of the checkpoints from before the restore only other masters have, for `has_archive`.
+
+        Errors: Unreachable.
+        """
         lacking = {note.digest for note in self.notes() if not self.has_archive(note)}
         self._on_followers |= lacking - await self._blobs.on_no_master(lacking)
 
@@ -185,7 +198,10 @@ class RestoreHold:
         return any(note in noted or note.digest in link.blobs for note in offered)
 
     async def view(self) -> HeldData | None:
-        """Returns what is held; None if there is no hold."""
+        """Returns a summary of the unreferenced data that is kept from before a restore or the cluster's founding.
+
+        Returns None once that protection has ended, and for a cluster that was not restored and has no such data.
+        """
         blobs = self._blobs
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self.look_for_former_cluster(), _VIEW_WAITS_S)
@@ -212,6 +228,7 @@ class RestoreHold:
 
 
 def _shown(note: CommitNote, *, is_missing: bool) -> UnusedCheckpoint:
+    """Returns the view, for administrators, of a checkpoint that the restored state does not refer to."""
     return UnusedCheckpoint(
         job=note.job,
         task=note.task,

@@ -46,10 +46,10 @@ class Room:
         self.old_jobs: OldJobs | None = None  #: set by the master
         #: For the small blobs of old jobs. It ignores the setting, which may be tiny to send all large data to hosts.
         self.small_budget_bytes = budget_of(blobs.store.directory, configured_bytes=0)
-        self._turn = asyncio.Lock()
+        self._turn = asyncio.Lock()  #: held while old jobs are deleted for one shortage
 
     async def next_to_go(self) -> list[Job]:
-        """Returns the jobs that stay only while there is room; none on a follower."""
+        """Returns the old finished jobs that may be deleted for room, the first to go first; none on a follower."""
         return await self.old_jobs.next_to_go() if self.old_jobs and self._blobs.leads else []
 
     def old_before(self) -> float:
@@ -62,7 +62,10 @@ class Room:
         return [] if self._blobs.hosts.awaited() else await self.next_to_go()
 
     async def make_in_store(self, digest: str, size_bytes: int, *, may_use_masters: bool) -> bool:
-        """Makes room for a blob on the masters or on enough hosts. Returns whether another try is worthwhile."""
+        """Deletes old finished jobs until a blob fits on the masters or on enough hosts.
+
+        Returns whether another try to store the blob is worthwhile.
+        """
         async with self._turn:
             candidates = await self._candidates()
             if not candidates:

@@ -131,7 +131,7 @@ class BlobService:
         self._cache: OrderedDict[str, bytes] = OrderedDict()
         self._cache_bytes = 0
         self._mapped: OrderedDict[str, memoryview] = OrderedDict()
-        self._tables: OrderedDict[str, Table] = OrderedDict()
+        self._tables: OrderedDict[str, Table] = OrderedDict()  #: cached tables of attachments, by digest
 
     @classmethod
     def for_master(
@@ -270,9 +270,9 @@ class BlobService:
         return digest
 
     async def ensure_majority(self, digest: str) -> int:
-        """Returns the blob's size once it is on the disks of a majority of masters, or else of enough hosts.
+        """Makes a blob durable, on a majority of masters or else on enough hosts, and returns its size.
 
-        Errors: UnknownBlob, NoMajority, BadBlob.
+        Call it before proposing a log command that names the blob. Errors: UnknownBlob, NoMajority, BadBlob.
         """
         if not is_digest(digest):
             raise BadBlob(f"{digest!r} is not a SHA-256 (64 lower-case hexadecimal digits)")
@@ -301,7 +301,11 @@ class BlobService:
         return size_bytes
 
     async def make_durable(self, digest: str, size_bytes: int, *, may_use_masters: bool = True) -> None:
-        """Returns when a host's blob may be acknowledged (ADR 0065). Errors: UnknownBlob, BadBlob, NoMajority."""
+        """Copies a blob that a host has to enough machines that it may be acknowledged (ADR 0065).
+
+        If the masters have room, a large blob goes to other hosts first, and the masters fetch it later; failing that,
+        they fetch it now. Otherwise it stays on hosts. Errors: UnknownBlob, BadBlob, NoMajority.
+        """
         if may_use_masters and self.master_copies.can_take(digest, size_bytes):
             if size_bytes >= CHUNKED_FROM_BYTES and await self.copies.copy_to_peers(digest, size_bytes):
                 return
@@ -418,6 +422,7 @@ class BlobService:
             return False
 
     def _head(self, peer: str, digest: str) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        """Sends a peer a HEAD request for a blob, with a short timeout."""
         return self._http().head(self._url(peer, digest), timeout=_HEAD_TIMEOUT, ssl=verifying(self._trust))
 
     async def version_of(self, peer: str) -> int | None:
@@ -531,7 +536,11 @@ class BlobService:
             raise UnknownBlob(digest, f"blob {digest} cannot be fetched: {'; '.join(map(str, errors.values()))}")
 
     async def holders(self, digest: str) -> Mapping[str, Holder]:
-        """Returns other machines that have a chunked blob, at least one. Errors: UnknownBlob, Unreachable."""
+        """Returns other machines that have a chunked blob, at least one, by name.
+
+        Connected hosts that have it come first. Otherwise the other masters are asked, and then the leader waits a
+        moment for hosts. Errors: UnknownBlob, Unreachable.
+        """
         if not self.hosts.holders(digest):
             if not self._fresh(digest):
                 await self.on_no_master({digest})

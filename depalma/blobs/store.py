@@ -165,6 +165,7 @@ class BlobStore:
         return await asyncio.get_running_loop().run_in_executor(self._executor, lambda: function(*args, **kwargs))
 
     def _read(self, digest: str) -> bytes:
+        """Reads a blob's file; a plain blob that does not match its digest is moved aside. Blocks. Errors: BadBlob."""
         data = self.path(digest).read_bytes()
         # A chunked blob is verified by `BlobService.fetch`.
         if not is_chunked(digest) and hashlib.sha256(data).hexdigest() != digest:
@@ -172,6 +173,7 @@ class BlobStore:
         return data
 
     def _check(self, digest: str) -> None:
+        """Hashes a plain blob's file, and moves it aside if it is damaged. Blocks. Errors: BadBlob."""
         with self.path(digest).open("rb") as file:
             found = hashlib.file_digest(file, "sha256").hexdigest()
         if found != digest:
@@ -199,6 +201,10 @@ class _Writer:
         self._file = path.open("xb", buffering=0)
 
     def write(self, chunks: list[Bytes]) -> None:
+        """Appends chunks to the file, and has the kernel start to write them to disk.
+
+        For a copy that is seldom read (`spare`), earlier pages are also dropped from the page cache.
+        """
         with self._lock:
             begin = self._file.tell()
             self._write(chunks)

@@ -49,10 +49,10 @@ class BlobUpkeep:
         self._blobs = blobs
         self._state = state
         self.referenced = blobs.referenced
-        self._newest = newest
+        self._newest = newest  #: returns the version of the state that this master must reach before it deletes
         self._grace_s = grace_s
-        self._outage_s = 0.0
-        self._scan_s = 0.0
+        self._outage_s = 0.0  #: the extension of the grace period for silent hosts, as of the last round
+        self._scan_s = 0.0  #: how long the last scan took, which sets the pause between rounds
         self._unreferenced: dict[str, float] = {}  #: digest → since when nothing has referenced it
         self._known_missing: set[str] = set()  #: referenced blobs that no peer has, so that each is logged once
 
@@ -146,9 +146,10 @@ class BlobUpkeep:
         return fetched
 
     def _longest_outage_s(self) -> float:
-        """Returns how much later a silent host may report a result that it has uploaded.
+        """Returns by how much to extend the grace period, since a silent host may yet report an uploaded result.
 
-        The last round counts too: a host that is back needs a moment for its reports.
+        Call it once in each round. It remembers its value for the next one, because a host that is back needs a moment
+        for its reports.
         """
         silent = [host for host in self._state().hosts.values() if host.state == "suspect"]
         before_s, self._outage_s = self._outage_s, 2 * max((host.longest_lease_s for host in silent), default=0.0)

@@ -77,11 +77,15 @@ class Uploads:
     def __init__(self, blobs: BlobService) -> None:
         self._blobs = blobs
         self._files = blobs.store.chunked
-        self._uploads: dict[tuple[str, str], _Upload] = {}
+        self._uploads: dict[tuple[str, str], _Upload] = {}  #: by digest and user
         self._late_s: dict[str, float] = {}  #: when a commit last waited in vain for a master
 
     async def begin(self, manifest: Manifest, sender: Sender, base: str = "") -> list[int]:
-        """Returns the chunks that have to be sent. `base`: an earlier version, if one is known. Errors: BadBlob."""
+        """Begins or resumes the upload of a chunked blob, and returns the chunks that have to be sent.
+
+        If the store is full, old jobs are deleted to make room. `base` is the digest of an earlier version whose chunks
+        may be reused, if one is known. Errors: BadBlob.
+        """
         key = "begin", manifest.digest, sender.user
         begin = partial(self._begin, manifest, sender, base)
         make_room = partial(
@@ -184,7 +188,10 @@ class Uploads:
         return peers[: (len(peers) + 1) // 2] if sender.host else peers
 
     async def introduce(self, digest: str, user: str, avoid: Collection[str]) -> Introduction:
-        """Returns where the chunks of an upload go. Only an admitted upload gets a ticket. Errors: BadBlob."""
+        """Returns the host to which a client may send an upload's chunks directly, with a ticket that it accepts.
+
+        The introduction is empty if the chunks are to be sent to this master. Errors: BadBlob if no upload was begun.
+        """
         upload = self._upload(digest, user)
         if upload.host is None or upload.host.host in avoid:
             return Introduction()
@@ -204,7 +211,10 @@ class Uploads:
         upload.owed.difference_update(numbers)
 
     async def commit(self, digest: str, user: str) -> None:
-        """Returns when the blob is durable. Errors: BadBlob, NoMajority."""
+        """Completes an upload whose chunks have all been sent, and returns when the blob is durable.
+
+        If the store is full, old jobs are deleted to make room. Errors: BadBlob, NoMajority.
+        """
         upload = self._upload(digest, user)
         await upload.count_direct_writes()
         if upload.owed:

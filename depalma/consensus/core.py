@@ -113,9 +113,9 @@ class Core:
         self._uncommitted_bytes = 0
         self._answers: list[tuple[Callback, object, BaseException | None]] = []
         self._leadership_changes: list[tuple[bool, int]] = []
-        self._reads: Reads
-        self._confirmations: Reads
-        self._writing: Header | None = None
+        self._reads: Reads  #: callers of `barrier`
+        self._confirmations: Reads  #: callers of `confirm_leadership`
+        self._writing: Header | None = None  #: the header of the snapshot that is being written
         #: callbacks that wait for a snapshot, each with the log index that it must include
         self._snapshot_requests: list[tuple[int, Callback]] = []
         self._bytes_at_snapshot = 0
@@ -338,6 +338,7 @@ class Core:
     # -- EngineCallbacks -----------------------------------------------------------------------------------------
 
     def send(self, peer: str, message: Message) -> None:
+        """Queue the engine's message for a peer; `tick` sends it once what it depends on is on disk."""
         self._outbox.append((peer, message))
 
     def append_proposals(self) -> None:
@@ -433,9 +434,11 @@ class Core:
     # -- MembershipCallbacks -------------------------------------------------------------------------------------
 
     def append_membership(self, member_list: MemberList, command: bytes, callback: Callback) -> int:
+        """Append an entry with a new member list and its log command; returns the entry's index."""
         return self._append(membership.pack(member_list, [command]), [command], [callback])
 
     def answer(self, callback: Callback, value: object, error: BaseException | None) -> None:
+        """Queue a caller's answer; `tick` calls back after the journal is flushed."""
         self._answers.append((callback, value, error))
 
     # -- steps of a tick -----------------------------------------------------------------------------------------
@@ -470,6 +473,10 @@ class Core:
             raise Removed(self._settings.id)
 
     def _announce_members(self) -> None:
+        """Queue the committed member list for new peers, or for all if it has changed.
+
+        A replica that was away learns from it which new members' connections to accept.
+        """
         new, self._new_peers = self._new_peers, set()
         self._outbox += self._peer_discovery.announcements(self.term, self.engine.connected_peers, new)
 
@@ -496,6 +503,7 @@ class Core:
             callback(answer, error)
 
     def _give_up_reads(self) -> list[Callback]:
+        """Remove the pending barriers and confirmations of leadership; returns their callbacks, to be failed."""
         return self._reads.give_up() + self._confirmations.give_up()
 
     def _fail_pending(self, reason: str) -> None:

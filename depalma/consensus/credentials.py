@@ -87,6 +87,7 @@ class CredentialStore:
         return tls.load(self._files, self._me)
 
     def _fingerprints(self) -> object:
+        """Return a value that changes whenever the file of the CA or of this member's certificate does."""
         return [_fingerprint(file) for file in (self._files.authority, self._files.member)]
 
     def _replace(self, credentials: Credentials) -> None:

@@ -20,7 +20,7 @@ class Deadlines:
         self.waiting: dict[asyncio.Future[object], tuple[float, float]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = inf
-        self._postponed_until = -inf
+        self._postponed_until = -inf  #: no future times out before this time
 
     def add(self, future: asyncio.Future[object], timeout_s: float) -> None:
         """Make the future fail with OutcomeUnknown unless it is done within `timeout_s`."""

@@ -97,7 +97,7 @@ class Engine:
         #: the other members, and how many members (this replica included) are a majority
         self._peers: tuple[str, ...] = ()
         self._majority = 1
-        self._members_seen: int | None = None
+        self._members_seen: int | None = None  #: the version of the membership that `_peers` was derived from
         #: whether the log says that this replica is a member
         self.is_member = False
         self._journal = journal
@@ -122,15 +122,15 @@ class Engine:
         self._got_entries = self._got_reply = False
         #: whether another tick has work to do at once, without a new message or a timeout
         self.needs_tick = False
-        self._indexes_seen = (0, 0)
+        self._indexes_seen = (0, 0)  #: the last log index and the commit index, as of the previous tick
         #: set by the owner: committed entries wait, and the state machine stays as it is
         self.is_held = False
-        self._paused_entry = 0
-        self._grace_given = False
+        self._paused_entry = 0  #: the last entry that needed several slices to be applied
+        self._grace_given = False  #: the election was delayed once since the leader was last heard
         self._warned_not_joined = False
-        self._reply_round = 0
+        self._reply_round = 0  #: the round and the match index for the acknowledgement that `on_accepted` sends
         self._reply_match = 0
-        self._asked_by_leader = False
+        self._asked_by_leader = False  #: the coming election is a transfer of leadership
         self._raft = Raft(self, me=me, journal=journal, clock=clock, timing=timing)
 
     def start(self, snapshot: Snapshot | None) -> None:
@@ -416,6 +416,7 @@ class Engine:
 
     @property
     def _candidate_log(self) -> CandidateLog:
+        """What an election compares of this replica: the end of its log, and whether it has joined."""
         return CandidateLog(self._log.last_term, self._log.last_index, self._journal.joined)
 
     # -- as a follower -------------------------------------------------------------------------------------------
@@ -521,22 +522,27 @@ class Engine:
     # -- RaftCallbacks -------------------------------------------------------------------------------------------
 
     def on_vote_wanted(self, peer: str, term: int) -> None:
+        """Send a peer the request for its vote; the library calls this when this replica becomes a candidate."""
         mine = self._candidate_log
         self._callbacks.send(peer, Vote(term, mine.last_index, mine.last_term, mine.joined, self._asked_by_leader))
 
     def on_vote_given(self, peer: str, term: int) -> None:
+        """Tell a candidate that the library has granted it this replica's vote."""
         self._callbacks.send(peer, VoteReply(term))
 
     def on_accepted(self, peer: str) -> None:
+        """Acknowledge the leader's current message; the library calls this once it has appended the entries."""
         reply = AppendReply(
             self.term, self._reply_round, accepted=True, match=self._reply_match, joined=self._journal.joined
         )
         self._callbacks.send(peer, reply)
 
     def on_heartbeat_due(self) -> None:
+        """Have the leader send all followers a heartbeat in this tick; the library calls this when one is due."""
         self._heartbeat_due = True
 
     def append_proposals(self) -> None:
+        """Have the owner append its queued log commands; called during a leader's tick."""
         self._callbacks.append_proposals()
 
     def on_commit(self) -> None:

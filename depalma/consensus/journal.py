@@ -87,6 +87,7 @@ class _Segment:
 
 
 def encode_group(records: list[Record], number: int, commit_index: int) -> bytes:
+    """Encode the records of one write to the journal, behind a header with a checksum that reveals a torn write."""
     payload = _encoder.encode(records)
     checksum = zlib.crc32(payload, zlib.crc32(_CHECKED.pack(len(payload), number, commit_index)))
     return _HEADER.pack(MAGIC, len(payload), number, commit_index, checksum) + payload
@@ -129,13 +130,13 @@ class Journal:
         self._disk = disk
         self._segment_bytes = segment_bytes
         self._reserve_bytes = reserve_bytes
-        self._reserved_to = 0
+        self._reserved_to = 0  #: the offset up to which zeros are written ahead in the last segment
         self._segments: list[_Segment] = []
         self._file: AppendFile | None = None
         self._file_bytes = 0
-        self._pending: list[Record] = []
+        self._pending: list[Record] = []  #: records that the next `flush` writes
         self._pending_commands = 0
-        self._group = 0
+        self._group = 0  #: the number of the last group that was written or read
         #: offset of the last group in the last segment that was read
         self._last_group = 0
         self._failed: DiskFailed | None = None

@@ -100,9 +100,10 @@ class LeaderState:
         return any(self._followers[peer].transfer is not None for peer in connected if peer in self._followers)
 
     def elected_by(self, peer: str) -> None:
-        """Record a vote for this leader.
+        """Record a peer's vote for this leader.
 
-        In a new cluster the voter becomes a founder, who counts before it has joined.
+        Normally a follower's acknowledgements count only once it has `joined`, that is, caught up after starting on an
+        empty disk. In a new cluster nobody has, so the leader's voters (its founders) count from the start.
         """
         if self._founding:
             self._founders.add(peer)
@@ -155,7 +156,7 @@ class LeaderState:
         return True
 
     def needs_no_op(self, connected: Collection[str], commit_index: int) -> bool:
-        """Whether to append an empty entry so that a follower can join.
+        """Whether to append an empty entry so that a follower that began on an empty disk can join, and so vote.
 
         A follower joins by an entry that was appended after it connected, and an idle cluster appends none.
         """

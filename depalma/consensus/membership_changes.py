@@ -186,6 +186,7 @@ class MembershipChanges:
                 self._learners_changed(now)
 
     def _learners_changed(self, now: float) -> None:
+        """Tell the leader's state who gets the log without voting, and raise `version` so that peers are updated."""
         self.version += 1
         if self._engine.leader_state is not None:
             self._engine.leader_state.set_learners([guest.id for guest in self.learners], now)

@@ -19,10 +19,10 @@ class PeerDiscovery:
 
     def __init__(self, me: str, known: Members, membership: Membership) -> None:
         self._me = me
-        self._known = known
+        self._known = known  #: the members by the settings
         self._membership = membership
-        self._announced = MemberList()
-        self._seen: object = None
+        self._announced = MemberList()  #: the newest list that a peer has announced
+        self._seen: object = None  #: the versions from which `changed` last computed the peers
         #: the newest committed list, and whether it still has to be announced to all peers
         self._committed = MemberList()
         self.has_news = False
@@ -43,7 +43,11 @@ class PeerDiscovery:
         return self._seen == (self._membership.version, True, version, self._announced.number)
 
     def changed(self, commit_index: int, learners: Members, version: object) -> Members | None:
-        """The peers to connect to, or None if they are the same. `version` changes whenever `learners` does."""
+        """Recompute the peers to connect to; returns None if nothing that they depend on has changed.
+
+        A newly committed member list also sets `has_news`, so that it is announced. `version` changes whenever
+        `learners` does.
+        """
         settled = self._membership.index <= commit_index
         seen = (self._membership.version, settled, version, self._announced.number)
         if seen == self._seen:

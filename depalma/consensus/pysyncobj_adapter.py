@@ -51,6 +51,7 @@ _running_time = time.monotonic()
 
 
 def _library_time() -> float:
+    """Replaces PySyncObj's clock by the time that the running replica has set with `Raft.enter`."""
     return _running_time
 
 
@@ -116,6 +117,7 @@ class _Wire(Transport):  # type: ignore[misc]
         self._callbacks = callbacks
 
     def send(self, node: _Peer, message: dict[str, Any]) -> bool:
+        """Turn a request for a vote, or a granted vote, that PySyncObj wants to send into a callback."""
         kind = message["type"]
         if kind == "request_vote":
             self._callbacks.on_vote_wanted(node.id, message["term"])
@@ -133,9 +135,11 @@ class _JournalView:
         self._journal = journal
 
     def __len__(self) -> int:
+        """The number of entries as PySyncObj counts them, with one for the base of the log."""
         return len(self._journal.log) + 1
 
     def __getitem__(self, position: int) -> Entry:
+        """The entry at a list position as PySyncObj uses it: 0 is the base of the log, and -1 the last entry."""
         log = self._journal.log
         return log.entry(log.base_index + position if position >= 0 else log.last_index + 1 + position)
 
@@ -143,6 +147,7 @@ class _JournalView:
         self._journal.append(command, index, term)
 
     def deleteEntriesFrom(self, position: int) -> None:
+        """Truncate the log for PySyncObj, which gives a position counted from the log's base and not an index."""
         self._journal.truncate_from(self._journal.log.base_index + position)
 
     def getRaftCommitIndex(self) -> int:
@@ -161,6 +166,8 @@ class _JournalView:
         self._journal.set_vote(term, voted_for)
 
     def onOneSecondTimer(self) -> None:
+        # PySyncObj calls this hook of its journal every second, to save the commit index. There is nothing to do,
+        # since our journal stores the commit index with each write.
         pass
 
 
@@ -168,6 +175,7 @@ class _NoPoller:
     """Replaces the poller of the library's own sockets, of which there are none."""
 
     def poll(self, timeout: float) -> None:
+        # PySyncObj polls its own sockets in each tick. There is nothing to do, since it is given none.
         pass
 
 
@@ -216,6 +224,7 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
         return self._log.last_index
 
     def _SyncObj__getCurrentLogTerm(self) -> int:
+        """Read the last entry's term directly, where the library looks the entry up through the journal."""
         return self._log.last_term
 
     def _SyncObj__getEntries(
@@ -373,10 +382,12 @@ class Raft:
         return float(min(self._raft._SyncObj__lastResponseTime.values(), default=NEVER))
 
     def connected(self, peer: str) -> None:
+        """Tell PySyncObj that a voting member is connected. Other peers, such as learners, are unknown to it."""
         if peer in self._peers:
             self._raft._SyncObj__onNodeConnected(self._peers[peer])
 
     def disconnected(self, peer: str) -> None:
+        """Tell PySyncObj that a voting member is disconnected. Other peers, such as learners, are unknown to it."""
         if peer in self._peers:
             self._raft._SyncObj__onNodeDisconnected(self._peers[peer])
 
@@ -401,11 +412,13 @@ class Raft:
             heard[node] = max(heard[node], at)
 
     def receive_vote_request(self, peer: str, term: int, last_index: int, last_term: int) -> None:
+        """Pass a candidate's request for a vote to PySyncObj, in the library's own message format."""
         self._receive(
             peer, {"type": "request_vote", "term": term, "last_log_index": last_index, "last_log_term": last_term}
         )
 
     def receive_vote(self, peer: str, term: int) -> None:
+        """Pass a peer's vote for this replica to PySyncObj, in the library's own message format."""
         self._receive(peer, {"type": "response_vote", "term": term})
 
     def receive_append(self, peer: str, term: int, commit_index: int, filtered: AppendAccepted) -> None:
@@ -428,4 +441,5 @@ class Raft:
         self._receive(peer, {"type": "append_entries", "term": term, "commit_index": 0})
 
     def _receive(self, peer: str, message: dict[str, Any]) -> None:
+        """Hand a message to PySyncObj's private handler, as if its own transport had received it from the peer."""
         self._raft._SyncObj__onMessageReceived(self._peers.get(peer) or _Peer(peer), message)

@@ -242,7 +242,7 @@ class Replica:
 
     @property
     def has_joined(self) -> bool:
-        """Whether this replica has joined, and so may vote (see CandidateLog)."""
+        """Whether this replica may vote: it has caught up with the log since it began on an empty directory."""
         return self._core.journal.joined
 
     @property
@@ -321,6 +321,7 @@ class Replica:
             del self._deadlines.waiting[future]
 
     def _receive(self, peer: str, frames: list[bytes]) -> None:
+        """Hand the frames that have arrived from a peer to the core, and tick at once to process them."""
         for frame in frames:
             self._core.deliver(peer, frame)
         # Waiting for other connections would save no sync: entries come from the leader alone, and replies are not
@@ -349,6 +350,7 @@ class Replica:
             self._tick()
 
     def _on_timer(self) -> None:
+        """Run the periodic tick. The timer is marked as spent, so that `_tick` sets a new one."""
         self._timer_at = None
         self._tick_now()
 

@@ -127,6 +127,7 @@ class Follower:
         return bool(self.window) or self.probe_in_flight
 
     def start_transfer(self, snapshot: Snapshot) -> SnapshotTransfer:
+        """Switch this follower to receiving a snapshot from its beginning, and forget the messages in flight."""
         self._probe(self.next)
         self.mode = ReplicationMode.SNAPSHOT
         self.transfer = SnapshotTransfer(snapshot)

@@ -42,14 +42,15 @@ class SnapshotStore:
         self.newest: Snapshot | None = None
         self._disk = disk
         self._receiving: AppendFile | None = None
-        self._received = (0, 0)
+        self._received = (0, 0)  #: index and size of the snapshot that is being received
         self._received_bytes = 0
         self._unsynced_bytes = 0
 
     def open(self) -> Iterator[bytes] | None:
-        """The state in the newest snapshot, in pieces to be read at once; None if there is no snapshot.
+        """Find and verify the newest snapshot at start-up, and remove older and unfinished ones.
 
-        Raises SnapshotDamaged and DiskFailed, also while the pieces are read.
+        Returns its state in pieces that have to be read at once; None if there is no snapshot. Raises SnapshotDamaged
+        and DiskFailed, also while the pieces are read.
         """
         with disk_errors("reading", self._disk.path("snapshots")):
             names = [name for name in self._disk.names() if _NAME.fullmatch(name)]

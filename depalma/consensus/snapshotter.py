@@ -59,6 +59,7 @@ class InlineSnapshots:
         self._written: bool | None = None
 
     def begin(self, store: SnapshotStore, header: Header, pieces: Callable[[], Iterable[bytes]]) -> None:
+        """Write the whole snapshot before returning; `poll` then reports whether that succeeded."""
         try:
             store.write(header, pieces())
             self._written = True
@@ -67,10 +68,12 @@ class InlineSnapshots:
             self._written = False
 
     def poll(self) -> bool | None:
+        """Report once whether the last snapshot was written; None if there is no new outcome."""
         written, self._written = self._written, None
         return written
 
     def cancel(self) -> None:
+        """Forget the outcome of the last snapshot, so that it is not published. No writing is left to stop."""
         self._written = None
 
 

@@ -47,7 +47,7 @@ class PeerConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._timeout: asyncio.TimerHandle | None = None
         self._refused = False
-        self.accepted = peer is None
+        self.accepted = peer is None  #: the peer has dialled us; it says nothing about authentication
         #: the peer's id: the one that was dialled, or that of the accepted certificate
         self.peer = peer
         self.authenticated = False
@@ -56,6 +56,7 @@ class PeerConnection(asyncio.Protocol):
         self.heard_at = self.sent_at = self._now()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Begin the TLS handshake under a timeout, unless the replica is closing; asyncio calls this."""
         self._transport = cast(asyncio.Transport, transport)  # uvloop's is no subclass of it
         if not self._connections.admit(self):
             self._transport.abort()
@@ -64,6 +65,7 @@ class PeerConnection(asyncio.Protocol):
         self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Unregister the closed connection, and count it as refused if the peer had not authenticated itself."""
         if self._timeout is not None:
             self._timeout.cancel()
         if not self.authenticated:

@@ -184,7 +184,7 @@ class Admission:
         """Returns whether an agent has a lease for work that this cluster cannot have assigned.
 
         These masters may have been started without their disks by mistake. The agent is then not told to kill that
-        work, which so has its whole lease for the real state to come back.
+        work, so that the operator has the rest of the lease to bring the real state back.
         """
         state = self._context.state
         leased = (*hello.running, *hello.unreported) if hello.was_welcomed else hello.running
@@ -192,6 +192,7 @@ class Admission:
         return state.restore is None and any(not has_assigned_tasks or job >= state.next_job for job, _, _ in leased)
 
     def _note_refusal(self, name: str, *, is_for_unknown_tasks: bool = False) -> None:
+        """Records that a host's agent was refused, so that `waiting` can tell the operator since when, and why."""
         first_at = self._refused_since(name) or self._context.wall()
         self._refusals[name] = _Refusals(first_at, self._context.clock(), is_for_unknown_tasks)
 

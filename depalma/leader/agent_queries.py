@@ -69,7 +69,10 @@ class AgentQueries:
         return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
 
     async def end_private_workers(self, spec: JobSpec, names: Iterable[str]) -> list[str]:
-        """Ends the job's own workers on these hosts. Returns a line for each that may not have exited in order."""
+        """Ends the worker processes that only this job uses, on the named hosts.
+
+        Returns a message for each host or worker for which an orderly exit is not confirmed.
+        """
         hosts, level = self._context.state.hosts, Capability.ORDERLY_WORKER_ENDS
         # Nobody waits for a host that is lost or too old.
         asked = {name for name in names if name in hosts and hosts[name].state in ("up", "suspect")}
@@ -88,7 +91,7 @@ class AgentQueries:
         return lines
 
     async def curves(self, host: str, refs: tuple[AttemptRef, ...], timeout_s: float) -> tuple[AttemptCurves, ...]:
-        """Returns the curves of attempts on a host, in their order; none if it does not answer."""
+        """Asks a host for the progress curves of attempts, in the order of `refs`; none if it does not answer."""
         answer = await self._ask_host(host, lambda number: AskCurves(number, refs), timeout_s, Capability.PROGRESS)
         return answer.curves if isinstance(answer, CurvesAnswer) else ()
 

@@ -73,14 +73,14 @@ class AgentSession:
         self._websocket = websocket
         self._outbox: list[bytes] = []
         self._outbox_bytes = 0
-        self._unconfirmed: list[AttemptRef] = []
+        self._unconfirmed: list[AttemptRef] = []  #: committed reports that the agent is yet to be told of
         self._bulk: deque[bytes] = deque()  #: frames that are sent after those in the outbox
         self._bulk_room = asyncio.Event()
         self._bulk_room.set()
-        self._has_work = asyncio.Event()
+        self._has_work = asyncio.Event()  #: wakes `write_outbox`: a frame is queued
         self._outbox_taken = asyncio.Event()  #: the outbox is being written, or the session is over
         self._is_over = False
-        self._answers: dict[int, asyncio.Future[Answer]] = {}
+        self._answers: dict[int, asyncio.Future[Answer]] = {}  #: the pending queries, by request number
         self._next_request = 0
 
     def send(self, frame: ToAgent) -> None:
@@ -95,7 +95,10 @@ class AgentSession:
         self._has_work.set()
 
     def confirm(self, refs: Iterable[AttemptRef], *, at_once: bool) -> None:
-        """Tells the agent that reports are committed: at once, or soon, in one frame with others."""
+        """Tells the agent that its reports of these attempts are committed, so that it need not repeat them.
+
+        Unless `at_once`, confirmations are collected for CONFIRM_S and sent in one frame.
+        """
         if not (at_once or self._unconfirmed):
             asyncio.get_running_loop().call_later(CONFIRM_S, self._send_confirmations)
         self._unconfirmed += refs
@@ -161,7 +164,10 @@ class AgentSession:
         await self._websocket.close()
 
     def forget_kills(self, refs: Iterable[AttemptRef]) -> None:
-        """Forgets the kill messages for ended attempts: a connection may last for years."""
+        """Drops the records of kills and faults for attempts that have ended.
+
+        They would otherwise pile up, since a connection may last for years.
+        """
         if self.killed:
             over = frozenset(refs)
             self.killed = {each: why for each, why in self.killed.items() if each[0] not in over}

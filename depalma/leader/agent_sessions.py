@@ -99,7 +99,7 @@ class AgentSessions:
     def __init__(self, context: LeaderContext, leases: Leases) -> None:
         self._context = context
         self._leases = leases
-        self.orders = TaskMessages(context)
+        self.orders = TaskMessages(context)  #: sends assignments and kills to the agents
         self.by_host: dict[str, AgentSession] = {}
         self.capacity_version = 0  #: grows when connections change the available capacity
         self.queries = AgentQueries(context, self.by_host)
@@ -119,6 +119,7 @@ class AgentSessions:
         self.on_capacity: Callable[[], None] = lambda: None  #: called when a host can take new tasks
 
     def _capacity_changed(self) -> None:
+        """Invalidates the cached capacity of the hosts, and wakes the dispatch loop."""
         self.capacity_version += 1
         self.on_capacity()
 
@@ -143,7 +144,7 @@ class AgentSessions:
         return self._admission.turned_away()
 
     def waiting_agent(self, host: str) -> str:
-        """Returns advice if a new agent waits until the silent one of its host is given up; else nothing."""
+        """Returns advice for the operator if a new agent of this host is being refused, and otherwise ""."""
         return self._admission.waiting(host)
 
     def last_seen_s(self, host: str) -> float | None:
@@ -337,14 +338,21 @@ class AgentSessions:
             session.send(MastersChanged(named))
 
     def send_code(self, session: AgentSession, *, again: bool = False) -> None:
-        """Sends the entries of the code log that were not sent over this connection yet."""
+        """Sends an agent the entries of the code log that were not sent over this connection yet.
+
+        The code log is the numbered list of code changes that every host applies. `again` tells the agent to retry at
+        once an entry that has failed there, even if that entry runs a command.
+        """
         for entries in frames_of(self._context.state.code[session.code_sent :]):
             session.code_sent = entries[-1].index
             session.send(CodeLog(self.orders.next_order(), self._context.term, entries, again))
 
     def retry_code(self, hosts: set[str]) -> list[str]:
-        """Makes lagging hosts (all, if `hosts` is empty) retry the failed entry; returns the hosts that were told
-        to."""
+        """Makes hosts that are behind in the code log (the list of code changes) retry their failed entry.
+
+        An empty `hosts` means all. The entries that a host has not acknowledged are sent again. Returns the hosts that
+        were told to retry.
+        """
         asked = []
         state = self._context.state
         for name, session in self.by_host.items():
@@ -413,7 +421,11 @@ class AgentSessions:
                 session.close()
 
     def _take_samples(self, session: AgentSession, frame: Samples) -> None:
-        """Stores an agent's samples, answers idle gang members, and records the attempts that wait for room."""
+        """Stores an agent's measurements of its running attempts, and acts on them.
+
+        Idle members of a gang are told for how long the whole gang has been idle. Attempts that have ended, but wait
+        for room in the blob store, are recorded as such in the state.
+        """
         state = self._context.state
         replace_samples(state, session, frame.tasks)
         for answer in idle_answers(state, frame.tasks):
@@ -549,7 +561,10 @@ class AgentSessions:
             self._spawn(self._propose(session, back))
 
     def _code_acknowledged(self, session: AgentSession, frame: CodeAcknowledged) -> None:
-        """Proposes an agent's acknowledgement of an entry of the code log, if its signature is right."""
+        """Records in the state that a host has applied an entry of the code log (the list of code changes).
+
+        An acknowledgement with a wrong signature is only logged.
+        """
         secrets, revoked = self._context.secrets, self._context.state.revocations
         if not is_signed(secrets, revoked, session.host, frame.index, frame.tree_digest, frame.signature):
             log.warning("host %s acknowledged code %d with a wrong signature", session.host, frame.index)
@@ -567,6 +582,7 @@ class AgentSessions:
         self._spawn(self._propose(session, command))
 
     async def _code_failed(self, session: AgentSession, frame: CodeProblem) -> None:
+        """Records in the state that a host could not apply an entry of the code log (the list of code changes)."""
         reason, output = frame.reason[-MAX_TEXT:], frame.output[-MAX_TEXT:]
         wall = self._context.wall()
         command = FailCode(session.host, session.incarnation, frame.index, reason, wall, frame.exit_code, output)
@@ -613,6 +629,7 @@ class AgentSessions:
         return task
 
     def _ended(self, task: asyncio.Task[None]) -> None:
+        """Forgets a finished background task, and reports its exception to the event loop's handler."""
         self._tasks.discard(task)
         if not task.cancelled() and task.exception() is not None:
             # Not an expected refusal but a defect: the process ends, and another master takes over.

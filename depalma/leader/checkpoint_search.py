@@ -69,11 +69,14 @@ class CheckpointSearch:
         return links, self._masters, set(state.hosts), state.feature_level, len(self._missed)
 
     def absent_hosts(self) -> list[str]:
-        """Returns the hosts that may yet bring checkpoints."""
+        """Returns the hosts that have not listed their checkpoints since a recent restore, and so may bring more."""
         return self._context.blobs.restore_hold.absent_hosts() if self._is_within(HOLD_S) else []
 
     def may_find_more(self) -> bool:
-        """Returns whether it is too early to call a checkpoint lost."""
+        """Returns whether it is too early after a restore to call a checkpoint lost.
+
+        That is so if a host is still absent, or something has changed since the last complete search.
+        """
         return self._is_within(HOLD_S) and (self._searched != self._circumstances() or bool(self.absent_hosts()))
 
     def reason(self) -> str:
@@ -87,7 +90,10 @@ class CheckpointSearch:
             self._missed.add(((job.id, committing_members(job, index)[0]), digest))
 
     def begin(self) -> None:
-        """Keeps the jobs of the backup from starting with its checkpoints. Call it before anything is dispatched."""
+        """After a recent restore, pauses the backup's jobs with checkpoints until newer versions were searched.
+
+        They would otherwise resume from the backup's outdated versions. Call it before anything is dispatched.
+        """
         state = self._context.state
         if state.restore is not None and self._is_within(_AWAIT_HOSTS_S):
             for job in state.jobs.values():
@@ -96,7 +102,11 @@ class CheckpointSearch:
                     self._pauses.pause_task(job.id, ALL_TASKS, until_s=inf)
 
     async def run(self) -> None:
-        """Repeats the search when machines come or go, and reviews the hosts' caches, while the hold lasts."""
+        """Searches for newer checkpoints for `HOLD_S` after a restore, the time in which older data is not deleted.
+
+        The search is repeated when machines come or go, and the paused jobs are released once waiting cannot help or
+        has lasted too long. Hosts are also told which cached blobs they must not evict.
+        """
         ask_masters_s = review_s = -inf
         cached_copies = CachedCopies(self._context.blobs)
         while self._is_within(HOLD_S):

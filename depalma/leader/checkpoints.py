@@ -84,7 +84,10 @@ async def note_resumed_versions(context: LeaderContext) -> None:
 
 
 def _resumed_versions(context: LeaderContext) -> Steps[set[tuple[CommitNote, str]]]:
-    """Returns the checkpoint notes of the resumed attempts, each with the attempt's host, once that has the archive."""
+    """Returns a commit note for each checkpoint that a live attempt has resumed from, with the attempt's host.
+
+    A commit note says which version of which task an archive is. A chunked archive counts only once the host has it.
+    """
     resumed = set()
     for link in context.blobs.hosts.connected():
         host = context.state.hosts.get(link.host)

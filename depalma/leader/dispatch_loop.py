@@ -112,7 +112,11 @@ class DispatchLoop:
             await self._pause(began_s + SHARE * wasted_s)
 
     def _plan(self, retirements: list[RetireWorkers]) -> Steps[list[dispatcher.Assignment]]:
-        """Returns the assignments of one round; if there are none, makes room for jobs that preempt."""
+        """Returns the assignments of one round; if there are none, ends tasks to make room for jobs that preempt.
+
+        It also tells agents which tasks wait for nested jobs, and appends to `retirements` the log commands that end
+        kept workers whose resources are needed.
+        """
         context = self._context
         hosts = self._host_capacity.now()
         self._hosts_busy = self._host_capacity.busy

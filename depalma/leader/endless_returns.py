@@ -48,7 +48,10 @@ class EndlessReturns:
 
 
 def _is_hopeless(job: Job, report: Report, setbacks: Setbacks, hosts: Iterable[Host], at: float) -> bool:
-    """Returns whether a task has had MOST_SETBACKS, and has either tried every suitable host or waited LONGEST_S."""
+    """Returns whether to give up a task that keeps coming back to the queue without using a retry.
+
+    It must have had MOST_SETBACKS such returns, and have either tried every suitable host or waited LONGEST_S.
+    """
     if setbacks.count < MOST_SETBACKS:
         return False
     if at - setbacks.since >= LONGEST_S:

@@ -101,8 +101,8 @@ class EnvironmentService:
         self._agents: WeakKeyDictionary[AgentSession, _Agent] = WeakKeyDictionary()
         self._images: WeakKeyDictionary[AgentSession, protocol.ImageList] = WeakKeyDictionary()
         self._environments: defaultdict[str, _Environment] = defaultdict(_Environment)
-        self._waiting_since_s: dict[JobQueue, float] = {}
-        self._remind_s = 0.0
+        self._waiting_since_s: dict[JobQueue, float] = {}  #: since when each queue has needed an environment
+        self._remind_s = 0.0  #: when agents are next told which environments jobs wait for
         self._look_up_host = ""  #: the last host that has found an image
         self._wake = asyncio.Event()
 
@@ -328,7 +328,10 @@ class EnvironmentService:
         return max((told.percent[key] for told in lists if key in told.percent), default=None)
 
     async def find_image(self, reference: str) -> ImageAnswer:
-        """Has hosts look up an image, until one of them gets it."""
+        """Has hosts resolve a reference to a container image at its registry, until one of them succeeds.
+
+        Returns the architectures of the connected hosts, with the image or with the reason why none was found.
+        """
         await self._await_agents()
         connected, hosts = self._connected(), self._context.state.hosts
         machines = tuple(sorted({agent.told.platform.machine for agent in connected.values()}))

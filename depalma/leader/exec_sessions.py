@@ -63,7 +63,7 @@ class ExecSession:
         self._wake = asyncio.Event()
 
     def put(self, message: bytes) -> None:
-        """Queues a message from the host. Ends the session if the host exceeds the window."""
+        """Queues a host's message for the user. Ends the session if the host exceeds the flow-control window."""
         if self.over:
             return
         self._queued_bytes += len(message)
@@ -102,8 +102,9 @@ class ExecSessions:
 
     def __init__(self, by_host: Mapping[str, AgentSession]) -> None:
         self._by_host = by_host
-        self._requests: dict[str, ExecRequest] = {}
+        self._requests: dict[str, ExecRequest] = {}  #: by the key with which the user will connect
         self._open: dict[int, ExecSession] = {}
+        #: the asyncio tasks that relay a stream, with its agent
         self._relays: dict[asyncio.Task[Any], AgentSession] = {}
         self._numbers = itertools.count(1)
         self.clock: Callable[[], float] = lambda: asyncio.get_running_loop().time()

@@ -153,7 +153,11 @@ class FailureAttribution:
             record.proven.discard(dropped)
 
     def note_success(self, job: Job, index: int, host: str) -> None:
-        """Counts a success of a job that has a record; it proves the fault of hosts on which the task failed."""
+        """Counts a task's success on a host, for a job that has had failures, and ends the suspicion of that host.
+
+        The success also proves the fault of the hosts on which the same task failed earlier, unless this host has had
+        failures of the same cause.
+        """
         on = self.jobs[job.id].on
         tally = on[host]
         tally.successes += 1
@@ -167,7 +171,10 @@ class FailureAttribution:
                 self.hosts[past.host].proven.add(job.id)
 
     def clear_suspicion(self, job: Job, index: int, host: str, now: float) -> list[str]:
-        """Notes that a task has failed by its own fault on `host`. Returns the hosts that were wrongly blamed."""
+        """Notes that a task has failed by its own fault on `host`, and clears the hosts blamed for it earlier.
+
+        A wrong suspicion doubles the number of failures that the next one needs. Returns the cleared hosts.
+        """
         record = self.record_of(job)
         cleared = []
         for other in hosts_at_fault(job, index):
@@ -274,7 +281,7 @@ class FailureAttribution:
     def conviction(self, host: str, hosts: int) -> str:
         """Returns why a host is to be quarantined; empty if too few failures are proven to be its fault.
 
-        `hosts` is the number of connected hosts.
+        Proofs from before the host's last success are discarded. `hosts` is the number of connected hosts.
         """
         record = self.hosts[host]
         jobs = sorted(job for job in record.proven & record.failed.keys() if record.failed[job][0] > record.succeeded_s)

@@ -70,9 +70,10 @@ class FailureReview:
         self._chosen_last: dict[str, AgentSession] = {}  #: until the next success anywhere
 
     def note_successes(self, host: str, reports: Sequence[Report]) -> None:
-        """Notes that attempts have succeeded on a host.
+        """Notes that attempts have succeeded on a host, as evidence for telling bad hosts from bad jobs.
 
-        Single reports are counted only for jobs that have had failures.
+        Any success also ends the demotion of hosts that were chosen last after failures. Reports are counted one by one
+        only for jobs that have had failures.
         """
         attribution = self.attribution
         attribution.hosts[host].succeeded_s = self._context.clock()
@@ -90,7 +91,11 @@ class FailureReview:
                 self.pauses.let_back(job, host)
 
     async def reviewed(self, session: AgentSession, reports: tuple[Report, ...]) -> tuple[Report, ...]:
-        """Returns the reports as they are to be recorded. It may wait a moment for how their jobs fare elsewhere."""
+        """Returns an agent's reports as they are to be recorded, and pauses the tasks or jobs that keep failing.
+
+        A failure that seems to be the host's fault is rewritten to cost no retry, and a task that has come back to the
+        queue too often fails for good. This may wait a moment to see how the jobs fare on other hosts.
+        """
         problem = session.unhealthy  # An agent tells of a problem before it reports the failures that come of it.
         available: dict[str, bool] = {}
         reports = tuple([await self._with_fault(session, report, available) for report in reports])
@@ -116,7 +121,11 @@ class FailureReview:
         return await self.missing_data.reviewed(job, replace(report, error=without_prefix(report.error)), available)
 
     def _unless_endless(self, session: AgentSession, report: Report, judged: Report) -> Report:
-        """Returns the judged report, or the task's failure if the task has come back too often."""
+        """Returns `judged`, or a final failure if the task has come back to the queue too often without using a retry.
+
+        `report` is the report before its host was blamed. A task that is past the limit but may yet succeed on another
+        host is paused instead.
+        """
         context = self._context
         job = self._job(session, (report.job, report.task, report.attempt))
         if job is None or not is_setback(judged.outcome, judged.fault):
@@ -131,7 +140,10 @@ class FailureReview:
         return failure or judged
 
     def _wait_for_other_hosts(self, job: Job, index: int, host: str) -> None:
-        """Makes the attempts of a task rare while a host on which it may fare better is busy or down."""
+        """Applies the longest back-off to a task that keeps coming back, while a host it has not tried is busy or down.
+
+        If no other task of the job is queued, the job is only kept from `host`, so that the task can start elsewhere.
+        """
         until_s, positions = self._context.clock() + HOST_PAUSE[-1], positions_with(job, index)
         if job.queued < len(positions):  # No other task of the job needs this host.
             self.pauses.keep_away(job.id, host, until_s, self.pauses.hosts_of(job.id).get(host, "repeated faults"))
@@ -309,7 +321,10 @@ class FailureReview:
                 self.pauses.keep_away(job.id, host, until_s, cause.words)
 
     def _keep_away(self, session: AgentSession, job: Job, cause: Cause) -> None:
-        """Keeps a job from a host, for longer each time, and takes back what waits there."""
+        """Blames a host for a job's failures, and bars the job from it for a time that grows with each bar.
+
+        The job's attempts that have not started there are taken back.
+        """
         tally = self.attribution.record_of(job).on[session.host]
         if tally.is_at_fault and session.host in self.pauses.hosts_of(job.id):
             return

@@ -29,7 +29,11 @@ class GangMembers:
         self._sessions = sessions
 
     async def take_offer(self, session: AgentSession, frame: RendezvousOffer) -> None:
-        """Stores a member's rendezvous offer, and sends all members the next step once each has made one."""
+        """Handles a gang member's offer in the rendezvous, the exchange by which the members start together.
+
+        Once every member has made an offer, all are sent the next step. A member that repeats its offer may have missed
+        the roster that ends the exchange, which is then fetched from another member.
+        """
         ref, live = frame.attempt, self._live_members(frame.attempt)
         if ref not in live or (live[ref].host, live[ref].fence) != (session.host, frame.fence):
             return

@@ -38,8 +38,8 @@ class HostCapacity:
         self._sessions = sessions
         self._next_measurement_s = 0.0
         self._free_since_s: dict[AgentSession, dict[int, float]] = {}  #: since when each free GPU has had no task
-        self._built_from = (-1, -1)
-        self._by_host: dict[str, HostOffer] = {}
+        self._built_from = (-1, -1)  #: the versions of connections and hosts for which `_by_host` was computed
+        self._by_host: dict[str, HostOffer] = {}  #: the cached result of `now`
         self.busy = False  #: other programs keep some host or GPU busy
         self._foreign: dict[AgentSession, tuple[Load, float]] = {}  #: the last load, and the average foreign share
 
@@ -90,7 +90,7 @@ class HostCapacity:
             self._free_gpus(session, self._context.clock())
 
     def _free_gpus(self, session: AgentSession, now: float) -> dict[int, float]:
-        """Returns the free GPUs, each with the time since when it has had no task."""
+        """Updates and returns the record of a host's free GPUs, each with the time since when it has had no task."""
         host = self._context.state.hosts[session.host]
         free = self._free_since_s.setdefault(session, {})
         for gpu in range(len(host.cards or session.load.gpus)):

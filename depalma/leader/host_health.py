@@ -59,7 +59,10 @@ class HostHealth:
                 self._last_quarantine[name] = until_s, int(found[2])
 
     def told(self, session: AgentSession, report: HealthReport | None) -> None:
-        """Handles the health report of a hello or a heartbeat. It is None for agents of earlier releases."""
+        """Stores the health report of an agent's hello or heartbeat, and decides whether its host gets work.
+
+        Attempts that hang on a file system are moved. `report` is None for agents of earlier releases.
+        """
         if report is not None:
             had_gpu_problem = _has_gpu_problem(session.health)
             session.health, session.clock_ahead_s = report, report.at - self._context.wall()
@@ -153,7 +156,7 @@ class HostHealth:
         return problem.check != "gpu" or self._can_spare(session.host)
 
     def _can_spare(self, name: str) -> bool:
-        """Returns whether half of the hosts would be left without this one."""
+        """Returns whether, without this host, at least as many hosts would be in service as are unhealthy."""
         left = out = 0
         for other, host in self._context.state.hosts.items():
             session = self._sessions.get(other)

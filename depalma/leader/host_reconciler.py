@@ -29,7 +29,7 @@ class HostReconciler:
     def __init__(self, context: LeaderContext, sessions: AgentSessions) -> None:
         self._context = context
         self._sessions = sessions
-        self._logged: dict[str, tuple[str, str]] = {}
+        self._logged: dict[str, tuple[str, str]] = {}  #: by host, the state and the reason that were last logged
 
     def begin(self) -> None:
         """Remembers the current states of the hosts, so that this leader logs only later changes."""

@@ -69,12 +69,16 @@ def has_too_many_tasks(job: Job, task: int | None) -> bool:
 
 
 def must_have_files(source: Job, dependency: Dependency) -> bool:
-    """Returns whether an input without any file is a mistake. Patterns may match nothing, except in a chosen task."""
+    """Returns whether it is an error if the job or task that a dependency takes files from has none.
+
+    That needs a dependency on success. Output patterns may match nothing, unless one task was chosen by its index.
+    """
     is_chosen_task = dependency.task is not None and not dependency.each
     return dependency.when == "ok" and (is_chosen_task or not source.spec.outputs)
 
 
 def _directories_of(job: Job) -> Callable[[int], str]:
+    """Returns a function that gives, for a task's index, the name of the subdirectory for that task's files."""
     return task_directories(range(job.first, job.first + job.total), job.spec.indices, job.spec.tags)
 
 

@@ -37,7 +37,11 @@ def unneeded_workers(state: ClusterState, now: float) -> list[RetireWorkers]:
 
 
 def _beyond_quotas(state: ClusterState) -> Iterator[tuple[str, AttemptRef]]:
-    """Yields host and name of the idle workers for which a quota has no room beside tasks and more recent workers."""
+    """Yields host and name of the idle kept workers that have to end for a quota to hold.
+
+    A kept worker holds GPUs or memory between calls. Running tasks count first, and then idle workers, the most
+    recently used first.
+    """
     quotas = state.quotas
     workers = [(host.name, worker) for host in state.hosts.values() for worker in host.workers.values()]
     # Quotas count each call, although those that are queued at a worker hold nothing more.
@@ -80,7 +84,7 @@ def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float
 
 
 def end_retired(session: AgentSession, host: Host) -> None:
-    """Tells the agent to end the retired workers, each once on a connection."""
+    """Tells an agent to end the kept workers that the state marks as retiring, each only once on a connection."""
     retired = frozenset(name for name, worker in host.workers.items() if worker.retiring)
     if news := retired - session.retired_workers:
         session.send(EndWorkers(tuple(sorted(news))))

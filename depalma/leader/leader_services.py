@@ -265,7 +265,10 @@ class LeaderServices:
         return found
 
     async def _watch_code(self) -> None:
-        """Marks hosts that make no progress along the code log, and kicks them out after a longer time."""
+        """Marks hosts that are stuck in applying the code log (the list of code changes) as lagging, until cancelled.
+
+        A host that stays stuck for longer is kicked out, which means that it gets no tasks.
+        """
         while True:
             await sleep_aligned()
             state = self._context.state
@@ -297,7 +300,7 @@ class LeaderServices:
             await self._set_listed_owner(host)
 
     async def _set_listed_owner(self, listed: HostConfig) -> None:
-        """Applies the owner policy of the cluster file, unless somebody has set another one."""
+        """Gives a host the cluster file's policy for sharing it with its owner, unless somebody has set another one."""
         host = self._context.state.hosts.get(listed.name)
         if host is not None and not host.owner_given and listed.owner != OwnerPolicy():
             changes = msgspec.structs.asdict(listed.owner)

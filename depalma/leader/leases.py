@@ -27,12 +27,13 @@ class Leases:
         assert not disorder, disorder  # the cluster file was checked before
         self._times = times
         self.suspect_after_s = times.suspect_s
-        self._heard: dict[str, float] = {}
+        self._heard: dict[str, float] = {}  #: host → when its last heartbeat or hello arrived
         #: host → until when its loss is delayed, because its next agent waits with reports
         self._expected: dict[str, float] = {}
         self._given_up: dict[str, str] = {}  #: host → incarnation
+        #: host → its attempts that were proposed as lost
         self._given_up_attempts: dict[str, tuple[AttemptRef, ...]] = {}
-        self._begun = 0.0
+        self._begun = 0.0  #: when this leadership began
 
     def begin(self, now: float) -> None:
         """Starts a new leadership: every host counts as heard now."""
@@ -56,7 +57,10 @@ class Leases:
         return self._given_up.get(host) == incarnation
 
     def give_up_attempts(self, host: Host, now: float) -> tuple[AttemptRef, ...]:
-        """Returns the attempts of a silent host whose lease and margin have passed, to be proposed as lost."""
+        """Marks as given up, and returns, the attempts of a silent host whose lease and margin have passed.
+
+        The caller proposes them as lost. Until that is applied, `is_losing_attempts` keeps the host's agent out.
+        """
         earlier = set(self._given_up_attempts.get(host.name, ()))
         self._given_up_attempts[host.name] = tuple(
             ref

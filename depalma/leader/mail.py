@@ -97,6 +97,7 @@ class MailSender:
         return _dropped(number, reasons) if reasons else Outcome()
 
     def _deferred(self) -> list[str]:
+        """Returns the recipients that the mail server has refused only temporarily, and that are to be retried."""
         return [recipient for recipient, refusal in self._refusals.items() if refusal.is_temporary]
 
     async def _try(self, server: tuple[str, int], number: int, message: EmailMessage) -> None:

@@ -44,7 +44,7 @@ class Rates:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.mean_s: dict[int, float] = {}  #: job → mean run time of its tasks
-        self.series = CallSeries(self.mean_s)
+        self.series = CallSeries(self.mean_s)  #: shares run times among jobs of one series of calls
         self.finished_total = 0
         self.submitted_total = 0
         self._finished = _Window(clock)
@@ -78,6 +78,7 @@ class Rates:
         self._submitted.add(tasks)
 
     def forget_job(self, job: int) -> None:
+        """Drops the run times of a job that has ended."""
         self.mean_s.pop(job, None)
         self.series.forget(job)
 

@@ -53,7 +53,7 @@ class JobRetention:
         self._context = context
         settings = context.config.settings
         self._rule = HistoryRule(settings.history_days, settings.history_jobs, settings.results_last)
-        self._none_old_until_s = -inf
+        self._none_old_until_s = -inf  #: `next_to_go` does not search again before this time
         self._spared_until_s: dict[int, float] = {}  #: by job
         self._kept = settings.history_jobs  #: finished jobs after the last trim, at most
         self._ended = 0  #: jobs that have ended since
@@ -93,7 +93,7 @@ class JobRetention:
         return self._context.wall() - self._rule.days * DAY_S if self._rule.results_last else -inf
 
     async def next_to_go(self) -> list[Job]:
-        """Returns the jobs that stay only while there is room, in the order in which they go."""
+        """Returns the old finished jobs that may be deleted when the blob store needs room, the first to go first."""
         context = self._context
         if not self._rule.results_last or context.clock() < self._none_old_until_s:
             return []

@@ -25,7 +25,12 @@ _EVERY_S = 1.0
 
 
 async def keep_storage_holds(context: LeaderContext) -> None:
-    """Keeps the holds in the state up to date, until cancelled."""
+    """Keeps the state's storage holds up to date, until cancelled.
+
+    A storage hold keeps the tasks of a user, a tag or a group from starting, because a storage quota is exceeded or
+    many results wait for room. A new leader keeps the existing holds for quotas until the hosts have listed their
+    blobs, since it would count too little.
+    """
     blobs, patient_until_s = context.blobs, context.clock() + _HOSTS_LISTED_S
     has_full_count = not _over_quota(context.state)
     while True:
@@ -45,7 +50,11 @@ async def keep_storage_holds(context: LeaderContext) -> None:
 
 
 def holds_for_room(state: ClusterState) -> Iterator[StorageHold]:
-    """Yields the holds that keep waiting results from filling the disks of the hosts."""
+    """Yields a hold, which keeps tasks from starting, for each user with many results that wait for room.
+
+    More tasks would only fill the hosts' disks with more waiting results. A second hold records that some running tasks
+    of that user wait for jobs that they have submitted.
+    """
     for user, tasks in awaiting_room_by_user(state).items():
         if tasks >= MANY_AWAITING_ROOM:
             yield StorageHold(RESULTS_WAIT, "user", user)
@@ -54,12 +63,15 @@ def holds_for_room(state: ClusterState) -> Iterator[StorageHold]:
 
 
 def _over_quota(state: ClusterState) -> set[StorageHold]:
-    """Returns the holds for exceeded quotas that the state has now."""
+    """Returns the state's holds on starting tasks that are due to an exceeded storage quota."""
     return {hold for hold in state.storage_holds if hold.cause == OVER_QUOTA}
 
 
 async def _counted_over_quota(context: LeaderContext) -> set[StorageHold]:
-    """Returns the holds for exceeded quotas by the ledger, which is refreshed first if anybody seems to be over."""
+    """Returns a hold on starting tasks for each user, tag and group that exceeds its storage quota.
+
+    The ledger of stored bytes is refreshed first if anybody seems to be over.
+    """
     blobs = context.blobs
     if _over_quota(context.state) or blobs.admission.over_quota():  # Otherwise the upkeep's count will do.
         await blobs.ledger.refresh_if_cheap()

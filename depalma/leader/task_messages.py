@@ -123,7 +123,10 @@ class TaskMessages:
         return True
 
     def send_changes(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
-        """Sends the template of a changed job to those of these hosts that run it: it has the new time limit."""
+        """Sends the new template (what all tasks share) of a changed job to those of these hosts that run it.
+
+        Running tasks learn of a new time limit in this way.
+        """
         if not job.revision:
             return
         for host in dict.fromkeys(attempt.host for attempt in job.running.values()):
@@ -143,7 +146,10 @@ class TaskMessages:
     def take_back(
         self, session: AgentSession, ref: AttemptRef, fault: Fault, reason: str, outcome: str = "returned"
     ) -> None:
-        """Tells the agent to give back an attempt, and notes the fault that its report is to get."""
+        """Tells an agent to end an attempt so that its task is queued again.
+
+        `fault` is remembered, and put into the attempt's report when that arrives.
+        """
         session.faults[ref] = fault
         self.kill(session, [ref], outcome=outcome, reason=reason)
 

@@ -32,8 +32,8 @@ class WaitingTasks:
         #: open jobs of executors whose task was cancelled
         self.abandoned: set[int] = set()
         self._limited = False  #: a limit or a quota counts one of the waiting tasks
-        self._masters_know = False
-        self._asked_s = -inf
+        self._masters_know = False  #: all masters can apply `AssignNested`
+        self._asked_s = -inf  #: when the masters were last asked about that
 
     @property
     def are_uncounted(self) -> bool:

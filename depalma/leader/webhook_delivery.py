@@ -56,17 +56,19 @@ class WebhookDeliveries:
 
     def __init__(self, context: LeaderContext, ended: Callable[[asyncio.Task[None]], None]) -> None:
         self._context = context
-        self._ended = ended
+        self._ended = ended  #: the done callback of each asyncio task, which reports its failure
         self._running: dict[str, tuple[WebhookDelivery, asyncio.Task[None]]] = {}
-        self._notes: dict[str, Note] = {}
-        self._noted = asyncio.Event()
+        self._notes: dict[str, Note] = {}  #: by webhook, the progress that is not in the log yet
+        self._noted = asyncio.Event()  #: wakes `_record`
         self._recording: asyncio.Task[None] | None = None
 
     def begin(self) -> None:
+        """Starts a delivery for each webhook, and the task that records their progress in the log."""
         self._recording = self._start(self._record(), "webhooks")
         self.changed(self._context.state.webhooks.by_name)
 
     def end(self) -> None:
+        """Cancels all deliveries, and the task that records their progress."""
         if self._recording is not None:
             self._recording.cancel()
         for _, task in self._running.values():
@@ -119,12 +121,14 @@ class WebhookDelivery:
     def __init__(self, context: LeaderContext, name: str, note: Callable[[Note], None]) -> None:
         self._context = context
         self._name = name
-        self._note = note
+        self._note = note  #: reports progress, to be recorded in the log
         self._wake = asyncio.Event()
         self.is_over = False  #: the target was removed, and only connections are left to close
+        #: of the webhook as last seen; when that changes, delivery restarts from the recorded position
         self._epoch = -1
         self._position = 0  #: the last id that was delivered
         self._failures = 0
+        #: events read from the outbox and not delivered yet, with their ids
         self._ahead: deque[tuple[int, EventView]] = deque()
         self._mail = None
         if name == MAIL_WEBHOOK:
