@@ -48,6 +48,7 @@ class _Watched(Struct):
     transport: asyncio.Transport | None
 
     def abort(self, _: object) -> None:
+        """Aborts the request's connection. It is a done callback of the handler's task, and ignores that argument."""
         abort(self.transport)
 
 
@@ -137,7 +138,7 @@ class Access:
             check_host(CALLER.get(), self._api.state, request.match_info["host"])
 
     def job_in_path(self, request: web.Request) -> Job | None:
-        """Returns the job that the path names, if the state has it."""
+        """Returns the job that the path names by id, by name, as `last` or through a task; None if there is none."""
         path = request.match_info
         text = path.get("job") or path.get("task", "").rpartition(".")[0]
         if text == "last":

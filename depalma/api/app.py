@@ -206,6 +206,7 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
     app.on_response_prepare.append(partial(_add_headers, api))
 
     async def stop(_: web.Application) -> None:
+        """Ends the result streams and the waiting requests when the master shuts down."""
         api.stopping = True
         streams.close()
         # Waiting requests wake up, fail, and are repeated at another master.
@@ -215,6 +216,7 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
         await forwarder.close()
 
     async def noting_uses(_: web.Application) -> AsyncIterator[None]:
+        """Runs the periodic recording of when tokens were last used, for as long as the application lives."""
         task = asyncio.create_task(users.keep_noting_uses(api), name="uses of tokens")
         yield
         task.cancel()

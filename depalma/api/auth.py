@@ -223,7 +223,7 @@ class Authentication:
         return next(iter(self._hosts_of(request)), "")
 
     def _hosts_of(self, request: web.Request) -> list[str]:
-        """Returns the hosts that the certificate and the token belong to."""
+        """Returns the hosts that a request's client certificate and host token belong to. The two may differ."""
         named = request.headers.get(HOST_HEADER, "") if self._has_own_token(request, bearer_token(request)) else ""
         return [name for name in (certified_host(request, self._services.config.cluster), named) if name]
 

@@ -52,6 +52,7 @@ async def _pieces(request: web.Request, limit_bytes: int) -> AsyncIterator[Bytes
 
 @contextmanager
 def _refusing_a_standstill() -> Iterator[None]:
+    """Turns a timeout while an upload's body is read into the problem `body_timeout`."""
     try:
         yield
     except TimeoutError:

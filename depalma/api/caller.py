@@ -81,10 +81,10 @@ class Caller(Struct, frozen=True, gc=False):
         return self.owns(job) or (self.role == "user" and not {self.name, ALL_USERS}.isdisjoint(job.spec.share))
 
     def stream_key(self, job: Job, key: str) -> str:
-        """Returns the caller's scoped key for a stream into a job.
+        """Returns the key of an exec session or a tunnel into a job, prefixed with the caller's name.
 
-        A guest gets another key than an owner, so that a former administrator, who is now only a guest, cannot resume a
-        shell that they opened earlier.
+        A guest, with whom the job's ports are only shared, gets another key than an owner. So a former administrator,
+        who is now only a guest, cannot resume a shell that they opened earlier.
         """
         return self.scoped(key if self.owns(job) else f"{key}-guest")
 

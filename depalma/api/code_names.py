@@ -47,7 +47,10 @@ class CodeNames:
         self._in_wheel: dict[str, frozenset[str]] = {}
 
     async def check(self, command: AddCode | AppendCode, caller: Caller, state: ClusterState) -> None:
-        """Refuses a user's entry that adds requirements, or shadows a reserved, installed or another user's module.
+        """Checks an entry that a user adds to the code log, the list of code changes that all hosts apply.
+
+        All jobs import from that code. So the entry must not add requirements, nor shadow a module that is reserved, is
+        installed, or belongs to another user.
 
         Errors: Problem not_authorised, bad_field; UnknownBlob.
         """

@@ -237,6 +237,7 @@ class Api:
         led = self.leads
 
         def over() -> bool:
+            """Returns whether the wait is in vain, because the master is stopping or has lost its leadership."""
             return self.stopping or (led and not self.leads)
 
         done = await self.services.notifier.wait_until(lambda: ready() or over(), (*keys, LEADER), wait_s)

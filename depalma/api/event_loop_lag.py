@@ -74,4 +74,5 @@ class EventLoopLag:
 
 
 def _slot(now: float) -> int:
+    """Returns the number of the period of _SLOT_S seconds that contains `now`. The worst stall is kept for each."""
     return int(now / _SLOT_S)

@@ -50,7 +50,7 @@ class FeatureGate:
         self._ask_status = ask_status
         self._releases: dict[MasterAddress, str] = {}
         self._silent: set[MasterAddress] = set()  #: did not answer the last question
-        self._asked_s = -inf
+        self._asked_s = -inf  #: when all masters were last asked for their releases
 
     @property
     def _state(self) -> ClusterState:

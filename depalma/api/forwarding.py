@@ -95,6 +95,7 @@ class Forwarder:
         return request.remote or ""
 
     def _signed(self, address: str) -> str:
+        """Returns a client's address with a signature that only masters can make, so that no client can forge it."""
         return f"{address} {proof(self._services.secrets.raft_secret, f'forwarded {address}')}"
 
     async def forward(self, request: web.Request, leader: str, *, write: bool, raw: bool = False) -> web.StreamResponse:
@@ -145,9 +146,9 @@ class Forwarder:
             raise _problem(error, leader, maybe_done=write and sent.begun) from error
 
     def _watch(self, until: asyncio.Timeout, leader: str) -> None:
-        """Registers a forwarded request, so that `until` expires if the leader changes.
+        """Registers a forwarded request, so that its timeout `until` expires if the leader changes.
 
-        A frozen leader never responds.
+        Otherwise the request would go on waiting for a frozen leader, which never responds.
         """
         self._pending[until] = leader
         if self._timer is None:

@@ -41,9 +41,9 @@ def find_data_set(state: ClusterState, name: str) -> DataSet:
 
 
 def check_reader(caller: Caller, data: DataSet | DataVersion) -> None:
-    """Refuses a caller who may not read a data set. One without a user is open to everybody.
+    """Refuses a caller who may not read a data set. A data set without an owner is open to everybody.
 
-    Errors: Problem not_authorised, unless the caller may read a data set.
+    Errors: Problem not_authorised.
     """
     if data.user and not caller.is_reader(data.user):
         raise refusal(f"data set {data.name} is not yours, so you may not read it; ask its user or an administrator")
@@ -102,6 +102,7 @@ def warnings_of_task_numbers(state: ClusterState, spec: JobSpec) -> list[str]:
 
 
 def _index_in_array(job: Job, task: int) -> int:
+    """Returns a task's array index, which in most jobs is the same as its task number."""
     index = job.array_index(task)
     return task if index is None else index
 

@@ -114,6 +114,7 @@ def _packing_host(links: HostLinks, files: JobFiles) -> str:
         raise BadBlob(f"no connected host has {_NEW_ENOUGH} or newer, which is needed to pack them", code=NOT_PACKED)
 
     def fitness(link: HostLink) -> tuple[bool, int, str]:
+        """Ranks a host: first by whether it ran the job, then by its disk budget. The name breaks ties."""
         return link.host in files.hosts, link.budget_bytes, link.host
 
     return max(usable, key=fitness).host

@@ -24,12 +24,12 @@ class JobTotals:
 
     def __init__(self) -> None:
         self._seen = 0  #: highest job id that was counted
-        self._live: dict[int, None] = {}
-        self._ended = 0
+        self._live: dict[int, None] = {}  #: the ids of the jobs that were unfinished at the last count
+        self._ended = 0  #: how many finished jobs are in the two counters below
         self._ended_jobs: Counter[str] = Counter()
         self._ended_tasks: Counter[str] = Counter()
         self._fresh_until = 0.0
-        self._state: ClusterState | None = None
+        self._state: ClusterState | None = None  #: the state that was counted; None forces a full recount
         self.jobs: Mapping[str, int] = {}
         self.tasks: Mapping[str, int] = {}
         self._counting = asyncio.Lock()
@@ -90,6 +90,7 @@ class JobTotals:
         self._seen = next(reversed(state.jobs), self._seen)
 
     def _start_again(self, state: ClusterState) -> None:
+        """Discards all counts, so that every job of `state` is counted anew."""
         self._state = state
         self._seen = self._ended = 0
         self._live.clear()

@@ -26,6 +26,9 @@ _MOST_NAMED = 3
 async def admit_keeping(api: Api, command: AnyLogCommand) -> None:
     """Checks the limits on kept jobs if a log command submits, extends or marks a job with `keep`.
 
+    A kept job stays until it is removed, and so do the jobs whose files it read. They take the masters' memory and
+    their user's storage quota.
+
     Errors: OverQuota.
     """
     jobs = api.state.jobs

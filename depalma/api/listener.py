@@ -58,7 +58,7 @@ class ServerKeys:
         self._files = files
         self._trust = trust
         self._reloading = threading.Lock()
-        self._seen = self._look()
+        self._seen = self._look()  #: the fingerprints of the files when they were last loaded
         self.context, self._for_browsers = self._read(), self._read(asks_for_certificate=False)
 
     def context_for(self, hello: bytes) -> ssl.SSLContext:
@@ -138,12 +138,12 @@ class Listener:
     def __init__(self, make: HttpServerConnections, keys: ServerKeys | None, *, plain: bool) -> None:
         self._make = make
         self._keys = keys
-        self._plain = plain
+        self._plain = plain  #: whether HTTP without TLS is accepted
         self._sockets: list[socket.socket] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._shaking_hands: set[socket.socket] = set()
         self.refused = dict.fromkeys(REASONS, 0)  #: connections, by reason
-        self._logged_s: dict[str, float] = {}
+        self._logged_s: dict[str, float] = {}  #: by reason: no refusal is logged before this time
 
     async def start(self, host: str, port: int) -> None:
         """Listens on all addresses of a name that this machine has. Errors: OSError."""
@@ -196,6 +196,7 @@ class Listener:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Runs `work` in a background task, which `close` cancels."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -228,6 +229,7 @@ class Listener:
         return limit != resource.RLIM_INFINITY and len(self._tasks) + len(self._make) >= limit // 2
 
     def _resume(self, listening: socket.socket) -> None:
+        """Accepts connections again after a shortage of file descriptors or memory, unless the socket was closed."""
         if listening in self._sockets:
             asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
@@ -291,6 +293,7 @@ class Listener:
 
 
 def _bind(family: int, kind: int, protocol: int, address: Any) -> socket.socket:
+    """Returns a socket that listens on `address`. Errors: OSError, whose message names the address."""
     made = socket.socket(family, kind, protocol)
     try:
         made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -321,6 +324,7 @@ async def _first_bytes(connection: socket.socket) -> bytes:
 
 
 def _set(future: asyncio.Future[None]) -> None:
+    """Resolves a future unless it is done: the event loop may call a socket's reader again before it is removed."""
     if not future.done():
         future.set_result(None)
 

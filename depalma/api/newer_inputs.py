@@ -61,7 +61,7 @@ def checkpoint_option(copy: JobSpec, source: str) -> list[str]:
 
 
 def _newer_namesakes(api: Api, copy: JobSpec, dependency: Dependency) -> Iterator[Job]:
-    """Yields the caller's later jobs with the name by which an input was given, the newest first."""
+    """Yields the caller's later jobs that have the name by which a copied job refers to its input, newest first."""
     newest = api.access.job_named(dependency.job_name) if dependency.job_name else None
     if newest is None or not (dependency.files or dependency.checkpoint):
         return

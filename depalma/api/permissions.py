@@ -95,8 +95,7 @@ def permitted(command: AnyLogCommand, caller: Caller, state: ClusterState, reque
     The checks go by the names of fields (`by`, `spec`, `job`, `host`), so a new log command is covered without a line
     here.
 
-    Errors: Problem not_authorised, unknown_job. It goes by the names of fields, so that a new command is covered
-    without a line here.
+    Errors: Problem not_authorised, unknown_job.
     """
     _check_jobs_read(command, caller, state)
     _check_guests(command.spec.share if type(command) is SubmitJob else _changed_share(command) or (), state)
@@ -156,7 +155,7 @@ def _check_jobs(command: AnyLogCommand, caller: Caller, state: ClusterState) -> 
 
 
 def _changed_share(command: AnyLogCommand) -> tuple[str, ...] | None:
-    """Returns the new list of guests that a log command gives to jobs; None if it leaves the list alone."""
+    """Returns the users with whom a log command shares the ports of jobs; None if it leaves that list alone."""
     return command.changes.share if isinstance(command, SetJobs | RetryJobs) and command.changes else None
 
 
@@ -186,5 +185,6 @@ def _jobs_of(command: Any) -> Iterable[int]:
 
 
 def _check_priority(caller: Caller, priority: int, most: int) -> None:
+    """Refuses a job priority above `most`, unless the caller is an administrator."""
     if priority > most and caller.role != "admin":
         raise refusal(f"priority: {priority} given; allowed: up to {most}; ask an administrator for a higher one")

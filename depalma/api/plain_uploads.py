@@ -84,7 +84,11 @@ class PlainUpload:
             raise
 
     async def _counted(self, body: AsyncIterator[Bytes], declared_bytes: int) -> AsyncIterator[Bytes]:
-        """Yields the body, and has it admitted again when it outgrows its declared size or its admission gets old."""
+        """Yields the pieces of an upload's body, and counts their bytes towards the caller's quota.
+
+        The count is renewed when the body outgrows its declared size, and every _RENEW_S, since the leader stops
+        counting an upload of which it hears nothing.
+        """
         arrived_bytes, counted_s = 0, time.monotonic()
         async for piece in body:
             arrived_bytes += len(piece)

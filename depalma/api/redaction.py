@@ -36,6 +36,7 @@ _EVENTS_OF_JOBS = ("job.", "task.", "schedule.")
 
 
 def _hidden(text: str) -> str:
+    """Returns the placeholder for a hidden text. An empty text stays empty."""
     return text and HIDDEN
 
 
@@ -78,24 +79,30 @@ class Redaction:
         return self._audience(None)
 
     def _audience_of_spec(self, spec: JobSpec, submitted_by: str = "") -> Audience:
+        """Returns whether the caller sees a job's spec as its owner, as a reader of all jobs, or as everybody does."""
         if self._caller.is_owner(spec.user, submitted_by):
             return Audience.OWNER
         return Audience.READERS if self._caller.reads_all else Audience.EVERYBODY
 
     def _of_job_in_path(self, view: Struct) -> Struct:
+        """Redacts a view by the caller's rights to the job in the request's path. This is the default rule."""
         return shown_to(self._audience_of_path, view)
 
     def _spec(self, spec: JobSpec) -> JobSpec:
+        """Hides the fields of a job's spec that the caller may not see."""
         return shown_to(self._audience_of_spec(spec), spec)
 
     def _schedule(self, view: ScheduleView) -> ScheduleView:
+        """Hides the fields of a schedule, and of its job's spec, that the caller may not see."""
         return shown_to(self._audience_of_spec(view.spec, view.by), view)
 
     def _job(self, view: JobView) -> JobView:
+        """Hides the private fields of a job's view, unless the caller may read that job."""
         is_reader = self._caller.is_reader(view.user, view.submitted_by)
         return shown_to(Audience.READERS if is_reader else Audience.EVERYBODY, view)
 
     def _task(self, view: TaskView) -> TaskView:
+        """Hides the private fields of a task's view, unless the caller may read its job."""
         audience = self._audience(view.job)
         if audience < Audience.READERS and view.state == "failed" and not view.host:
             view = replace(view, reason=HIDDEN)  # The reason of a task that failed in the queue is its error.
@@ -111,11 +118,13 @@ class Redaction:
         return Lines(lines if self._audience_of_path >= Audience.READERS else list(map(without_job_quotes, lines)))
 
     def _why(self, view: WhyWaiting) -> WhyWaiting:
+        """Redacts the explanation of why a job waits, and the other jobs that it lists."""
         shown = shown_to(self._audience(view.job), view)
         # The jobs in these lists have owners of their own.
         return replace(shown, ahead=self.of(view.ahead), in_the_way=self.of(view.in_the_way))
 
     def _process(self, view: ProcessView) -> ProcessView:
+        """Hides the private fields of a task's process, unless the caller may read the task's job."""
         job = view.task.partition(".")[0]
         return shown_to(self._audience(int(job) if job.isdecimal() else 0), view)
 
@@ -136,18 +145,23 @@ class Redaction:
     # hide that.
 
     def _trial(self, view: TrialView) -> TrialView:
+        """Hides what the lines of a dry run quote of a command of the code log that has failed on a host."""
         return replace(view, lines=list(map(without_code_log_quotes, view.lines)))
 
     def _code(self, view: CodeView) -> CodeView:
+        """Hides the command of an entry of the code log, and the hosts' reasons for lagging, which may quote it."""
         return replace(view, argv=view.argv and (HIDDEN,), lagging=dict.fromkeys(view.lagging, HIDDEN))
 
     def _acknowledgement(self, view: HostAcknowledgement) -> HostAcknowledgement:
+        """Hides what a command of the code log has printed on a host."""
         return replace(view, output=_hidden(view.output))
 
     def _host_code(self, view: HostCode) -> HostCode:
+        """Hides why a host lags behind the code log, since the reason may quote a failed command or its output."""
         return replace(view, reason=_hidden(view.reason))
 
     def _host(self, view: HostView) -> HostView:
+        """Hides the reason for a host's state if the host is behind the code log: it may quote a failed command."""
         return replace(view, reason=HIDDEN) if view.state in ("lagging", "kicked") else view
 
 

@@ -281,7 +281,7 @@ def check_query(request: web.Request, allowed: frozenset[str]) -> None:
 
 
 def plain_key(request: web.Request) -> str:
-    """Returns the Idempotency-Key of a write, a new one if the client sends none."""
+    """Returns a request's Idempotency-Key, not yet prefixed with the caller's name; a random key if it has none."""
     key = request.headers.get("Idempotency-Key")
     return uuid.uuid4().hex if key is None else checked_key(key)
 

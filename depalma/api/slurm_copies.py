@@ -90,6 +90,7 @@ def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str,
 
 
 def _is_array(spec: JobSpec) -> bool:
+    """Returns whether a job has any array indices other than the single index 0."""
     return indices_of(spec) != range(1)
 
 

@@ -66,6 +66,7 @@ def spec_as_stored(spec: JobSpec, state: ClusterState) -> JobSpec:
 
 
 def _spec(spec: JobSpec, spellings: _Spellings) -> JobSpec:
+    """Returns a spec with its user, tags, limits and label rules in the Unicode form in which the state has them."""
     if "".join((spec.user, *spec.tags, *spec.labels, *spec.prefer, *(spec.limits or ()))).isascii():
         return spec
     names = {name: _spelt(getattr(spec, name), _KINDS[name], spellings) for name in ("user", "tags", "limits")}

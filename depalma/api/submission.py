@@ -146,6 +146,7 @@ def check_digest(digest: str, field: str) -> None:
 
 
 def _check_payload(payload: Payload, field: str) -> None:
+    """Refuses a payload that has both inline bytes and a digest, a malformed digest, or a wrong size."""
     if payload.digest:
         if payload.inline:
             raise Problem("bad_field", f"{field}: inline and digest given; allowed: one of the two")

@@ -72,8 +72,8 @@ class AuditArchive:
         self._unwritten: list[AuditEntry] = []
         self._writing = asyncio.Lock()
         self._problem = ""
-        self._dropped = 0
-        self._compare_at = 0.0
+        self._dropped = 0  #: entries that were discarded while the files could not be written
+        self._compare_at = 0.0  #: when the files are next compared with the other masters'
         self._behind = False  #: a snapshot may have skipped entries, and no other master has been asked since
 
     def take(self, entries: list[AuditEntry], *, restored: bool = False) -> None:
@@ -93,7 +93,7 @@ class AuditArchive:
             group.create_task(self._keep_comparing())
 
     async def close(self) -> None:
-        """Writes what waits, and ends the thread."""
+        """Writes the queued entries, and ends the thread that accesses the files."""
         await self.write()
         await asyncio.to_thread(self._thread.shutdown)
 
@@ -113,7 +113,7 @@ class AuditArchive:
         return page
 
     async def names(self) -> list[BlockFile]:
-        """Returns the names of the files, for another master. Errors: OSError."""
+        """Writes the queued entries, and returns the names of all files for another master. Errors: OSError."""
         await self.write()
         return await self._with_files(AuditFiles.names)
 
@@ -171,6 +171,7 @@ class AuditArchive:
         return True
 
     async def _fetch_block(self, peer: str, block: int) -> bool:
+        """Merges another master's entries of one block of versions into the files. Returns whether it answered."""
         data = await self._peers.ask_peer(peer, f"{BLOCK_PATH}/{block}", b"")
         if data is None:
             return False
@@ -178,6 +179,7 @@ class AuditArchive:
         return True
 
     async def _keep_writing(self) -> None:
+        """Writes the queued entries every _WRITE_S, or sooner if many wait and the last write has not failed."""
         written_at = time.monotonic()
         while True:
             await sleep_aligned()

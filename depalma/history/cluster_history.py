@@ -71,7 +71,7 @@ class ClusterHistory:
         self._replica = replica
         self._peers = peers
         self._wall = wall
-        self._missed = asyncio.Event()
+        self._missed = asyncio.Event()  #: set when rows may be missing, so that the other masters are asked
         self._file = ArchiveFile(directory, HistoryDatabase, on_new=self._begin_again, reserve_bytes=reserve_bytes)
         self._recorder = HistoryRecorder(state(), HistoryRows(), wall())
         self._term: tuple[int, str, float, float] | None = None  #: number, leader, first and last seen
@@ -121,6 +121,7 @@ class ClusterHistory:
                 await asyncio.sleep(_FETCH_AGAIN_S)
 
     async def _record(self) -> None:
+        """Samples the cluster periodically, while two subtasks write the rows and fetch those of the other masters."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._keep_writing())
             group.create_task(self._keep_fetching())
@@ -165,6 +166,7 @@ class ClusterHistory:
         return False
 
     def _mark(self, kind: str, text: str) -> None:
+        """Records an event of this master itself, such as its start, on the history's timeline."""
         self._recorder.rows.marks.append((self._wall(), kind, self._master_id, f"master {self._master_id} {text}"))
 
     def _begin_again(self) -> None:
@@ -176,9 +178,9 @@ class ClusterHistory:
         self._missed.set()
 
     async def _write(self) -> None:
-        """Writes the collected rows.
+        """Writes the rows that were collected since the last write to the history's file.
 
-        While the file is paused they are dropped, and recording starts anew afterwards.
+        If the file cannot be used, the rows are dropped, and recording starts anew once it works again.
         """
         async with self._writing:
             rows, self._recorder.rows = self._recorder.rows, HistoryRows()

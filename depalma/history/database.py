@@ -135,7 +135,10 @@ class HistoryDatabase(Connection):
     def marks(
         self, since: float, until: float, limit: int, host: str = "", kind: str = "", without: str = ""
     ) -> list[Mark]:
-        """Returns the newest marks of a period, of a host, and whose kind begins with `kind` and is not `without`."""
+        """Returns the newest events (marks) of a period, newest first.
+
+        If given, `host` selects one host, `kind` a prefix of the kind, and `without` leaves out one kind.
+        """
         where: list[str] = ["at >= ? AND at <= ? AND kind != ?"]
         values: list[object] = [since, until, without]
         if host:

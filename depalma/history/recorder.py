@@ -65,7 +65,10 @@ class HistoryRecorder:
         return self.state.events.next_index - self._next_event > KEEP_EVENTS // 10
 
     def read_events(self) -> set[str]:
-        """Records the new events; returns the hosts that they changed."""
+        """Records the state's new events as rows, and counts the tasks that have ended or failed.
+
+        Returns the names of the hosts that the events have changed.
+        """
         hosts: dict[str, float] = {}
         first, ends = self._next_event, []
         # A master that catches up applies the ends of old tasks, which must not count for this second.

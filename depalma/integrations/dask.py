@@ -145,10 +145,9 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
 
 
 def _check_worker_options(options: Mapping[str, Any]) -> None:
-    """Raises TypeError for an option that `distributed.Worker` does not take, which would otherwise fail each worker at
-    its start.
+    """Raises TypeError for an option that `distributed.Worker` does not take, or that the cluster sets itself.
 
-    Errors: TypeError, which otherwise each worker would meet at its start.
+    Otherwise the mistake would show only later, when each worker fails at its start.
     """
     known = {*inspect.signature(Worker).parameters, *inspect.signature(Server).parameters}
     for name in options:
@@ -159,7 +158,10 @@ def _check_worker_options(options: Mapping[str, Any]) -> None:
 
 
 def _is_local(client: Client) -> bool:
-    """Returns whether all hosts are on the loopback of one machine. Through a tunnel, others have that address too."""
+    """Returns whether all hosts are one machine and have a loopback address.
+
+    The address alone would not tell, since a host that connects through a tunnel has a loopback address too.
+    """
     hosts = client.hosts()
     try:
         return len({host.machine for host in hosts}) == 1 and all(ip_address(h.address).is_loopback for h in hosts)
@@ -231,8 +233,9 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             raise
 
     async def start(self) -> None:
-        """Starts the scheduler's job if necessary, and opens the HOLD connection, with whose end the scheduler ends
-        too.
+        """Starts the job of Dask's scheduler if necessary, and opens the control connection (HOLD) to it.
+
+        The scheduler sends its addresses and its news over that connection, and exits when the connection ends.
         """
         try:
             if not self.address:
@@ -270,6 +273,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             worker.has_joined, worker.failed_starts = True, 0
 
     async def _watch_settings(self) -> None:
+        """Checks periodically whether the program has changed a setting of Dask's scheduler too late, and warns."""
         while True:
             await asyncio.sleep(_LOOK_S)
             self._warn_of_late_settings()
@@ -285,6 +289,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
                 log.warning(late, dask_caller.dotted(path))
 
     async def close(self) -> None:
+        """Waits briefly for the scheduler's last warnings, then cancels its job and stops forwarding its ports."""
         if self._settings_watch is not None:
             self._settings_watch.cancel()
             self._warn_of_late_settings()
@@ -378,6 +383,10 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
                 return view
 
     async def close(self) -> None:
+        """Cancels the worker's job, and waits for its last output if that is echoed.
+
+        If the cluster still wants this worker, a replacement is requested.
+        """
         async with self._submitting:
             if self._watch is not None:
                 self._watch.cancel()

@@ -90,22 +90,25 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
         self._queue: asyncio.Queue[tuple[str, object]] = asyncio.Queue()
         self._names: dict[str, object] = {}
         self._joined: set[object] = set()
-        self._awaited = n_workers
+        self._awaited = n_workers  #: `Client.run` warns while fewer workers have joined; 0 after the warning
         self._scheduler = scheduler
         scheduler.handlers[_WARN] = scheduler.stream_handlers[_WARN] = self.warn
         scheduler.handlers["broadcast"] = self._broadcast
 
     def add_worker(self, scheduler: Scheduler, worker: str) -> None:
+        """Queues the news that a worker has joined. Dask's scheduler calls this hook."""
         name = self._names[worker] = scheduler.workers[worker].name
         self._joined.add(name)
         self._queue.put_nowait(("joined", name))
 
     def remove_worker(self, scheduler: Scheduler, worker: str, *, stimulus_id: str, **_: object) -> None:
+        """Queues the news that a worker has retired, if it has left on purpose. Dask's scheduler calls this hook."""
         name = self._names.pop(worker, None)
         if stimulus_id.startswith(("retire-workers", "worker-close-gracefully")):
             self._queue.put_nowait(("retired", name))
 
     def warn(self, text: str, **_: object) -> None:
+        """Queues a warning for the program that owns the cluster. Workers call this through the scheduler."""
         self._queue.put_nowait(("warning", text))
 
     async def _broadcast(self, *, msg: dict[str, Any], **arguments: Any) -> Any:
@@ -143,6 +146,7 @@ async def _schedule(security: Security, n_workers: int = 0, is_local: bool = Fal
     timer = asyncio.get_running_loop().call_later(_HOLD_WITHIN_S, abandoned.set)
 
     async def hold(comm: Comm, wants_news: bool = False) -> None:
+        """Serves the calling program's control connection: sends addresses and news, and stops Dask when it ends."""
         timer.cancel()
         with contextlib.suppress(OSError):
             await comm.write([f"tls://{unparse_host_port(each, port)}" for each in ([host] if host else _addresses())])
@@ -209,10 +213,12 @@ class _Nanny(Nanny):  # type: ignore[misc]
     last_exit = ""
 
     def _on_worker_exit_sync(self, exitcode: int) -> None:
+        """Notes how the worker's process has ended, for later messages. Dask calls this hook at each exit."""
         self.last_exit = f"exit code {exitcode}" if exitcode >= 0 else f"signal {-exitcode}"
         super()._on_worker_exit_sync(exitcode)
 
     async def _on_worker_exit(self, exitcode: int) -> None:
+        """Warns the calling program, through the scheduler, that the worker has crashed, before Dask restarts it."""
         if exitcode and self.status == Status.running:
             who = f"Dask's worker {self.name} (job {os.environ['DEPALMA_JOB_ID']})"
             with contextlib.suppress(OSError):
@@ -261,6 +267,7 @@ class _NewFiles(WorkerPlugin):  # type: ignore[misc]
     name = "depalma-new-files"
 
     def setup(self, worker: Worker) -> None:
+        """Notes what the job's directory holds at the worker's start, to recognise new files. Dask calls this."""
         self._worker = worker
         self._directory = os.getcwd()
         self._known: set[tuple[str, int]] | None = self._entries()
@@ -318,5 +325,6 @@ async def _find_scheduler(security: Security, addresses: list[str], name: int) -
 
 
 async def _until_closed(server: Scheduler | Nanny, stop: asyncio.Event) -> None:
+    """Waits until Dask's scheduler or nanny has closed, or until `stop` is set."""
     waits = [asyncio.create_task(server.finished()), asyncio.create_task(stop.wait())]
     await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)

@@ -123,6 +123,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         return DepalmaBackend(None, (self.nesting_level or 0) + 1, self.inner_max_num_threads, **options), None
 
     def __reduce__(self) -> tuple[Callable[..., DepalmaBackend], tuple[object, ...]]:
+        """Pickles only the backend's options, without its client and executors, so that it can be sent to a task."""
         make = functools.partial(DepalmaBackend, **self._options)
         return make, (None, self.nesting_level, self.inner_max_num_threads)
 

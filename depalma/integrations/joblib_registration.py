@@ -30,6 +30,7 @@ def _register(parallel: ModuleType) -> None:
 
 
 def _backend(**options: Any) -> object:
+    """Creates the backend when joblib asks for it. The import is late because that module imports joblib itself."""
     from depalma.integrations.joblib_backend import DepalmaBackend
 
     return DepalmaBackend(**options)
@@ -39,6 +40,7 @@ class _Finder:
     """Lets the other finders find joblib, and wraps the loader that they name."""
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        """Finds `joblib.parallel` by the other import finders, and wraps its loader to register the backend."""
         if name != _MODULE:
             return None
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
@@ -58,5 +60,6 @@ class _Loader:
         return getattr(self._loader, name)
 
     def exec_module(self, module: ModuleType) -> None:
+        """Runs the module `joblib.parallel` by its real loader, and then registers Depalma's backend with it."""
         self._loader.exec_module(module)
         _register(module)

@@ -57,6 +57,7 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
     """Submits Snakemake's jobs, and tells it how they ended."""
 
     def __post_init__(self) -> None:
+        """Connects to the cluster, and chooses the tag of this run's jobs. Snakemake calls this after its own setup."""
         self._tag = f"snakemake-{uuid4().hex[:8]}"
         self._unfinished: set[int] = set()
         try:
@@ -109,7 +110,7 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
             self._client.cancel(*unfinished)
 
     def shutdown(self) -> None:
-        """Stops polling."""
+        """Stops polling the jobs, and closes the client."""
         super().shutdown()
         self._client.close()
 

@@ -115,21 +115,21 @@ class JobArchive:
         self._peers = peers
         self._dispose = dispose
         self._blobs = blobs
-        self._put_off_at: dict[int, float] = {}
+        self._put_off_at: dict[int, float] = {}  #: by job: when its arguments were first found unreadable
         self._wall = wall
         self._file = ArchiveFile(directory, Database, on_new=self._suspect, reserve_bytes=reserve_bytes)
         self._gaps = Gaps(self._file, peers, state)
         self.curves = CurveArchive(directory, peers, wall, reserve_bytes)
         self._collector = CurveCollector(self.curves, state, hosts) if hosts else None
-        self._forgotten: list[Job] = []
+        self._forgotten: list[Job] = []  #: dropped from the state, and waiting to be written
         self._wake = asyncio.Event()
-        self._settled = asyncio.Event()
+        self._settled = asyncio.Event()  #: set while no forgotten job waits to be written
         self._settled.set()
         self._storing = asyncio.Lock()
         self._unpacked: OrderedDict[int, Job] = OrderedDict()
         self._dropped = Dropped()
         self._jobs = self._size_bytes = 0
-        self._counted = False
+        self._counted = False  #: whether `_jobs` is right without counting the rows again
 
     @property
     def enabled(self) -> bool:
@@ -138,6 +138,7 @@ class JobArchive:
 
     @property
     def _keeps_curves(self) -> bool:
+        """Whether the values that tasks report over time are archived. That needs all masters to support it."""
         return self.enabled and self._state().feature_level >= Capability.ARCHIVED_CURVES
 
     def _is_empty(self) -> bool:
@@ -148,9 +149,9 @@ class JobArchive:
     # ------------------------------------------------------------ storing
 
     def take(self, jobs: list[Job]) -> None:
-        """Queues jobs that the state has just forgotten for writing, and empties the given list.
+        """Queues jobs that the state has just forgotten for writing to the archive, and empties the given list.
 
-        They are freed afterwards.
+        The jobs' memory is freed once they are written, or at once if there is no archive.
         """
         if not jobs:
             return
@@ -224,10 +225,10 @@ class JobArchive:
         return ids
 
     async def _results_of(self, jobs: Sequence[Job]) -> dict[int, JobResults]:
-        """Returns the last values and the arguments of the jobs' tasks, by job.
+        """Returns the last reported values and the arguments of the jobs' tasks, by job id.
 
-        A job that runs again is left out. So is, for up to _PUT_OFF_S, a job of the state whose arguments cannot be
-        read yet.
+        A job that was retried meanwhile is left out. So is, for up to _PUT_OFF_S, a job of the state whose arguments
+        cannot be read yet.
         """
         reader, slices, found = ArgumentReader(self._blobs, _FETCH_S), Slices(), {}
         for job in jobs:
@@ -245,9 +246,9 @@ class JobArchive:
         return found
 
     async def _raw(self, jobs: Sequence[Job]) -> list[RawRecord]:
-        """Copies jobs out of the state for packing in a thread.
+        """Copies finished jobs out of the state, so that a thread can pack them. Jobs retried meanwhile are left out.
 
-        After each slice, other work gets as much time again.
+        After each _SLICE_S of copying it sleeps for as long, so that it does not block the event loop.
         """
         found = []
         begin_s = time.monotonic()
@@ -339,6 +340,10 @@ class JobArchive:
         oldest = self._wall() - limits.days * DAY_S
 
         def look(database: Database) -> tuple[bool, Dropped, int, int]:
+            """Deletes one batch of old jobs.
+
+            Returns whether there were any, all deletions so far, the number of jobs (-1: not recounted) and the size.
+            """
             more = database.trim(oldest, limits.size_bytes - self.curves.size_bytes, why)
             jobs = -1 if self._counted and not more else database.count()
             return more, database.dropped(), jobs, database.used_bytes()
@@ -479,7 +484,7 @@ class JobArchive:
         )  # fmt: skip
 
     def lacks(self, since: float | None = None) -> list[str]:
-        """Returns notes on which jobs that ended at `since` or later (None: ever) are missing."""
+        """Returns notes on which jobs that ended at `since` or later (None: ever) the archive cannot show."""
         if not self.enabled:
             return ["there is no archive (archive_days 0): forgotten jobs are not listed"]
         lines = []
@@ -506,6 +511,7 @@ class JobArchive:
 
 
 def _pack_into(raws: list[RawRecord], results: dict[int, JobResults], database: Database) -> None:
+    """Compresses copied jobs with their results, and writes them. It runs in the archive's writing thread."""
     database.write(records.pack(raw, results[raw.id]) for raw in raws)
 
 

@@ -47,8 +47,8 @@ class CurveCollector:
         self._archive = archive
         self._state = state
         self._source = source
-        self._seen_tasks: dict[int, int] = {}
-        self._waiting: dict[int, _Waiting] = {}
+        self._seen_tasks: dict[int, int] = {}  #: by job: how many of its ended tasks were looked at
+        self._waiting: dict[int, _Waiting] = {}  #: the jobs to retry because a host did not answer
         self._seen_version = -1
 
     async def collect_new(self) -> None:
@@ -74,7 +74,11 @@ class CurveCollector:
         return due
 
     def _start_in(self, job: Job, *, is_last_chance: bool = False) -> int:
-        """Returns the position among a job's ended tasks at which to go on: its first gap if a retry is due."""
+        """Returns the position among a job's ended tasks from which curves still have to be copied.
+
+        That is after the tasks that were seen already, or back at the first one whose host did not answer if a retry is
+        due. `is_last_chance` forces the retry, since the job is about to be forgotten.
+        """
         waiting = self._waiting.get(job.id)
         if waiting and (is_last_chance or time.monotonic() >= waiting.retry_at_s):
             return waiting.place
@@ -95,7 +99,11 @@ class CurveCollector:
             self._note_gaps(job.id, start, gaps)
 
     def _note_gaps(self, job: int, start: int, gaps: list[int]) -> None:
-        """Schedules a retry from a job's first gap, with a growing pause, or clears it if the pass has left no gap."""
+        """Schedules or clears the retry of a job whose curves were copied from the position `start` on.
+
+        `gaps` are the positions among its ended tasks at which a host did not answer. The pause before a retry grows
+        with the time since the first failure.
+        """
         earlier, now_s = self._waiting.get(job), time.monotonic()
         if earlier is not None and earlier.place < start:
             return  # Its retry covers these places too.

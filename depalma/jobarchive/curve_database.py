@@ -104,6 +104,7 @@ class CurveDatabase(Connection):
         return self._page("row >= ? AND row < ?", number * ROWS_AT_ONCE, (number + 1) * ROWS_AT_ONCE).rows
 
     def _page(self, condition: str, *values: int) -> CurvePage:
+        """Returns up to ROWS_AT_ONCE rows that meet an SQL condition, and the cursor at the last of them."""
         sql = f"SELECT row, stamp, job, task, attempt, copied, data FROM curves WHERE {condition} ORDER BY row LIMIT ?"
         found = self._db.execute(sql, (*values, ROWS_AT_ONCE)).fetchall()
         rows = [CurveRow((job, task, attempt), copied, data) for _, _, job, task, attempt, copied, data in found]

@@ -66,7 +66,7 @@ class CurveArchive:
         return await self._file.read(lambda database: database.after(cursor))
 
     async def catch_up(self) -> None:
-        """Fetches what the other masters have added since they were last asked."""
+        """Copies the curves that the other masters have archived since they were last asked. Skips silent masters."""
         for peer in list(self._peers.peers()):
             if time.monotonic() >= self._silent_until_s.get(peer, 0.0):
                 await self._catch_up_with(peer)
@@ -82,6 +82,7 @@ class CurveArchive:
             self._silent_until_s[peer] = time.monotonic() + _ASK_AGAIN_S
 
     async def _page_of(self, peer: str, cursor: Cursor) -> CurvePage | None:
+        """Asks another master for its archived curves after `cursor`; None if it does not answer in time."""
         try:
             async with asyncio.timeout(_ANSWER_S):
                 return await ask(self._peers, peer, CURVES_PATH, msgspec.msgpack.encode(cursor), CurvePage)
@@ -109,6 +110,7 @@ def _packed(series: AttemptCurves) -> bytes:
 
 
 def _unpacked(packed: Mapping[AttemptRef, bytes]) -> dict[AttemptRef, AttemptCurves]:
+    """Decodes the stored curves of attempts. Damaged ones are logged and left out."""
     found = {}
     for ref, data in packed.items():
         try:

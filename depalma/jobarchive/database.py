@@ -192,6 +192,7 @@ class Database(Connection):
         db.executemany("INSERT OR REPLACE INTO facts VALUES (?, ?)", facts)
 
     def _oldest(self, count: int, ended_before: float) -> list[tuple[int, float]]:
+        """Returns the id and the end time of up to `count` jobs that ended before `ended_before`, oldest first."""
         sql = "SELECT id, finished FROM jobs WHERE finished < ? ORDER BY finished LIMIT ?"
         return self._db.execute(sql, (ended_before, count)).fetchall()
 
@@ -234,12 +235,12 @@ class Database(Connection):
         return found
 
     def detail(self, job: int) -> bytes | None:
-        """Returns the detail of a job."""
+        """Returns the compressed full record of a job, with all its tasks; None if the job is not in the file."""
         found = self._db.execute("SELECT detail FROM records WHERE id = ?", (job,)).fetchone()
         return None if found is None else bytes(found[0])
 
     def details(self, jobs: Sequence[int]) -> Iterator[tuple[int, bytes]]:
-        """Yields the id and the detail of those of the jobs that are here."""
+        """Yields the id and the compressed full record of each of these jobs that is in the file."""
         return self._with_ids("SELECT id, detail FROM records", jobs)
 
     def records(self, first: int, last: int, limit: int, limit_bytes: int) -> list[Record]:

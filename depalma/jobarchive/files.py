@@ -51,7 +51,7 @@ class ArchiveFile(Generic[C]):
         self._writer: C | None = None
         self._reader: C | None = None
         self._opening = asyncio.Lock()
-        self._retry_at = self._aside_until = 0.0
+        self._retry_at = self._aside_until = 0.0  #: no reopening, and no second replacement, before these times
 
     async def write(self, work: Callable[[C], T]) -> T:
         """Runs `work` with the connection for writing, and returns its result. Errors: ArchivePaused."""
@@ -131,12 +131,15 @@ class ArchiveFile(Generic[C]):
                 raise self._pause(error) from error
         await self._open()
 
-    # Set in the threads themselves: the waiting task may have been cancelled, and `close` needs the connections.
-
     def _open_writer(self) -> None:
+        """Opens the connection for writing, in the writing thread.
+
+        It is stored here and not returned, because the waiting task may have been cancelled, and `close` needs it.
+        """
         self._writer = self._writer or self._kind(self.path)
 
     def _open_reader(self) -> None:
+        """Opens the connection for reading, in the reading thread, and stores it even if the caller was cancelled."""
         self._reader = self._reader or self._kind(self.path, read_only=True)
 
     async def _failed(self, error: sqlite3.Error | OSError) -> ArchivePaused:
@@ -177,6 +180,7 @@ class ArchiveFile(Generic[C]):
         self._on_new()
 
     async def _close_connections(self) -> None:
+        """Closes both connections, each in its own thread, so that work which is under way there ends first."""
         loop = asyncio.get_running_loop()
         writer, reader, self._writer, self._reader = self._writer, self._reader, None, None
         if reader is not None:

@@ -78,7 +78,10 @@ class Gaps:
         self._not_before_s = time.monotonic() + (_ASK_AGAIN_S if silent else _LOOK_AGAIN_S)
 
     async def _fetch(self, peer: str, missing: list[Range]) -> tuple[list[Range], bool]:
-        """Writes what one peer has; returns what is still missing, and whether the peer answered."""
+        """Copies the missing jobs that one other master has into this archive.
+
+        Returns the ranges of ids that are still missing, and whether that master has answered.
+        """
         left: list[Range] = []
         for start in range(0, len(missing), RANGES_AT_ONCE):
             some = missing[start : start + RANGES_AT_ONCE]

@@ -70,6 +70,7 @@ def packed(piece: list[TaskResult] | tuple[str, ...]) -> bytes:
 
 
 def _unpacked(piece: bytes) -> bytes:
+    """Reverses the compression of `packed`, which leaves short pieces uncompressed."""
     return zlib.decompress(piece) if piece.startswith(_COMPRESSED) else piece
 
 

@@ -48,6 +48,10 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[StoredHostUse
     busy_s: dict[str, float] = defaultdict(float)
 
     def add_time(host: str, alternative: int, seconds: float, gpu: GpuUse | None) -> None:
+        """Adds an attempt's seconds to its host's GPU time, and to the time of the alternative request it ran with.
+
+        `alternative` is 0 for the job's first request, whose time is not summed here.
+        """
         if gpu is not None:
             part_s[host] += seconds * gpu.parts / WHOLE
             busy_s[host] += gpu.busy_s or 0.0

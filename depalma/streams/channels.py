@@ -47,7 +47,7 @@ class Channel:
         self._number = number
         self._unread: deque[bytes] = deque()
         self._window_bytes = self._may_receive_bytes = self._may_send_bytes = FIRST_WINDOW_BYTES
-        self._uncredited_bytes = 0
+        self._uncredited_bytes = 0  #: read here, but not yet granted to the sender again
         self._is_accepted = self._at_eof = self._has_written_eof = False
         self._error: str | None = None  #: once either end has closed it; empty if all went well
         self._readable, self._writable, self._has_ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -95,8 +95,9 @@ class Channel:
         return data
 
     def _give_credit(self) -> None:
-        """Lets the other end send as many bytes as were read, and doubles the window as far as the stream's budget
-        allows.
+        """Lets the other end send as many further bytes as were read here (flow control).
+
+        The channel's receive window doubles too, as far as the memory budget of the whole stream allows.
         """
         allowed = min(MAX_WINDOW_BYTES, 2 * self._window_bytes, self._channels.spare_bytes // _BUDGET_SHARES)
         growth = max(0, allowed - self._window_bytes)
@@ -138,6 +139,7 @@ class Channel:
             self.ended(error)
 
     def _send(self, kind: int, body: bytes | memoryview = b"") -> None:
+        """Sends a message of this channel to the other end, unless the channel is closed or broken."""
         if self._error is None:
             self._channels.send(kind, self._number, body)
 
@@ -182,11 +184,11 @@ class Channels:
 
     def __init__(self, stream: Stream, on_open: Callable[[Channel], None] | None = None) -> None:
         self.by_number: dict[int, Channel] = {}
-        self.spare_bytes = _BUDGET_BYTES
+        self.spare_bytes = _BUDGET_BYTES  #: by how much the channels' receive windows may still grow together
         self.on_data: Callable[[], None] = lambda: None
         self.retired = asyncio.Event()  #: no channel can be opened any more
         self.can_wind_down = False  #: the client has said so
-        self._asking: int | None = None
+        self._asking: int | None = None  #: the channel that was announced as a mere probe of its port
         self._stream = stream
         self._on_open = on_open
         self._numbers = itertools.count(1)
@@ -194,7 +196,10 @@ class Channels:
         stream.on_message = self._take
 
     def offer_winding_down(self) -> None:
-        """Tells the agent that this client goes on with another stream for new connections when `retired` is set."""
+        """Tells the agent that it may wind this stream down: refuse new channels, but let the open ones finish.
+
+        This client then opens another stream for new connections.
+        """
         self.send(_WIND_DOWN, 0, b"")
 
     def wind_down(self, reason: str) -> None:
@@ -203,6 +208,7 @@ class Channels:
         self.send(_WIND_DOWN, 0, reason.encode(errors="replace")[:_TEXT_BYTES])
 
     def _retire(self, reason: str) -> None:
+        """Refuses new channels at this end from now on, with `reason` as the error. Open channels are not affected."""
         self._error = reason or "the tunnel is closed"
         self.retired.set()
 
@@ -238,8 +244,11 @@ class Channels:
         return self._error or (f"{MAX_CHANNELS} connections are open already, the most at once" if is_full else "")
 
     def _take(self, message: memoryview) -> None:
-        """Passes a message of the stream to its channel, or handles it if it opens a channel or winds the tunnel
-        down."""
+        """Passes a message of the stream to its channel, or handles it if it belongs to no open channel.
+
+        Such a message opens a channel, announces that the next one is only a probe of the port (_ASK), or is about
+        winding down, after which no new channels are opened.
+        """
         if len(message) < _HEADER.size:
             raise ProtocolViolation(f"a message of {len(message)} bytes, which is shorter than its header")
         (kind, number), body = _HEADER.unpack_from(message), message[_HEADER.size :]
@@ -261,4 +270,5 @@ class Channels:
 
 
 def _text(body: memoryview) -> str:
+    """Decodes a text from the other end, cut to _TEXT_BYTES and with invalid bytes replaced."""
     return str(body[:_TEXT_BYTES], errors="replace")

@@ -53,7 +53,7 @@ class Stream:
         self._has_frames.set()
 
     def finish(self, reason: str = "") -> None:
-        """Takes no more messages. The stream is over once the other end has those that were sent."""
+        """Stops accepting messages to send. The stream is over once the other end has received the earlier ones."""
         self._end.end(reason)
         self._has_frames.set()
 

@@ -121,16 +121,16 @@ class _Feed:
     def __init__(self, api: Api, explain: Explain, first: Watch) -> None:
         self.watches: set[Watch] = set()
         self.whole = b""  #: the message that a new watcher starts with
-        self.cost_s = 0.0
+        self.cost_s = 0.0  #: moving average of the CPU time of one refresh
         self.own_pace_s = _OWN_PACE_S.get(first.route.path, 0.0)
         self.task: asyncio.Task[None] | None = None
         self._api = api
         self._explain = explain
-        self._first = first
+        self._first = first  #: the view is computed with the request and the rights of this watch
         self._body = b""
         self._value: Any = None
         self._version = -1
-        self._began = 0.0
+        self._began = 0.0  #: when the last computation started
         self._sent_bytes = 0
 
     def start_if_due(self, pause_s: float, now: float, *, beat: bool = False) -> None:
@@ -224,7 +224,10 @@ class Feeds:
                 self._pauses = None
 
     def tick(self, *, beat: bool) -> None:
-        """Starts computing the views that are due."""
+        """Starts computing the watched views that are due.
+
+        `beat` is true once a second. Only then do slow views start, and the pauses of all views are planned anew.
+        """
         if beat or self._pauses is None:
             self._pauses = self._plan()
         now = asyncio.get_running_loop().time()

@@ -103,6 +103,7 @@ def _option_table() -> _File:
 
 
 def _packed(changed_ns: int, data: bytes) -> _File:
+    """Returns a static file as it is cached: its bytes, their gzip form and an ETag."""
     etag = f'W/"{hashlib.sha256(data).hexdigest()[:20]}"'
     return _File(changed_ns, data, gzip.compress(data, mtime=0), etag)
 

@@ -36,7 +36,10 @@ def stretched_s(pace_s: float, budget: float) -> float:
 
 
 def is_due(waited_s: float, pause_s: float, *, beat: bool) -> bool:
-    """Returns whether a view is computed at this tick. Slow ones wait for a beat, whose frame is sent anyway."""
+    """Returns whether a watched view is computed at this tick, `waited_s` after its last computation.
+
+    A slow view waits for a `beat`, the tick once a second at which every socket gets a frame anyway.
+    """
     if pause_s < BEAT_S:
         return waited_s > pause_s - TICK_S / 2
     return beat and waited_s > pause_s - BEAT_S / 2

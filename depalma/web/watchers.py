@@ -54,7 +54,7 @@ class Watchers:
         self.open: set[_Watcher] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._ticks = 0
-        self._unsent: set[asyncio.Event] = set()
+        self._unsent: set[asyncio.Event] = set()  #: wake the senders of the sockets that have queued messages
 
     def leader(self) -> str:
         """Returns the id of the leader; empty if there is none, or if this master is elected but cannot answer yet."""
@@ -80,11 +80,12 @@ class Watchers:
             watcher.end(None)
 
     def _wake(self) -> None:
+        """Wakes the senders of all sockets that have queued messages since `wake_soon` set the timer."""
         while self._unsent:
             self._unsent.pop().set()
 
     def _tick(self) -> None:
-        """Lets each socket follow the current leader, sends the status at each beat, and refreshes the due views."""
+        """Lets each socket follow the current leader, sends its status once a second, and refreshes the due views."""
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self.open else None
         self._ticks += 1
         leader, beat = self.leader(), not self._ticks % _TICKS_A_BEAT
@@ -111,8 +112,8 @@ class _Watcher:
         self._is_follower = FORWARDED in request.headers  #: the other end is a relay, which tells the status itself
         self._watches: dict[str, Watch] = {}
         self._leader: str | None = None
-        self._live = self._own_views = False
-        self._live_at = time.monotonic()
+        self._live = self._own_views = False  #: the views are the leader's; they come from this master's feeds
+        self._live_at = time.monotonic()  #: when `_live` last changed
         self._relay: tuple[Relay, asyncio.Task[None]] | None = None
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
@@ -134,6 +135,7 @@ class _Watcher:
                     task.cancel()
 
     def end(self, problem: Problem | None) -> None:
+        """Makes `serve` return, and so closes the socket with this problem, if any. Only the first call counts."""
         if not self._ended.done():
             self._ended.set_result(problem)
 
@@ -197,6 +199,7 @@ class _Watcher:
                 (self._all.feeds.add if wanted else self._all.feeds.remove)(watch)
 
     def _stop_views(self) -> None:
+        """Stops both sources of the socket's views: this master's own feeds, and the relay to the leader."""
         self._show_own_views(False)
         if self._relay is not None:
             self._relay[1].cancel()
@@ -218,6 +221,7 @@ class _Watcher:
         self.end(None)
 
     async def _watch(self, path: str) -> None:
+        """Adds the view at `path` to those that the socket watches, or sends the problem why that is refused."""
         try:
             if len(self._watches) >= MAX_WATCHES:
                 raise Problem("too_large", f"a socket watches up to {MAX_WATCHES} paths; unwatch some")

@@ -122,7 +122,7 @@ async def keep(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def records(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns records that another master is missing."""
+    """Replies to another master with the records of the archived jobs that it is missing."""
     wanted: RecordsRequest = await api.parsed(request, _RECORDS)
     try:
         found = await api.services.archive.records(wanted.ranges)
@@ -132,7 +132,7 @@ async def records(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def curves(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns curves that another master has not read yet."""
+    """Replies to another master with the next archived curves (tasks' values over time) after its cursor."""
     cursor: Cursor = await api.parsed(request, _CURVES)
     try:
         page = await api.services.archive.curves.after(cursor)

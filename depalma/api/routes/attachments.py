@@ -20,7 +20,10 @@ _AT_ONCE = 32
 
 
 async def missing(api: Api, request: web.Request) -> web.StreamResponse:
-    """Says which blobs have to be uploaded, and keeps the others for another grace period."""
+    """Replies with those blobs of a submission that the client has to upload, and with the formats that it may use.
+
+    The cluster has the other blobs. They are protected from garbage collection for another grace period.
+    """
     asked: AttachmentsToSend = await api.parsed(request, _ASKED)
     blobs, lacking = api.services.blobs, []
     for first in range(0, len(asked.digests), _AT_ONCE):
@@ -57,7 +60,7 @@ async def _is_held(api: Api, digest: str) -> bool:
 
 
 def _agents_take_attachments(state: ClusterState) -> bool:
-    """Returns whether the agents of all live hosts support attachments.
+    """Returns whether the agents of all live hosts support attachments, the blobs of code and data sent with calls.
 
     Lost and down hosts count only if there are no others, so one that was off during an upgrade holds nobody back.
     """

@@ -76,7 +76,10 @@ async def _send(websocket: web.WebSocketResponse, call: Call) -> None:
 
 
 async def holders(api: Api, request: web.Request) -> web.StreamResponse:
-    """Allows a host to fetch a blob that it needs, and tells it where."""
+    """Allows a host to fetch a blob that one of its tasks needs, and replies with the machines that have it.
+
+    The reply includes a ticket: a signature with which the host proves this permission to any master.
+    """
     digest, blobs = chunked_digest_in(request), api.services.blobs
     wanted: HoldersWanted = await api.parsed(request, _WANTED)
     host = _host_of(api, request)
@@ -102,7 +105,10 @@ async def hand_over(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def left_files(api: Api, request: web.Request) -> web.StreamResponse:
-    """Has the files that a job has left on one host packed, for a host whose tasks take them as inputs."""
+    """Has the files that a job has left on one host packed into an archive, for the requesting host to fetch.
+
+    This is allowed only if tasks of the requesting host take these files as inputs.
+    """
     wanted: LeftFilesWanted = await api.parsed(request, _LEFT_FILES)
     reader, blobs, job = _host_of(api, request), api.services.blobs, api.state.jobs.get(wanted.job)
     if job is None or has_too_many_tasks(job, wanted.task) or job.id not in blobs.readers.jobs_read_on(reader):

@@ -43,7 +43,7 @@ async def put(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def admit(api: Api, request: web.Request) -> web.StreamResponse:
-    """Counts an upload that another master receives. Answers why it is refused, or with an empty string."""
+    """Counts an upload that another master receives towards its user's quota. Replies with the refusal, or with ""."""
     return api.reply(request, await refusal_of(api.services.blobs, await api.parsed(request, _ADMISSION)))
 
 
@@ -88,7 +88,11 @@ async def if_permitted(
 
 
 def _is_known_to_be_allowed(api: Api, request: web.Request, digest: str) -> bool:
-    """Returns whether this master knows at once that the caller may read a blob, from its own data or a ticket."""
+    """Returns whether this master can tell, without asking another, that the caller may read a blob.
+
+    An agent may if it shows a ticket, which is the leader's signed permission, or if its host is known to need the
+    blob.
+    """
     readers, host = api.services.blobs.readers, request.headers.get(HOST_HEADER, "")
     if api.caller.role != "agent":
         return readers.is_known_reader(api.caller, digest)
@@ -98,7 +102,10 @@ def _is_known_to_be_allowed(api: Api, request: web.Request, digest: str) -> bool
 
 
 async def _is_allowed(api: Api, request: web.Request, digest: str) -> bool:
-    """Decides after a read barrier whether the caller may read a blob. An agent may if its host needs the blob."""
+    """Decides after a read barrier whether the caller may read a blob.
+
+    An agent may if its host needs the blob, for example for a task that was sent to it.
+    """
     await api.services.barrier()  # a new leader may not have applied the reference yet
     if api.caller.role == "agent":
         return await api.services.blobs.readers.is_needed_by(request.headers.get(HOST_HEADER, ""), digest)
@@ -142,11 +149,13 @@ def digest_in(request: web.Request) -> str:
 
 
 def _stored(api: Api, request: web.Request, digest: str, new: bool) -> web.Response:
+    """Replies to an upload with the blob's digest and size. The status is 201 if the blob is new on this master."""
     size = api.services.blobs.store.size(digest) or 0
     return api.reply(request, BlobStored(digest, size), status=201 if new else 200)
 
 
 def _chunks(api: Api, request: web.Request) -> AsyncIterator[Bytes]:
+    """Returns the pieces of an upload's body as they arrive, up to the size limit of a blob."""
     return body_pieces(request, api.services.blobs.limit_bytes)
 
 

@@ -47,7 +47,10 @@ def chunked_digest_in(request: web.Request) -> str:
 
 
 async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
-    """Begins or resumes an upload, and says which chunks are missing."""
+    """Begins or resumes the upload of a chunked blob, and replies with the chunks that are still missing.
+
+    The body is the manifest, which lists the blob's chunks. The blob's size is counted towards the caller's quota.
+    """
     digest, blobs = chunked_digest_in(request), api.services.blobs
     manifest = await asyncio.to_thread(Manifest, bytes(await whole_body(request, MAX_MANIFEST_BYTES)), digest)
     await api.features.require(Capability.CHUNKED_BLOBS)
@@ -109,13 +112,13 @@ async def polled(api: Api, request: web.Request, work: Awaitable[list[int] | Non
 
 
 async def holder_to_write(api: Api, request: web.Request) -> web.StreamResponse:
-    """Introduces the sender of an upload to the host that takes its chunks, if a host does."""
+    """Replies with the host to which the client should send an upload's chunks directly, if a host is to store them."""
     digest, uploads = chunked_digest_in(request), api.services.blobs.uploads
     return api.reply(request, await uploads.introduce(digest, await _admitted_user(api, digest), _avoided(request)))
 
 
 async def holder_to_read(api: Api, request: web.Request) -> web.StreamResponse:
-    """Introduces a caller who may read a blob to a holder other than the leader, if there is one."""
+    """Replies with a host or a follower from which the client can read a blob directly, so as to spare the leader."""
     digest, blobs, avoided = chunked_digest_in(request), api.services.blobs, _avoided(request)
 
     async def respond() -> web.StreamResponse:
@@ -131,11 +134,12 @@ async def holder_to_read(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _avoided(request: web.Request) -> list[str]:
-    """Returns the holders that the client asks not to be introduced to."""
+    """Returns the machines from which the client does not want to read a blob, or to which not to send one."""
     return request.query.get("avoid", "").split(",")
 
 
 async def get_manifest(api: Api, request: web.Request) -> web.StreamResponse:
+    """Sends the manifest of a chunked blob, which lists its chunks."""
     digest = chunked_digest_in(request)
 
     async def read(holder: Holder) -> bytes:
@@ -180,7 +184,7 @@ async def fetch(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def held(api: Api, request: web.Request) -> web.StreamResponse:
-    """Says which of some blobs this master has, and keeps them for another grace period."""
+    """Replies with those of the named blobs that this master has, and puts off their garbage collection."""
     asked: AttachmentsToSend = await api.parsed(request, _DIGESTS)
     return api.reply(request, list(filter(api.services.blobs.use, asked.digests)))
 
@@ -191,12 +195,15 @@ async def free(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def receipts(api: Api, request: web.Request) -> web.StreamResponse:
-    """Keeps or looks up receipts of uploads for another master."""
+    """Stores or looks up receipts for another master.
+
+    A receipt records that a user has uploaded a blob, and so may read it before any job refers to it.
+    """
     return api.reply(request, await api.services.blobs.readers.receipts.answer(await api.parsed(request, _RECEIPTS)))
 
 
 async def plain_name(api: Api, request: web.Request) -> web.StreamResponse:
-    """Notes the name under which an older client will ask for a chunked blob."""
+    """Notes the plain SHA-256 of a chunked blob, by which a client that knows no chunked blobs will ask for it."""
     api.services.blobs.plain_names.add(await api.parsed(request, _PLAIN_NAME))
     return api.reply(request, Empty())
 

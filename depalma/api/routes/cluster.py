@@ -49,6 +49,7 @@ def _of_leader(answers: list[MasterStatus | None]) -> MasterStatus | None:
 
 
 def _unreachable(master: MasterAddress, url: str, last_contact_s: float | None) -> MasterView:
+    """Returns the view of a master that has not answered, with zeros for all that only it could tell."""
     return MasterView(
         id=master.id,
         url=url,

@@ -44,7 +44,10 @@ _MAX_REQUIREMENTS_BYTES = 1024 * 1024
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
-    """Appends to the code log; the blobs of code and requirements must have been uploaded before."""
+    """Appends an archive of code to the code log, the list of code changes that all hosts apply in order.
+
+    The blobs of the code and of its requirements must have been uploaded before.
+    """
     wanted: CodeToAdd = await api.parsed(request, _ADD)
     wrong = name_problem("name", wanted.name)
     if wrong is not None:
@@ -72,7 +75,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
-    """Appends an entry that restores the code tree of an earlier index."""
+    """Appends an entry to the code log that takes the code on all hosts back to what it was at an earlier entry."""
     wanted: Rollback = await api.parsed(request, _ROLLBACK)
     _check_by(wanted.by)
     if wanted.index < 1:
@@ -93,13 +96,14 @@ async def run(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _append(api: Api, request: web.Request, command: AddCode | AppendCode) -> web.StreamResponse:
+    """Commits a log command that adds an entry to the code log, and replies with the entry's index."""
     applied = await api.execute(command)
     assert isinstance(applied.value, int)
     return api.reply(request, CodeAdded(applied.value), status=201, version=applied.version)
 
 
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
-    """Makes hosts that failed at an entry retry it at once."""
+    """Makes hosts that have failed to apply an entry of the code log try it again at once."""
     wanted: HostsToRetry = await api.parsed(request, _RETRY)
     for name in wanted.hosts:
         if name not in api.state.hosts:
@@ -116,7 +120,7 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows an entry; with `until`, waits until every live host has applied it or failed at it."""
+    """Shows an entry of the code log. With `until`, waits until every live host has applied it or failed at it."""
     index = integer(request.match_info["index"], "code index", least=1)
     _entry(api, index)
     if query_choice(request, "until", ("acknowledged",)):
@@ -132,7 +136,7 @@ def _is_over(api: Api, index: int) -> bool:
 
 
 async def acknowledgements(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns each host's acknowledgement of an entry, and whether its signature is valid."""
+    """Shows what each host has reported of applying an entry of the code log, and whether its signature is valid."""
     index = integer(request.match_info["index"], "code index", least=1)
     _entry(api, index)
     found = []
@@ -149,7 +153,10 @@ async def acknowledgements(api: Api, request: web.Request) -> web.StreamResponse
 
 
 def _signature(api: Api, host: Host, index: int) -> str:
-    """Returns `valid`, `invalid` or `none` for a host's signature on the code tree at an index."""
+    """Checks the signature with which a host has confirmed that it has the code as of this index of the code log.
+
+    Returns `valid`, `invalid`, or `none` if there is no such signature.
+    """
     given = host.acknowledgements.get(index) if index <= host.code_index else None
     if not given:
         return "none"
@@ -160,7 +167,7 @@ def _signature(api: Api, host: Host, index: int) -> str:
 
 
 async def status(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns each host's code index, why it lags, and whether it signed for that index."""
+    """Shows how far each host has applied the code log, why it lags, and whether its last confirmation is signed."""
     state: ClusterState = api.state
     newest = state.code_index
     hosts = [
@@ -179,11 +186,13 @@ async def status(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _check_by(by: str) -> None:
+    """Refuses an overlong `by`, the name that a request gives for its author."""
     if len(by) > 200:
         raise bad_field("by", by, "up to 200 characters")
 
 
 def _entry(api: Api, index: int) -> CodeEntry:
+    """Returns the entry of the code log at an index that counts from 1. Errors: Problem unknown_code."""
     code = api.state.code
     if index > len(code):
         raise Problem("unknown_code", f"there is no code index {index}; the newest is {len(code)}")

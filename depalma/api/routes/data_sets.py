@@ -148,7 +148,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes a data set; jobs keep their versions."""
+    """Removes a data set. Jobs keep the version that they read, and the reply lists those that have the last one."""
     name = request.match_info["name"]
     user = await _owner_to_change(api, name)
     removed = api.state.data_sets.get(name)

@@ -111,6 +111,7 @@ async def attach(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _key(request: web.Request) -> str:
+    """Returns the request's Idempotency-Key, which also names the session in the URL that the client connects to."""
     key = plain_key(request)
     if not (key.isascii() and key.isalnum()):
         raise bad_field("Idempotency-Key", key, "letters and digits: it becomes part of a path")
@@ -151,6 +152,7 @@ def _grant(api: Api, job: Job, key: str, opens: OpenExec | OpenTunnel, host: str
 
 
 def _check_size(wanted: ExecToStart | TerminalToAttach) -> None:
+    """Refuses a terminal whose number of rows or columns is out of range."""
     for field in ("rows", "columns"):
         if not 1 <= getattr(wanted, field) <= MAX_SIDE:
             raise bad_field(field, getattr(wanted, field), f"a whole number, 1 to {MAX_SIDE}")
@@ -166,7 +168,10 @@ def _checked(wanted: ExecToStart) -> ExecToStart:
 
 
 async def connect(api: Api, request: web.Request) -> web.StreamResponse:
-    """Relays between the user and the process on the host, until either end closes."""
+    """Serves the WebSocket of an exec session that was granted before, and relays between the user and the process.
+
+    The key in the path works only once.
+    """
     # Checked before the key is used up, so that a request without an upgrade does not cost the session.
     websocket = web.WebSocketResponse(
         max_msg_size=MAX_MESSAGE_BYTES + 1, compress=False, timeout=1.0, heartbeat=ALIVE_S

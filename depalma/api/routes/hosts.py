@@ -95,7 +95,7 @@ def _copies_obstacle(api: Api, host: Host) -> str:
 
 
 async def _view_of_drain(api: Api, name: str) -> HostView:
-    """Returns a host's view with the data that its drain cannot move among the problems.
+    """Returns the view of a draining host, with a problem added for each kind of data that cannot be moved off it.
 
     Finding that data looks at all blobs on hosts, which is too slow for lists of hosts.
     """
@@ -169,6 +169,7 @@ def _hosts_by_group(api: Api) -> dict[str, list[Host]]:
 
 
 def _group(name: str, hosts: list[Host]) -> GroupView:
+    """Returns the view of a group of hosts. Only hosts that take work count towards its free slots."""
     free = sum(max(0, int(host.slots - host.used)) for host in hosts if host.takes_work)
     return GroupView(name, tuple(host.name for host in hosts), sum(host.slots for host in hosts), free)
 
@@ -274,7 +275,10 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def _check_removal(api: Api, name: str) -> None:
-    """Refuses to remove a host that has the last copy of a blob, or checkpoints that are held after a restore.
+    """Refuses to remove a host that has data which exists nowhere else.
+
+    That is the last copy of a blob, or checkpoints that are newer than a restored backup and are protected (held)
+    there.
 
     Errors: Problem.
     """
@@ -303,7 +307,10 @@ def _removal_warning(api: Api, name: str) -> str:
 
 
 async def drain(api: Api, request: web.Request) -> web.StreamResponse:
-    """Stops giving work to a host."""
+    """Begins to drain a host: it gets no new tasks, and blobs that depend on it are copied elsewhere.
+
+    With a deadline, the tasks that still run then are moved to other hosts.
+    """
     name = request.match_info["host"]
     wanted: DrainToBegin = _DRAIN.decode(request, await api.body(request) or b"{}")
     deadline_at = None
@@ -322,7 +329,7 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def undrain(api: Api, request: web.Request) -> web.StreamResponse:
-    """Gives a host work again."""
+    """Ends the drain of a host, so that it gets tasks again."""
     name = request.match_info["host"]
     return _host(api, request, name, await api.execute(UndrainHost(idempotency_key(request), name, now())))
 
@@ -340,7 +347,7 @@ async def declare_lost(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def pause(api: Api, request: web.Request) -> web.StreamResponse:
-    """Evicts a host's tasks as if its owner were there."""
+    """Evicts a host's tasks as if its owner were using the workstation, for `for_s` seconds or until it is unpaused."""
     name = request.match_info["host"]
     wanted: PauseToBegin = _PAUSE.decode(request, await api.body(request) or b"{}")
     if wrong := range_problem("for_s", wanted.for_s or 0, 0, MAX_DEADLINE_S):
@@ -351,7 +358,7 @@ async def pause(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def unpause(api: Api, request: web.Request) -> web.StreamResponse:
-    """Ends the pause that a host got through the masters."""
+    """Ends a pause of a host that was ordered through this API, so that the host may run tasks again."""
     name = request.match_info["host"]
     return _host(api, request, name, await api.execute(UnpauseHost(idempotency_key(request), name, now())))
 
@@ -402,6 +409,7 @@ async def remove_group(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _group_changed(api: Api, request: web.Request, name: str, applied: Applied) -> web.StreamResponse:
+    """Replies with a group's hosts after a log command has changed it, and with how many were added or removed."""
     assert isinstance(applied.value, int)
     answer = GroupChanged(members(api.state, name), applied.value)
     return api.reply(request, answer, version=applied.version)

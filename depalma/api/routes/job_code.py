@@ -90,6 +90,7 @@ async def _send(
 
 
 async def _gone(_api: Api, _request: web.Request, job: Job) -> web.StreamResponse:
+    """Answers a request for the code of an archived job, which is not kept."""
     raise Problem("output_gone", f"the code of job {job.id} is no longer kept: the job is in the archive only")
 
 
@@ -102,6 +103,7 @@ class _BlockingStore:
         self._loop = asyncio.get_running_loop()
 
     def manifest(self, digest: str) -> Manifest:
+        """Returns the list of a blob's chunks, and blocks until the event loop has read it."""
         manifest: Manifest = self._wait(self._blobs.read_chunked(digest, methodcaller("manifest", digest)))
         return manifest
 
@@ -127,9 +129,11 @@ class _BlockingStore:
         return block
 
     def plain(self, digest: str) -> bytes:
+        """Returns the bytes of a blob that is not chunked, and blocks until the event loop has read them."""
         return self._wait(self._blobs.read(digest))
 
     def _wait(self, reading: Coroutine[Any, Any, T]) -> T:
+        """Runs a read on the event loop, and blocks the packing thread until it is done or _READ_S has passed."""
         return asyncio.run_coroutine_threadsafe(reading, self._loop).result(_READ_S)
 
 

@@ -86,6 +86,7 @@ async def hold(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def release(api: Api, request: web.Request) -> web.StreamResponse:
+    """Releases held jobs, so that their queued tasks may start again."""
     wanted = checked(await api.parsed(request, _CONTROL))
     return await _done(api, request, ReleaseJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
@@ -151,9 +152,9 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _check_keeping(api: Api, wanted: JobsToSet | JobsToRetry) -> None:
-    """Lets only a job's owner change `keep`, whatever the setting `others` allows.
+    """Lets only a job's owner change `keep`, even if the cluster's setting `others` lets users change others' jobs.
 
-    Keeping a job uses its owner's quota, and releasing it may delete its files.
+    A kept job's files stay for good and use its owner's quota, and ending that may delete them.
     """
     if wanted.changes is None or wanted.changes.keep is None:
         return

@@ -106,7 +106,7 @@ def _merged(
 
 
 async def _live(api: Api, wanted: JobQuery, before: int, limit: int, show: Callable[[Job], T]) -> list[T]:
-    """Returns up to `limit` jobs of the state, newest first."""
+    """Returns up to `limit` matching jobs of the state with ids below `before`, newest first, converted by `show`."""
     is_long = len(wanted.name or "") > _SHORT_PATTERN
     fits = await api.in_thread(wanted.predicate) if is_long else wanted.predicate()
 
@@ -151,6 +151,7 @@ def _wanted(request: web.Request, **times: float | None) -> JobQuery:
 
 
 def _states(text: str | None) -> frozenset[str]:
+    """Parses a comma-separated list of job states. Errors: Problem bad_field."""
     states = frozenset(text.split(",")) if text is not None else frozenset()
     for state in states:
         if state not in STATES:

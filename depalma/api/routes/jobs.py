@@ -80,7 +80,10 @@ def find_job(api: Api, text: str) -> Job:
 
 
 async def _id_in_path(api: Api, request: web.Request) -> int:
-    """Returns the id of the job in the path. A name is resolved, but the log command checks that an id exists."""
+    """Returns the id of the job in the path, which may be given by its name.
+
+    A numeric id is not looked up: the log command that uses it refuses an unknown job.
+    """
     text = request.match_info["job"]
     if not is_job_name(text):
         return integer(text, "job", least=1)
@@ -193,7 +196,10 @@ async def close(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
-    """Waits until the workers that only this job and its executor use have exited, and tells of problems."""
+    """Ends the worker processes that only this job's executor or map uses, and waits until they have exited.
+
+    Replies with a line for each host on which they may not have exited cleanly.
+    """
     wanted: WorkersToEnd = await api.parsed(request, _END_WORKERS)
     await api.services.barrier()
     job = find_job(api, request.match_info["job"])

@@ -85,7 +85,10 @@ async def ca_bundle(api: Api) -> bytes:
 
 
 async def join(api: Api, request: web.Request) -> web.StreamResponse:
-    """Answers a machine that has an invitation, by TLS inside a WebSocket."""
+    """Lets a machine with an invitation join the cluster, and sends it its credentials.
+
+    The exchange runs over TLS inside a WebSocket, so it is encrypted even if the API is served by plain HTTP.
+    """
     websocket = web.WebSocketResponse(max_msg_size=MESSAGE_BYTES, compress=False, timeout=1.0)
     if not websocket.can_prepare(request):
         raise Problem("bad_field", f"{request.path} is a WebSocket: send the headers of an upgrade")
@@ -123,7 +126,7 @@ def _limited() -> Iterator[None]:
 
 
 async def join_by_tls(api: Api, request: web.Request) -> web.StreamResponse:
-    """Answers a machine that has an invitation, over https."""
+    """Lets a machine with an invitation join the cluster, and replies with its credentials. This needs https."""
     if request.scheme != "https":
         raise Problem("tls_needed", f"{request.path} needs https; over http, use the WebSocket of the same path")
     with _limited():
@@ -168,6 +171,7 @@ async def host_certificate(api: Api, host: str, request: str) -> str:
 
 
 async def _receive(websocket: web.WebSocketResponse) -> bytes:
+    """Returns the next bytes of the TLS stream inside a WebSocket; empty (EOF) for a message that is not binary."""
     message = await websocket.receive()
     return message.data if message.type is WSMsgType.BINARY else b""
 

@@ -97,6 +97,7 @@ async def _ask_host(api: Api, host: str, ref: AttemptRef, stream: str, offset: i
 
 
 def _piece(answer: Output, offset: int) -> web.Response:
+    """Returns a response with the bytes that a host has read from `offset` on. A header says if they are the last."""
     ended = "true" if offset + len(answer.data) >= answer.size_bytes else "false"
     return web.Response(body=answer.data, headers={"Content-Type": "application/octet-stream", "Depalma-Ended": ended})
 

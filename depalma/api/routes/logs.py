@@ -81,9 +81,9 @@ class OutputReader:
         self.attempt = attempt
 
     async def read(self, offset: int, limit: int, wait_s: float, search: Search | None = None) -> OutputPiece:
-        """Returns the output from `offset` on, and waits up to `wait_s` for some.
+        """Returns the attempt's output from `offset` on, and waits up to `wait_s` if there is none yet.
 
-        With `search`, the host searches instead.
+        With `search`, the host searches the output instead of sending it.
 
         Errors: Problem log_unavailable, unknown_task, no_leader.
         """
@@ -113,9 +113,9 @@ class OutputReader:
             )
 
     def _with_note_of_loss(self, piece: OutputPiece, host: str) -> OutputPiece:
-        """Adds a warning to the last piece of a lost attempt.
+        """Adds a warning to the last piece of output of an attempt that was lost with its host.
 
-        It was never reported, so its output may be incomplete.
+        The host never reported the attempt's end, so its output may be incomplete.
         """
         is_last_piece = piece.ended or not piece.data
         if piece.kept or not is_last_piece or self._ending() != ("lost", None):
@@ -149,11 +149,16 @@ class OutputReader:
 
     @property
     def _where(self) -> str:
+        """The stream, task and attempt that are being read, in words for a message."""
         what = "the output" if self._stream == "both" else self._stream
         return f"{what} of task {self._job}.{self._index}, attempt {self.attempt}"
 
     async def _piece(self, host: str, offset: int, limit: int, search: Search | None) -> OutputPiece:
-        """Reads output from the attempt's host. If that fails and the attempt has ended, returns the masters' tail."""
+        """Reads a piece of output from the attempt's host.
+
+        If that fails and the attempt has ended, the piece comes from the end of the output (its tail), which the
+        masters keep.
+        """
         ref = (self._job, self._index, self.attempt)
         known = self._api.state.hosts.get(host)
         here = known is not None and known.state not in ("lost", "down")
@@ -232,7 +237,9 @@ class OutputReader:
         return live is None or live.number != self.attempt
 
     async def _kept(self, problem: str, offset: int, limit: int) -> OutputPiece:
-        """Returns a piece of the tail that the masters keep. `problem` says why the host's output cannot be had.
+        """Returns a piece of the end of the attempt's output (its tail), which the masters keep.
+
+        `problem` says why the whole output cannot be read from the host.
 
         Errors: Problem log_unavailable.
         """

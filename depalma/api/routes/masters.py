@@ -132,6 +132,7 @@ def _find(api: Api, request: web.Request) -> MasterAddress:
 
 
 def _checked(master: MasterAddress) -> MasterAddress:
+    """Returns a master's address after validating its host and its two ports. Errors: Problem bad_field."""
     if not _is_host_name(master.host):
         raise bad_field("host", master.host, "a name or an address")
     for field, port in (("port", master.port), ("raft_port", master.raft_port)):
@@ -152,6 +153,7 @@ def _is_host_name(host: str) -> bool:
 
 
 def _places(api: Api) -> MasterPlaces:
+    """Returns the id, the API's URL and the Raft address of each master."""
     return MasterPlaces(
         [
             MasterPlace(m.id, api.services.config.url(m), host_and_port(m.host, m.raft_port))

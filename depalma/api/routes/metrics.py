@@ -76,6 +76,7 @@ def _add_many(lines: list[str], name: str, kind: str, help_text: str, label: str
 
 
 def _add_health(lines: list[str], api: Api) -> None:
+    """Appends the Prometheus metrics of failing health checks, and of task failures that were blamed on hosts."""
     hosts, sessions = api.state.hosts, api.services.sessions
     unhealthy = {(name, check) for name, host in hosts.items() if (check := failed_check(host.reason))}
     problems = {(name, problem.check) for name in hosts for problem in sessions.health.problems_of(name)}
@@ -90,6 +91,7 @@ def _add_health(lines: list[str], api: Api) -> None:
 
 
 def _add_backups(lines: list[str], backup: BackupView) -> None:
+    """Appends the Prometheus metrics of this master's backup and of its copy elsewhere: age, and failure."""
     places = [("own", backup.age_s, backup.problem)]
     places += [("copy", backup.copy_age_s, backup.copy_problem)] if backup.copy_to else []
     ages = {place: int(age_s) for place, age_s, _ in places if age_s is not None}
@@ -99,6 +101,7 @@ def _add_backups(lines: list[str], backup: BackupView) -> None:
 
 
 def _add_stalls(lines: list[str], lag: EventLoopLag) -> None:
+    """Appends the Prometheus histogram of how long the event loop was blocked."""
     name = "depalma_loop_stall_seconds"
     lines.append(f"# HELP {name} How long the event loop was blocked\n# TYPE {name} histogram\n")
     for bound, count in zip((*map(str, BOUNDS_S), "+Inf"), accumulate(lag.counts), strict=True):

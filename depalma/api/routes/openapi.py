@@ -44,6 +44,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
 
 
 def _operation(route: Route, schema_of: dict[Any, Any]) -> dict[str, Any]:
+    """Returns the OpenAPI operation object of a route. `schema_of` has the JSON schema of each type."""
     operation: dict[str, Any] = {
         "summary": route.summary,
         "description": f"For {route.permission.who}. Answered {route.mode.value}.",
@@ -74,6 +75,7 @@ def _response(route: Route, status: int, schema_of: dict[Any, Any]) -> dict[str,
 
 
 def _parameters(route: Route) -> list[dict[str, Any]]:
+    """Returns the OpenAPI parameters of a route: those in its path, in its query, and the headers of a write."""
     text = {"type": "string"}
     inside = [
         {"name": name, "in": "path", "required": True, "schema": text} for name in re.findall(r"\{(\w+)\}", route.path)

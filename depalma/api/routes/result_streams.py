@@ -117,7 +117,7 @@ class CompletionStream:
         self._has_work = asyncio.Event()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
-        self.is_for_old_client = False
+        self.is_for_old_client = False  #: the client knows no chunked blobs
         self._unsubscribe_leader = self._hub.subscribe(LEADER, self._leader_changed)
 
     def add(self, job: int, cursor: int) -> None:
@@ -195,19 +195,22 @@ class CompletionStream:
         stuck.reschedule(loop.time() + KEEP_ALIVE_S + STUCK_S)
 
     def _period_ended(self) -> None:
+        """Wakes the stream to send a keep-alive. A `_keep_alive` of None tells `_write` that one is due."""
         self._keep_alive = None
         self._has_work.set()
 
     def _changed(self, job: int) -> None:
+        """Marks a job as one that may have new results to send, and wakes the stream."""
         self._changed_jobs[job] = None
         self._has_work.set()
 
     def _leader_changed(self) -> None:
+        """Ends the stream if this master has lost its leadership. The client resumes at the next leader."""
         if not self._services.replica.is_leader:
             self.close()
 
     async def _collect(self) -> bytes:
-        """Returns frames for changed jobs, up to about the size of one batch."""
+        """Takes jobs from the marked ones, and returns their new results as frames, up to about BATCH_BYTES in all."""
         frames: list[bytes] = []
         room = BATCH_BYTES
         while self._changed_jobs and room > 0:
@@ -229,7 +232,10 @@ class CompletionStream:
         return replace(batch, results=tuple(results))
 
     def _batch(self, job_id: int, room: int) -> ResultBatch | None:
-        """Returns the next batch of a job, or None if there is nothing new. A job with more results stays marked."""
+        """Returns the next results of a job and advances its cursor; None if there is nothing new.
+
+        A job with more results stays marked as changed. One that is finished, unknown or unreadable leaves the stream.
+        """
         cursor = self._jobs.get(job_id)
         if cursor is None:
             return None
@@ -301,6 +307,7 @@ class CompletionStream:
 
 
 def _task_result(job: Job, index: int, done: FinishedTask) -> TaskResult:
+    """Returns what a result stream tells the client of a finished task."""
     # The digest of a longer tail is not sent: its blob also holds the output of other jobs.
     tail = OutputTail(done.tail.inline) if done.tail is not None else None
     leftover_files = done.directory.names[:1] if done.directory is not None else ()

@@ -92,10 +92,12 @@ async def trust(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _hosts(api: Api) -> list[Host]:
+    """Returns the hosts that are not being removed, sorted by name."""
     return [host for _, host in sorted(api.state.hosts.items()) if not host.removing]
 
 
 def _has_key(api: Api, host: Host) -> bool:
+    """Returns whether a host has a key that is not revoked, with which it can fetch a new token by itself."""
     return bool(host.identity.key_hash) and host.identity.key_hash not in api.state.revocations.keys
 
 

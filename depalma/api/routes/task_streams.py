@@ -83,10 +83,12 @@ def _agent(api: Api, name: str) -> AgentSession:
 
 
 def _away(host: str) -> Problem:
+    """Returns the problem for a host whose agent is disconnected for now. The client retries."""
     return Problem("host_away", f"host {shown(host)} is not connected to the leader now; ask again", status=503)
 
 
 def _gone() -> Problem:
+    """Returns the problem for a stream that cannot be resumed. The client gives it up."""
     return Problem("unknown_visit", "the host has no stream with this key: it has ended, or the host was lost")
 
 
@@ -101,7 +103,10 @@ def _is_revoked(api: Api) -> bool:
 
 
 async def _relay(api: Api, request: web.Request, agent: AgentSession, order: ConnectStream) -> web.StreamResponse:
-    """Orders the agent to connect with a ticket, waits for that connection, and splices it with the user's."""
+    """Orders the agent to connect to this master, waits for that connection, and splices it with the user's.
+
+    The agent's request is matched to the user's by a ticket, a random key in the order.
+    """
     loop, tickets = asyncio.get_running_loop(), request.app[TICKETS]
     ticket = tickets[order.ticket] = Ticket(agent.host, loop.create_future(), loop.create_future())
     to_agent: web.StreamResponse = _gone().response("")
@@ -137,7 +142,10 @@ async def decline(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 def _ticket(api: Api, request: web.Request) -> Ticket:
-    """Returns the unused ticket that the path names, if the request comes from the ticket's host."""
+    """Returns the user's connection that waits for the agent's, by the random key (ticket) in the agent's path.
+
+    A ticket works once, and only for the host that it was sent to.
+    """
     ticket = request.app[TICKETS].get(request.match_info["ticket"])
     if ticket is None or ticket.request.done():
         raise Problem("unknown_visit", "no user waits with this ticket")

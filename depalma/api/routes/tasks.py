@@ -77,7 +77,7 @@ def _wanted_states(request: web.Request) -> set[TaskState | None]:
 
 
 def _with_outage(api: Api, job: Job, view: TaskView) -> TaskView:
-    """Adds what only the leader knows of a task on a silent host."""
+    """Adds to the view of a task whose host has gone silent the details of that outage, which only the leader has."""
     attempt = job.running.get(view.index)
     outage = api.services.sessions.outage_of(job, view.index, attempt) if attempt is not None else None
     return view if outage is None else replace(view, outage=outage)

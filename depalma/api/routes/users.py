@@ -213,7 +213,7 @@ def _view(user: User, hosts: Mapping[str, tuple[str, ...]], uses: Mapping[str, f
 
 
 async def _latest_uses(api: Api) -> dict[str, float]:
-    """Returns the uses of tokens that any master has seen and the state does not have yet."""
+    """Returns when each token was last used at any master, for those uses that are newer than the state's record."""
     uses: dict[str, float] = {}
     for status in await master_statuses(api):
         for token_id, at in status.token_uses.items():
@@ -224,7 +224,10 @@ async def _latest_uses(api: Api) -> dict[str, float]:
 
 
 async def note_uses(api: Api) -> None:
-    """Puts the last uses of all tokens into one entry of the log, if this master leads and there are new ones."""
+    """Commits when each token was last used in one log command, if this master leads and there are new uses.
+
+    Every master also drops the times of tokens that have ceased to exist.
+    """
     known, authentication = api.state.users.by_token, api.authentication
     authentication.used_at = {token_id: at for token_id, at in authentication.used_at.items() if token_id in known}
     if known and api.leads and (uses := await _latest_uses(api)):

@@ -33,6 +33,7 @@ _SECRET_BYTES = 32
 
 
 def _view(api: Api, webhook: Webhook) -> WebhookView:
+    """Returns a webhook's view, with how many messages wait and how many were dropped before their delivery."""
     webhooks = api.state.webhooks
     oldest = webhooks.oldest(webhook.name)
     missing = max(0, oldest - webhook.delivered - 1)

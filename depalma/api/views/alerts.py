@@ -58,6 +58,7 @@ def of_masters(masters: Sequence[MasterView]) -> Iterator[Alert]:
 
 
 def _of_hosts(hosts: Collection[Host]) -> Iterator[Alert]:
+    """Yields an alert if some hosts have a fault. It is critical if no host at all is up."""
     troubled = sorted(host.name for host in hosts if host.shown_state in _TROUBLED)
     if hosts and all(host.shown_state in _TROUBLED or host.shown_state == "down" for host in hosts):
         yield Alert("hosts", True, "No host is up, so no task can start.")
@@ -78,6 +79,7 @@ def _of_copies(api: Api) -> Iterator[Alert]:
 
 
 def _of_room(api: Api) -> Iterator[Alert]:
+    """Yields an alert if ended tasks wait for room in the blob store to save their results."""
     if tasks := awaiting_room_by_user(api.state).total():
         yield Alert("room", True, f"The store has no room for the results of {counted(tasks, 'ended task')}.")
 

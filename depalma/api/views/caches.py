@@ -163,7 +163,7 @@ class Caches:
         return found.matches
 
     async def of_job(self, job: Job) -> JobCache:
-        """Returns the cache of a job, its figures up to date."""
+        """Returns the cached statistics of a job's tasks, after creating them or bringing them up to date."""
         cache = self._jobs.values.get(job.id)
         if cache is None or not cache.figures.is_of(job):
             cache = JobCache(JobFigures(job))

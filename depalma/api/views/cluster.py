@@ -32,6 +32,7 @@ _TROUBLE = frozenset({"suspect", "lost", "lagging", "kicked", "down"})
 
 @lru_cache(maxsize=2)
 def _sorted_names(names: tuple[str, ...]) -> list[str]:
+    """Sorts names in natural order, ws2 before ws10, by padding their numbers with zeros."""
     return sorted(names, key=lambda name: re.sub(r"\d+", lambda digits: digits[0].zfill(20), name))
 
 
@@ -46,6 +47,7 @@ def _hosts(api: Api) -> list[Host]:
 
 
 def _row(api: Api, host: Host) -> HostRow:
+    """Returns a host's row in a list. Only callers who may read all jobs see the full reason for its state."""
     load = api.services.sessions.load_of(host.name)
     return HostRow(
         name=host.name,
@@ -132,7 +134,7 @@ def _searched(host: Host) -> str:
 
 
 async def host_map(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns all hosts in a few bytes each."""
+    """Shows the name, state, slots and number of tasks of all hosts, as four columns so that the reply stays small."""
     hosts = _hosts(api)
     answer = HostMap(
         [host.name for host in hosts],

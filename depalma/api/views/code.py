@@ -22,7 +22,7 @@ from depalma.state.queries.views import is_awaited
 
 
 async def log(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists entries, newest first, with the number of hosts that have each."""
+    """Lists the entries of the code log, newest first, with how many hosts have applied each and how many have not."""
     page, hosts = page_of(request), api.state.hosts.values()
     of_all = sorted(host.code_index for host in hosts)
     of_awaited = sorted(host.code_index for host in hosts if is_awaited(host))
@@ -44,7 +44,7 @@ async def log(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def diff(api: Api, request: web.Request) -> web.StreamResponse:
-    """Compares the code at two indices."""
+    """Shows the files that differ between the hosts' code as of two entries of the code log."""
     entries = api.state.code
     to = integer(request.match_info["index"], "index", least=1)
     earlier = query_integer(request, "from", to - 1)

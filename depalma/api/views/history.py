@@ -70,7 +70,7 @@ def _terms(database: HistoryDatabase, until: float, term_now: int) -> list[Term]
 
 
 def _elections(terms: list[Term], since: float, until: float) -> Iterator[Mark]:
-    """Yields a mark for each election and each loss of a leader within a period."""
+    """Yields a mark (an event on the history's timeline) for each election and loss of a leader in a period."""
     for term in terms:
         if term.until is not None and since <= term.until <= until:
             yield Mark(term.until, "leader.lost", term.leader, f"{term.leader} stopped leading")
@@ -204,7 +204,10 @@ def _unfinished_at(jobs: list[Job], at: float) -> Generator[None, None, list[Job
 
 
 def _attempts(slices: dict[Job, list[int]], at: float) -> Generator[None, None, dict[Job, list[PastTask]]]:
-    """Returns each job's attempts that ran at the moment `at`. `slices` says which of its rows have to be read."""
+    """Returns each job's attempts that ran at the moment `at`, and yields now and then so that other work can run.
+
+    `slices` has, for each job, the first row of each block of its finished tasks that has to be searched.
+    """
     found = {}
     for job, firsts in slices.items():
         if tasks := (yield from ran_at(job, at, firsts)):

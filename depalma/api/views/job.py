@@ -75,6 +75,7 @@ async def failures(api: Api, request: web.Request, job: Job) -> web.StreamRespon
 
 
 def _example(job: Job, index: int, host: str, argument: str) -> FailedTask:
+    """Returns a failed task as an example of its group of failures, with its host and its argument."""
     return FailedTask(f"{job.id}.{index}", host, argument, named_argument(job.spec.argv, argument))
 
 

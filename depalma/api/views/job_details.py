@@ -114,6 +114,7 @@ async def _read_names(holder: Holder, digest: str) -> None:
 
 @lru_cache(maxsize=_REMEMBERED_ARCHIVES)
 def _names_in_file(path: Path) -> tuple[str, ...]:
+    """Returns the names of the first files in a stored archive. A blob never changes, so the result is cached."""
     return _names_in(path)
 
 

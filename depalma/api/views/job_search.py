@@ -59,6 +59,7 @@ def job_rows(api: Api, ids: Iterable[int]) -> list[JobView]:
 
 
 def _row(view: JobView) -> JobView:
+    """Returns a job's view with its command and its reason cut to the length of a row in a list."""
     if max(len(view.command), len(view.reason)) <= _ROW_CHARACTERS:
         return view
     command, reason = (

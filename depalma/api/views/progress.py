@@ -46,7 +46,10 @@ async def sweep(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
 
 @with_job
 async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Shows what some tasks have reported and used over time, as their hosts have it, or else the archive."""
+    """Shows the curves of some tasks: the values that they reported, and their CPU and memory, over time.
+
+    The curves come from the tasks' hosts, or else from the archive.
+    """
     name = text_of(request.query, "name", is_name=False)
     views = [task_view(api.state, job, index) for index in await _wanted_tasks(api, request, job)]
     by_host: dict[str, list[AttemptRef]] = {}
@@ -94,7 +97,10 @@ async def _ask_hosts(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[Att
 
 
 async def _wanted_tasks(api: Api, request: web.Request, job: Job) -> list[int]:
-    """Returns the task indices in `?tasks=`; by default the first that have reported or run, or else have finished."""
+    """Returns the indices of the tasks whose curves are asked for in `?tasks=`.
+
+    The default is the first tasks that have reported values or are running, or else the first that have finished.
+    """
     if "tasks" not in request.query:
         reporters = await in_slices(first_reporters(api.state, job, MAX_CURVE_TASKS))
         return sorted({*reporters, *job.running})[:MAX_CURVE_TASKS] or list(job.finished_order[:MAX_CURVE_TASKS])
@@ -113,6 +119,7 @@ def _joined(view: TaskView, attempts: list[AttemptCurves], only_name: str) -> Ta
     starts = [attempt.started_at for attempt in view.attempts if attempt.started_at is not None]
 
     def join(parts: Iterable[list[Point]]) -> list[Point]:
+        """Joins and thins the attempts' points of one curve, with times in seconds since the task's first start."""
         points = thinned([point for part in parts for point in part])
         start = starts[0] if starts else min(points, default=(0.0, 0.0))[0]
         return [(round(max(0.0, at - start), 4), value) for at, value in points]

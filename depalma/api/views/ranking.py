@@ -55,7 +55,7 @@ class Ranking:
 
     def __init__(self, api: Api, sort: str, page: slice, *, with_all: bool = False, one_per_job: bool = False) -> None:
         self.name = sort.removeprefix("-") or BY_INDEX
-        self.names: dict[str, None] = {}
+        self.names: dict[str, None] = {}  #: the names of the values that the tasks have reported
         self.total = 0
         self.notes: list[str] = []
         self._api = api
@@ -63,7 +63,7 @@ class Ranking:
         self._page = page
         self._with_all, self._one_per_job = with_all, one_per_job
         self._read_in_step = 0
-        self._entries: list[_Entry] = []
+        self._entries: list[_Entry] = []  #: the tasks that may still end up on the page
         self._cutoff: tuple[int, float] | None = None  #: a task with a worse standing cannot reach the page
 
     async def read(self, jobs: Sequence[int]) -> None:
@@ -107,9 +107,9 @@ class Ranking:
     def _add_tasks(
         self, job: int, source: Job | JobResults, first: int, results: Iterator[list[TaskResult]]
     ) -> Steps[None]:
-        """Offers a job's tasks to the page, or only its best one.
+        """Enters a job's tasks into the ranking, or with `one_per_job` only its best task. Yields between slices.
 
-        `first` is the index of the first of the `results`.
+        `results` has the tasks in batches, and `first` is the index of the first task.
         """
         name, descending, best = self.name, self._descending, None
         for batch in results:
@@ -133,6 +133,7 @@ class Ranking:
             self._offer(*best)
 
     def _note_names(self, names: Iterable[str]) -> None:
+        """Collects the names of the values that tasks have reported: up to _MAX_NAMES, and always the one sorted by."""
         for name in names:
             if len(self.names) < _MAX_NAMES or name == self.name:
                 self.names[name] = None
@@ -140,7 +141,10 @@ class Ranking:
     def _offer(
         self, place: tuple[int, float], job: int, index: int, result: TaskResult, source: Job | JobResults
     ) -> None:
-        """Counts a task, and keeps it if it may still end up on the page."""
+        """Counts a task in the ranking, and keeps it if it may still end up on the requested page.
+
+        `place` is the task's sort key; a lower one is better.
+        """
         entries, page = self._entries, self._page
         self.total += 1
         if not self._is_sorted:

@@ -80,7 +80,10 @@ def _with_outputs(job: Job, after: int, most: int) -> Generator[None, None, list
 
 
 async def _packed(api: Api, request: web.Request) -> _Packed | None:
-    """Fetches the archive of a task's stored files, and notes which of them its host has newer. None if it has none."""
+    """Fetches the archive of a task's stored files; None if it has none.
+
+    The result also names the files of which the task's host has a newer version, so that these can be left out.
+    """
     job, index = find_task(api, request.match_info["task"])
     files = files_of(job, index, everything=False)
     if not files.stored:

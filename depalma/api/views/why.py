@@ -59,7 +59,7 @@ def _ids(queues: UserQueues) -> Iterator[int]:
 
 
 async def queue(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists the jobs with a task that may start, in the order of this moment."""
+    """Lists the jobs that have a task ready to start, in the order in which the scheduler would serve them now."""
     page = page_of(request)
     ids = islice(chain.from_iterable(map(_ids, queues_in_turn(api.state))), page.start, page.stop)
     return api.reply(request, QueuePage(api.state.ready.jobs, page.start, job_rows(api, ids)))
