@@ -147,7 +147,7 @@ class _Round:
         self.now = now
         self.pool = pool
         self.mean_s = mean_s
-        self.left = limit
+        self.left = limit  #: how many more tasks this round may place
         self.fair_share = FairShare(state, now)
         self.cursors: dict[JobQueue, QueueCursor] = {}
         #: heaps of the candidates of this phase, made when needed
@@ -158,7 +158,7 @@ class _Round:
         self.near: dict[tuple[ResourceRequest, tuple[str, ...]], list[Choice]] = {}
         self.meeting: dict[int, MeetingCalls | None] = {}  #: by job
         self.waiting_pools: set[str] = set()  #: pools whose calls found no room; their workers do not yield
-        self.ahead = False
+        self.ahead = False  #: the second phase has begun, in which short tasks are queued behind taken slots
         self.reserves = True  #: what finds no room keeps hosts from the jobs behind it
         self.pauses: Mapping[int, JobPauses] = {}
         self.bytes_per_s = BYTES_PER_S
@@ -192,13 +192,20 @@ class _Round:
             self.pool.unlend(task.host, task.slots)
 
     def _recount(self, task: WaitingTask, tasks: int) -> None:
-        """Adds `tasks` (1 or -1) to the limits and quotas of a waiting task. Tags are left to `_place_child`."""
+        """Counts a parent that waits for its children into (`tasks` 1) or out of (-1) its limits and quotas.
+
+        This covers its user and its group, for this round only. Tags are left to `_place_child`.
+        """
         for holder in holders_of(task.job):
             if holder[0] != "tag":
                 self.fair_share.recount(holder, task.slots, tasks)
 
     def _place_child(self, parent: WaitingTask, by_tag: Mapping[str, Counter[float]], urgent: float) -> Steps[bool]:
-        """Places one task or gang of a parent's children; returns whether it did. `by_tag`: slots of waiting tasks."""
+        """Places one task or gang of the child jobs of a waiting parent, and returns whether it did.
+
+        `by_tag` counts the waiting tasks of each tag by their slots; they are discounted during the call. `urgent` is
+        the highest priority of a job that preempts.
+        """
         if self.left <= 0 or not self.pool.open:
             return False
         # A tag may stand for something that a task holds while it waits: only its own descendants get past it.
@@ -223,7 +230,11 @@ class _Round:
         return placed > 0
 
     def run(self, last_short: float | None) -> Steps[None]:
-        """Fills free slots, then queues ahead down to the last priority for which that may be done."""
+        """Runs both phases: fills the free slots by priority, and then queues short tasks ahead on full hosts.
+
+        Priorities that have starved get one task first. `last_short` is the lowest priority with short tasks; with
+        None, nothing is queued ahead.
+        """
         ready, pool = self.state.ready, self.pool
         if pool.open:
             for priority in ready.starved(self.now, self.state.age_s):
@@ -358,8 +369,11 @@ class _Round:
         return placed
 
     def _charge(self, request: ResourceRequest, job: Job, usage: UserUsage, tasks: int, mean_s: float) -> None:
-        """Counts placed tasks against shares and limits. If they exceed another job's own limit they begin a new stage,
-        which is applied later, so that the state does not refuse that job (`scheduler/stages.py`).
+        """Counts tasks that were just placed against their user's fair share, and against limits and quotas.
+
+        Assignments are applied host by host, not in the order of planning. So tasks that exceed the own limit of a job
+        placed earlier could get that job refused. They begin a new stage, which is applied later
+        (`scheduler/stages.py`).
         """
         if tasks > self.fair_share.room_in_stage(job):
             stage = self.stages.pop()
@@ -368,7 +382,10 @@ class _Round:
         self.fair_share.charge(request, job, usage, tasks, mean_s)
 
     def _place_in_workers(self, cursor: QueueCursor, most: int, mean_s: float) -> int:
-        """Gives up to `most` calls of the cursor's job to kept workers; returns how many."""
+        """Gives up to `most` calls of the cursor's job to kept workers (processes that keep state); returns how many.
+
+        While free slots are filled, only idle workers get calls. Afterwards, calls are queued behind busy ones.
+        """
         job, request = cursor.job, cursor.job_class.request
         bits = self.state.host_index.of(cursor.job_class, self.state.hosts)
         if self.ahead:
@@ -469,7 +486,11 @@ class _Round:
         self._keep(job_class, alternatives or job_class.alternatives or (job_class,), tasks)
 
     def _keep(self, job_class: JobClass, alternatives: Sequence[AlternativeHosts | JobClass], tasks: int = 1) -> None:
-        """Reserves hosts for tasks of a job class that found room as none of these alternatives."""
+        """Reserves hosts for tasks of a job class that found room as none of these alternatives.
+
+        A task reserves the host where it can start soonest, unless kept workers can be retired to make room. In the
+        phase of queueing ahead, the hosts that fit are instead closed to the jobs behind it.
+        """
         if not self.reserves:
             return
         request, pool, hosts = job_class.request, self.pool, self.state.hosts
@@ -488,7 +509,11 @@ class _Round:
             self._keep_for_gang(request, wanted[0][1])
 
     def _workers_yield(self, wanted: list[tuple[ResourceRequest, int]], tasks: int) -> bool:
-        """Reserves room that kept workers hold, for the first alternative where that helps. Returns whether any did."""
+        """Retires idle kept workers whose GPUs or memory the tasks need, and reserves their hosts.
+
+        `wanted` has each alternative with the bits of its hosts; the first that gets room is used. Returns whether a
+        host was reserved.
+        """
         return any(kept_workers.make_way(self.pool, *each, tasks, self.waiting_pools, self.now) for each in wanted)
 
     def _keep_for_gang(self, request: ResourceRequest, bits: int) -> None:
@@ -510,8 +535,12 @@ class _Round:
         alternative: AlternativeHosts | JobClass,
         number: int = 0,
     ) -> int:
-        """Places up to `most` tasks of the cursor's job as one alternative, the one with this number; returns how many
-        found a host. `mean_s`: they are queued ahead of free slots."""
+        """Places up to `most` tasks of the cursor's job on the best hosts, and returns how many found one.
+
+        The tasks run as `alternative`, which has this `number` among the job's. If `mean_s`, their mean run time, is
+        given, they are queued ahead behind taken slots; otherwise they need free ones. A call in a pipeline may go to a
+        host that is nearer to its arguments instead.
+        """
         job, request, pool = cursor.job, alternative.request, self.pool
         slots, needs, plain = request.slots, request.needs, not (request.prefer or request.pack or number)
         job_id, first, histories = job.id, job.first, job.histories
@@ -619,7 +648,8 @@ class _Round:
     ) -> tuple[HostCandidate | None, bool]:
         """Returns the best host with a free slot for a task, and whether it was chosen for holding the job's data.
 
-        Data locality only decides among hosts with equal preferences and priority level (`Choice[:2]`).
+        `near` is the heap of those `choices` that have the data. Data locality only decides among hosts with equal
+        preferences and priority level (`Choice[:2]`).
         """
         best = self._choose(choices, request, None)
         holder = self._choose(near, request, None) if best is not None else None

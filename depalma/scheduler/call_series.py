@@ -74,7 +74,7 @@ class CallSeries:
             self._mean_s.update(dict.fromkeys(series.jobs, series.mean_s))
 
     def forget(self, job: int) -> None:
-        """Forgets a job that has ended."""
+        """Removes an ended job from its series, and drops the series with its last job."""
         series = self._by_job.pop(job, None)
         if series is not None:
             series.jobs.remove(job)

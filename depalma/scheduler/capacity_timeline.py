@@ -32,7 +32,11 @@ class CapacityTimeline:
         self.work = 0.0  #: seconds times what is taken
 
     def fill(self, work: Iterable[QueuedWork], held: Iterable[LimitedWork], now: float, part: Takes) -> None:
-        """Adds the queued work that precedes the forecast job. `part` returns the fraction of a job that lands here."""
+        """Adds the queued work that precedes the forecast job.
+
+        `held` is work that a limit of its own slows down. `part` returns the fraction of a job that lands on this
+        capacity.
+        """
         for each in work:
             if taken := self.takes(each.job) * part(each.job):
                 self.work += each.tasks * each.seconds * taken
@@ -55,7 +59,10 @@ class CapacityTimeline:
 
 
 def level(timeline: CapacityTimeline, now: float) -> float:
-    """Returns when the preceding work is done and the capacity has room for the job; inf if unknown or never."""
+    """Returns when the preceding work is done and the capacity has room for the job; inf if unknown or never.
+
+    The queued work is spread over whatever is free, which grows as the running tasks end.
+    """
     ordered = sorted(timeline.ends)
     free, work, at = timeline.size - sum(taken for _, taken, _ in ordered), timeline.work, now
     for end, taken, _ in ordered:

@@ -35,14 +35,14 @@ class FairShare:
         self._shares = state.shares
         self._limits = state.limits
         self._now = now
-        self._unit = state.shares.factor(now)
-        self._keys: dict[int, float] = {}
-        self._by_user: dict[int, int] = {}
-        self._by_gate: dict[tuple[str, str], int] = {}
+        self._unit = state.shares.factor(now)  #: units of usage that a slot second costs now
+        self._keys: dict[int, float] = {}  #: fair-share keys by user number, with what this round has placed
+        self._by_user: dict[int, int] = {}  #: tasks placed in this round, by user number
+        self._by_gate: dict[tuple[str, str], int] = {}  #: likewise by tag and group
         #: by tag: how many more tasks fit under the own limits of the jobs in this stage (`stages.py`)
         self._room_by_tag: dict[str, int] = {}
         self._quotas = state.quotas
-        self._by_holder: dict[Holder, Amounts] = {}
+        self._by_holder: dict[Holder, Amounts] = {}  #: what the placed tasks take of each quota
         self.placed_first: dict[int, int] = {}  #: by job: tasks that were placed before any queue was read
 
     def key(self, usage: UserUsage) -> float:
@@ -53,8 +53,10 @@ class FairShare:
         return key
 
     def room(self, job_class: JobClass, usage: UserUsage, request: ResourceRequest | None = None) -> int:
-        """Returns how many more tasks of the user in the job class the limits let through. `request`: if all
-        run as this alternative."""
+        """Returns how many more tasks of the user in the job class all limits and quotas allow in this round.
+
+        Quotas are checked for `request` if it is given, and otherwise for the alternative of which they allow most.
+        """
         if not job_class.gates and not self._limits.users and not self._quotas:
             return MAX_TASKS
         room = self._limits.room_of_user(usage) - self._by_user.get(usage.number, 0)
@@ -77,7 +79,7 @@ class FairShare:
         self._room_by_tag.clear()
 
     def may_have_more(self, usage: UserUsage) -> bool:
-        """Returns whether the limit of the user lets another of their tasks through."""
+        """Returns whether the user's limit on running tasks allows another one, beyond what this round has placed."""
         return not self._limits.users or self._limits.room_of_user(usage) > self._by_user.get(usage.number, 0)
 
     def is_shut(self, job_class: JobClass) -> bool:
@@ -235,7 +237,7 @@ class PriorityQueue:
 
     @property
     def is_lone(self) -> bool:
-        """Returns whether the first queue is the only one."""
+        """Returns whether only one queue of one user is left at this priority, so that nothing competes with it."""
         if self._at < len(self._order) or len(self._users) != 1:
             return False
         read = self._read[self._users[0][1]]

@@ -192,7 +192,7 @@ class Forecaster:
         return max(1, min(int(slots / job.request.slots), *limits))
 
     def _room_on(self, job: Job, candidate: HostCandidate) -> float:
-        """Returns when the host has room for a task, if nothing comes before it."""
+        """Returns when a host's running tasks leave room for a task of the job, ignoring the queue; else inf."""
         at = max(level(timeline, self._now) for timeline in self._of_hosts(job, [candidate], 1))
         return max(at, self._gpus_on(job, candidate)) if wants_gpus(job.spec) else at
 
@@ -215,6 +215,7 @@ class Forecaster:
     # ------------------------------------------------------------ timelines
 
     def _fitting(self, job: Job) -> list[HostCandidate]:
+        """Returns the connected hosts that could run a task of the job if they were empty. Cached by job."""
         if job not in self._fits:
             self._fits[job] = [each for each in self._candidates if not misfit(job.request, each.host, each.slots)]
         return self._fits[job]
@@ -243,7 +244,7 @@ class Forecaster:
             yield CapacityTimeline(has, number * size, _of(self._state, name), runs)
 
     def _of_limits(self, job: Job, size: int) -> Iterator[CapacityTimeline]:
-        """Yields the limits and quotas that the job is under, with what runs."""
+        """Yields a timeline of the running tasks for each limit and quota on `size` tasks of the job."""
         state, runs = self._state, [run for found in self._runs.values() for run in found]
         for key, bound in bounds(state, job):
             if bound < MAX_TASKS:
@@ -276,11 +277,15 @@ class Forecaster:
                 yield each, each.queued - each.blocked
 
     def _bits(self, candidates: list[HostCandidate]) -> int:
+        """Returns these hosts as a bit mask, with the bit numbers of the state's `HostIndex`."""
         numbers = self._state.host_index.numbers
         return sum(1 << numbers[candidate.host.name] for candidate in candidates)
 
     def _overlap(self, other: Job, bits: int) -> float:
-        """Returns which fraction of the hosts that fit another job are among `bits`."""
+        """Returns which fraction of the hosts that fit the job `other` are in the bit mask `bits`.
+
+        That is taken as the fraction of its tasks which compete with the forecast job.
+        """
         ready = other.queue is not None
         theirs = (
             self._state.host_index.of(other.queue.job_class, self._state.hosts)

@@ -23,8 +23,10 @@ NOISE = 0.15
 
 
 def foreign_share(load: Load, neighbours_percent: float = 0.0) -> float:
-    """Returns the share of a host's CPUs that something else than tasks uses, 0 to 1. `neighbours_percent`: what tasks
-    of other agents use on the same machine."""
+    """Returns the share of a host's CPUs, from 0 to 1, that programs other than tasks use.
+
+    `neighbours_percent` is what the tasks of other agents use on the same machine, which does not count.
+    """
     return min(1.0, max(0.0, load.foreign_cpu_percent - neighbours_percent) / 100)
 
 

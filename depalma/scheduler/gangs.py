@@ -52,8 +52,10 @@ def room_at(request: ResourceRequest, candidate: HostCandidate, now: float, most
 
 
 def gang_command(refs: list[AttemptRef], chosen: list[HostCandidate], now: float, term: int) -> AssignGang:
-    """Returns the assignment of a gang to the candidates that were chosen, one a member. Neighbours in rank are on one
-    host."""
+    """Returns the log command that assigns a gang, and records the members on their host candidates.
+
+    `chosen` has one host for each member in `refs`. Members are regrouped so that neighbours in rank share a host.
+    """
     counts = Counter(chosen)
     parts, first = [], 0
     for candidate, count in counts.items():

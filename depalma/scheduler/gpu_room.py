@@ -27,8 +27,9 @@ class GpuRoom:
         self._in_order: list[tuple[Wait, int]] = []
 
     def update(self, stamps: Sequence[object], wait_of: Callable[[int], Wait | None]) -> None:
-        """Refreshes the cache for the hosts whose `Host.stamp` has changed. `wait_of` returns None unless a host is
-        full.
+        """Refreshes the cache for the hosts that have changed, which is told by a new object in `stamps`.
+
+        `wait_of` returns how far a host is from having room for the GPU request, or None if the host is not full.
         """
         if stamps is self._stamps:
             return
@@ -44,7 +45,7 @@ class GpuRoom:
                 self.full |= 1 << number
 
     def soonest(self, bits: int) -> Iterator[int]:
-        """Yields the full hosts among these, first those on which a task can start first."""
+        """Yields the numbers of the hosts in the mask `bits` whose GPUs are full, by how soon they will have room."""
         return (number for _, number in self._in_order if bits >> number & 1)
 
 

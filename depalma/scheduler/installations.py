@@ -80,7 +80,9 @@ class InstallationPlanner:
         self._installing = {
             host for host in self._hosts if host.takes_work and self._key in installers[host.name].installing
         }
+        #: platforms on which some host has installed the environment
         self._proven = self._platforms(host for host in self._hosts if self._key in host.environments)
+        #: platforms on which its lock file has failed, so that no other host of them need try
         self._hopeless = {each.platform for each in failures.values() if each.kind == "lock"} - self._proven
 
     def plan(self, *, has_waited: bool) -> InstallationPlan:
@@ -116,7 +118,10 @@ class InstallationPlanner:
         return chosen
 
     def _has_failed_everywhere(self) -> bool:
-        """Returns whether too few hosts are left for a task or gang. One that its owner uses is worth waiting for."""
+        """Returns whether failed installations have ruled out so many hosts that no task or gang can run.
+
+        A host that its owner uses still counts, since it is worth waiting for.
+        """
         request = self._request
         present = [host for host in self._state.hosts.values() if host.state == "up" and host.drain is None]
         suitable = [host for host in present if suits(request, host) and host.feature_level >= request.feature_level]
@@ -153,6 +158,7 @@ class InstallationPlanner:
         return host.name in self._installers and self._installers[host.name].platform in self._hopeless
 
     def _may_install(self, host: Host) -> bool:
+        """Returns whether the host lacks the environment, is not ruled out, and may begin an installation."""
         installing = self._installers[host.name].installing
         if self._key in host.environments or self._key in installing or self._is_barred(host):
             return False
@@ -164,13 +170,15 @@ class InstallationPlanner:
         return sum(user_of(key) == user for key in keys)
 
     def _platforms(self, hosts: Iterable[Host]) -> set[Platform]:
+        """Returns the platforms of these hosts, as their agents have reported them."""
         return {self._installers[host.name].platform for host in hosts}
 
     def _fits(self, host: Host) -> bool:
+        """Returns whether the host, if it were empty and had the environment, could run one of the tasks."""
         return any(not misfit(request, host, host.slots) for request in self._request.variants)
 
     def _room(self, host: Host) -> int:
-        """Returns how many of the tasks could start on a host now."""
+        """Returns how many of the queue's tasks would fit beside what runs on the host now."""
         requests = [request for request in self._request.variants if not misfit(request, host, host.slots)]
         return max(tasks_beside(request, host, host.slots, host.used, host.taken) for request in requests)
 

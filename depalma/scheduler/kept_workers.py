@@ -89,8 +89,12 @@ class _Place(NamedTuple):
 def make_way(
     hosts: HostPool, request: ResourceRequest, bits: int, tasks: int, first: Container[str], now: float
 ) -> bool:
-    """Retires idle workers for up to so many tasks that have found no room, and reserves their hosts. Returns whether
-    any host is reserved. `first`: the pools whose calls come before these tasks."""
+    """Makes room for up to `tasks` tasks whose GPUs or memory are held by kept workers.
+
+    It reserves the hosts among `bits` where that costs least, and marks the idle workers there for retirement, unless
+    their holding time still protects them. The workers of the pools in `first` are spared, because their calls come
+    before these tasks. Returns whether any host was reserved.
+    """
     bits &= ~hosts.reserved
     if not request.needs or not bits & hosts.with_workers:
         return False
@@ -154,5 +158,5 @@ def _room_without(request: ResourceRequest, candidate: HostCandidate, workers: l
 
 
 def retirements(hosts: HostPool, now: float) -> list[RetireWorkers]:
-    """Returns the commands for what `make_way` has decided in a round."""
+    """Returns the log commands that retire the kept workers which `make_way` has chosen in this round."""
     return [RetireWorkers(each.host.name, tuple(each.retired), now) for each in hosts.made.values() if each.retired]

@@ -21,7 +21,7 @@ from depalma.state.queue.quotas import holders_of
 
 
 def waiting_tasks(state: ClusterState, offers: Mapping[str, HostOffer]) -> list[WaitingTask]:
-    """Returns the waiting tasks on the hosts whose agents can give their slots to others."""
+    """Returns the running tasks that wait for their child jobs, on hosts whose agents can lend out their slots."""
     waiting = state.nested.waiting(state.jobs, state.hosts)
     return [task for task in waiting if task.host in offers and offers[task.host].lends_slots]
 
@@ -35,7 +35,10 @@ def slots_by_host(tasks: Iterable[WaitingTask]) -> dict[str, float]:
 
 
 def keeping_slots(stalled: Iterable[WaitingTask], offers: Mapping[str, HostOffer]) -> list[WaitingTask]:
-    """Returns the stalled tasks that keep their slots, because a host lends at most as many slots as it has."""
+    """Returns those of the `stalled` parents, which have no child on a host, whose slots do not count as free.
+
+    A host lends at most as many slots as it has. Otherwise any number of parents would start there, only to wait.
+    """
     freed: dict[str, float] = {}
     keeping = []
     for task in stalled:

@@ -67,9 +67,11 @@ class MeetingCalls:
         self._meeting_hosts: dict[tuple[TaskId, int], str] = {}
 
     def take(self, host: str, first: int, *, is_idle: bool) -> int | None:
-        """Returns the position of the best call for a host. `first` is the first queued one that is not `taken`.
+        """Chooses the queued call that suits a host best, marks it as taken, and returns its position.
 
-        A host without a free slot takes nothing away from others, and may get None.
+        The host gets a call whose data or related calls are there, or else begins a new family of related calls.
+        Failing that, it steals from another host if it `is_idle`, and gets None if not. `first` is the position of the
+        first queued call that is not taken.
         """
         if not (self._piles or self._new_families):
             self._sort_from(first)
@@ -91,6 +93,7 @@ class MeetingCalls:
             return self._piles.pop(host)
 
         def harm(cut: int) -> tuple[int, int]:
+            """Ranks a cut by how many later calls need results from both sides, then by how uneven it is."""
             return len(set(pile[cut - 1].readers).intersection(pile[cut].readers)), abs(2 * cut - len(pile))
 
         cut = min(range(1, len(pile)), key=harm)
@@ -130,8 +133,10 @@ class MeetingCalls:
         return "", len(path)
 
     def _meeting_host(self, reader: TaskId, levels: int) -> str:
-        """Returns the first host that has run one of `reader`'s sources, up to `levels` back; empty if
-        there is none."""
+        """Returns the first host that has run a call whose result `reader` takes; `""` if there is none.
+
+        Unplaced calls are followed up to `levels` back. Answers are cached for the round.
+        """
         if (reader, levels) not in self._meeting_hosts:
             hosts = (self._host_of(TaskId(one.job, one.task), levels) for one in sources_of(self._state, reader))
             self._meeting_hosts[reader, levels] = next(filter(None, hosts), "")

@@ -82,7 +82,10 @@ def bytes_on_hosts(results: list[FinishedTask], offers: Mapping[str, HostOffer],
 
 
 def meeting_hosts(state: ClusterState, host: str) -> set[str]:
-    """Returns the hosts of the calls whose results will meet those of a host's oldest attempts."""
+    """Returns the other hosts that make results which a later call takes together with this host's results.
+
+    Only the host's oldest attempts are looked at. A copy of their results on such a host saves a later transfer.
+    """
     found = set()
     for job_id, task, _ in islice(state.hosts[host].attempts, MOST_PARTNERS):
         reader = reader_of(state, TaskId(job_id, task))

@@ -45,7 +45,10 @@ class Pauses:
         return {host: why for host, (_, why) in self.by_job[job].hosts.items()} if job in self.by_job else {}
 
     def expire(self, now: float) -> set[str]:
-        """Ends the pauses that are over. Returns their hosts, and an empty name if one was a task's."""
+        """Removes the pauses of failed tasks and jobs that are over by `now`.
+
+        Returns the hosts on which a job's pause has ended, and `""` among them if the pause of a task has.
+        """
         ended = set()
         while self._ends and self._ends[0][0] <= now:
             _, job, position, host = heappop(self._ends)

@@ -59,13 +59,13 @@ class HostCandidate:
         self.incarnation = offer.incarnation
         self.slots = offer.slots
         self.limit = allowed(offer.slots, offer.foreign, least_busy)  #: slots that may be used now
-        self.ahead = offer.ahead
-        self.holds = offer.holds
+        self.ahead = offer.ahead  #: most slots' worth of tasks that may be queued beyond the slots
+        self.holds = offer.holds  #: digests of the large files that the host has
         self.cpu = offer.load.cpu_percent
         self.used: float = host.used - lent
-        self.was = self.used
+        self.was = self.used  #: the used slots when the round began
         self.taken = host.taken  #: replaced when something is placed, never changed
-        self.avoid: tuple[int, ...] = ()
+        self.avoid: tuple[int, ...] = ()  #: GPUs that other programs use, and no task gets
         if offer.busy_gpus:
             given = host.offered_gpus  # the machine may have more than it was said to have
             self.avoid = tuple(gpu for gpu in offer.busy_gpus if gpu in given and not host.taken.get(gpu))
@@ -102,7 +102,7 @@ class HostCandidate:
         self.taken = taken
 
     def named_gpus(self, refs: Iterable[AttemptRef]) -> tuple[tuple[int, ...], ...]:
-        """Returns the GPUs that were chosen for each attempt, or nothing if the state can choose them in any order."""
+        """Returns the GPUs that were chosen for each attempt, or `()` if the state can choose them in any order."""
         # Assignments are applied in another order than they were planned, in which GPU fractions may not fit.
         return tuple(self.gpus.get(ref, ()) for ref in refs) if self.names_gpus else ()
 
@@ -121,7 +121,7 @@ class HostCandidate:
         return job.request.variants[(self.alternatives or {}).get(ref, 0)]
 
     def note_alternative(self, ref: AttemptRef, alternative: int) -> None:
-        """Notes that what was placed here runs as an alternative."""
+        """Records which of its job's alternative resource requests an attempt that was placed here runs with."""
         if self.alternatives is None:
             self.alternatives = {}
         self.alternatives[ref] = alternative
@@ -165,7 +165,7 @@ class HostCandidate:
             yield AssignTasks(term, name, self.incarnation, tuple(refs), now, reason, worker=worker)
 
     def placed(self) -> Iterator[AttemptRef]:
-        """Yields what was placed here in free slots."""
+        """Yields the attempts that this round has placed in the host's free slots, not those that are queued ahead."""
         yield from self.free_refs
         yield from self.gang_refs
         for refs in self.preferred_refs.values():
@@ -203,9 +203,9 @@ class HostPool:
         self.state = state
         self.offers = hosts
         self.made: dict[int, HostCandidate] = {}  #: by bit
-        self.members = 0
+        self.members = 0  #: hosts that had room when this phase began
         self.with_workers = 0  #: hosts that have kept workers
-        self.reserved = 0
+        self.reserved = 0  #: hosts that are reserved for a waiting job
         self.closed = 0  #: nothing more is queued ahead there
         self.gangs: list[tuple[list[AttemptRef], list[HostCandidate]]] = []  #: that were placed, one host a member
         self._wanted = 0  #: hosts that a job without a free slot waits for
@@ -215,13 +215,13 @@ class HostPool:
         self._connected = -1  #: hosts with slots, full ones among them; -1 = not looked at
         self.partly_used = 0  #: where only a part of a slot is taken
         self.least_busy = least([offer.foreign for offer in hosts.values()])
-        self._ahead = 0
+        self._ahead = 0  #: hosts on which tasks can be queued beyond the slots
         state.host_index.begin(state.hosts)
         self._look(ahead)
         works = state.host_index.anything(state.hosts)
         self.members &= works
         self._ahead &= works
-        self.open = self.members
+        self.open = self.members  #: those of the members that still have room
 
     def _look(self, ahead: bool) -> None:
         """Computes the bit masks of the hosts with free slots and, with `ahead`, of those on which tasks
@@ -259,11 +259,11 @@ class HostPool:
 
     @property
     def hosts(self) -> int:
-        """Returns how many hosts had room of any kind."""
+        """Returns how many hosts had a free slot or room to queue ahead."""
         return (self.members | self._ahead).bit_count()
 
     def go_ahead(self) -> None:
-        """Begins the phase of queueing ahead."""
+        """Begins a round's second phase, which opens the hosts where tasks can queue behind full slots."""
         self.members = self.open = self._ahead
 
     def candidate(self, number: int) -> HostCandidate:
@@ -286,6 +286,7 @@ class HostPool:
 
     @cached_property
     def _stamps(self) -> list[object]:
+        """Returns each host's change marker (`Host.stamp`) by bit, by which GPU caches find stale entries."""
         return self.state.host_index.stamps(self.state.hosts)
 
     def _gpu_room(self, request: ResourceRequest) -> GpuRoom | None:

@@ -82,7 +82,7 @@ def preemptions(
 
 
 def highest_preempting(state: ClusterState) -> float:
-    """Returns the highest priority of a job for which room is made; -inf if there is none."""
+    """Returns the highest priority of a ready job that preempts, fits some host and is within its limits; else -inf."""
     for priority in state.ready.priorities() if state.ready.preempting else ():
         for job_class in state.ready.levels[priority].classes.values():
             fitting = numbers_of(state.host_index.of(job_class, state.hosts)) if job_class.request.preempts else ()
@@ -94,6 +94,7 @@ def highest_preempting(state: ClusterState) -> float:
 
 
 def _by(job: int) -> str:
+    """Returns how the reason of a preemption begins. `ending_lines` finds a job's victims by this prefix."""
     return f"preempted by job {job} "
 
 
@@ -178,11 +179,11 @@ class _FreedHost:
             self.taken[name] = self.taken.get(name, 0) + number
 
     def save(self) -> tuple[float, Taken, list[AttemptRef]]:
-        """Returns what is free now, for `restore`."""
+        """Returns a copy of the host's bookings, so that `restore` can undo the trial placement of a gang."""
         return self.used, dict(self.taken), list(self.left)
 
     def restore(self, saved: tuple[float, Taken, list[AttemptRef]]) -> None:
-        """Goes back to what was free at `save`."""
+        """Goes back to the bookings that `save` has returned, and invalidates the cached cost."""
         self._asked = None
         self.used, self.taken, self.left = saved
 
@@ -196,6 +197,7 @@ class _FreedHost:
         jobs, used, taken = self.state.jobs, self.used, dict(self.taken)
 
         def count(ref: AttemptRef, times: int) -> None:
+            """Adds an attempt's slots and resources to the trial totals (`times` 1), or takes them out (-1)."""
             nonlocal used
             request = self.request_of(ref)
             used += times * request.slots

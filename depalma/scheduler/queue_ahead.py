@@ -147,6 +147,7 @@ def _waiting(state: ClusterState, user_queues: UserQueues, most: int, below: flo
 
 
 def _number(queue: JobQueue, below: float) -> int:
+    """Returns how many jobs of the queue have an id under `below`."""
     return len(queue.jobs) if below == inf else queue.jobs.rank(int(below))
 
 
@@ -178,4 +179,5 @@ def _until_even(waiting: Iterable[Before], behind_s: float, durations: TaskDurat
 
 
 def _cost_s(job: Job, tasks: float, durations: TaskDurations) -> float:
+    """Returns the slot seconds that so many tasks of the job are expected to add to their user's usage."""
     return tasks * job.request.slots * durations.of(job)

@@ -81,7 +81,10 @@ class AttemptHistory(Struct, gc=False, array_like=True):
             attempts[-KEEP_TAILS - 1] = replace(attempts[-KEEP_TAILS - 1], tail=_REPLACED)
 
     def count_setback(self, at: float) -> None:
-        """Counts the last attempt if it was a setback. An attempt that has really run ends the series."""
+        """Counts the last attempt if a fault has requeued it without using a retry, which is a *setback*.
+
+        An attempt that has really run resets the count.
+        """
         past = self.attempts[-1]
         if is_setback(past.state, past.fault):
             self.setbacks = self.setbacks.with_another(past.host, at)

@@ -31,7 +31,11 @@ class CancelledTasks:
         self._refs: list[AttemptRef] = []
 
     def cancel(self, positions: list[int], reason: str, need: UnmetNeed | None = None) -> None:
-        """Cancels a batch of tasks that wait. Their records get `reason`, as `reason_for` fills it in."""
+        """Cancels a batch of queued or blocked tasks, and collects them for the events of `add_events`.
+
+        `reason` may hold a placeholder for each task's index. `need` is the job or result that the tasks have waited
+        for in vain. Older feature levels store one outcome a task, or no `need`, so that their logs replay as before.
+        """
         job = self._job
         self._refs += [(job.id, job.first + position, 0) for position in positions]
         if self._state.feature_level < Capability.CANCELLATION_IN_BATCHES:

@@ -289,7 +289,7 @@ class ClusterState:
         self.quotas.forget_cards()
 
     def note_founding(self, at: float) -> None:
-        """Takes this time for the cluster's founding, if no master or host has been recorded before."""
+        """Records `at` as the time of the cluster's founding, if no master or host has been recorded before."""
         if not (self.founded_at or self.masters or self.hosts or self.term or self.restore):
             self.founded_at = at
 

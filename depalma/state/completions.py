@@ -236,7 +236,10 @@ class Completions(Sequence[int]):
     def add_cancelled(
         self, indices: Sequence[int], last_attempt: int, reason: str, at: float, need: UnmetNeed | None = None
     ) -> None:
-        """Appends the records of one or more tasks that were cancelled while they waited; they share one outcome."""
+        """Appends the records of one or more tasks that were cancelled while they waited; they share one outcome.
+
+        `last_attempt` is the number of their last attempt, and `need` the job or result that they waited for in vain.
+        """
         outcome = last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, (), None, (), need
         self.add(indices[0], outcome, None, at, None)
         others = indices[1:]
@@ -474,7 +477,7 @@ class Completions(Sequence[int]):
         return self.has_directories and any(outcome.directory and outcome.directory.files for outcome in self._table)
 
     def printed_blobs(self) -> Iterator[str]:
-        """Yields the part of `blobs` that holds the ends of what tasks have printed."""
+        """Yields the digest of the blob with each task's output tail; an empty string if a task has none."""
         return (tail.digest if tail is not None else "" for tail in self._tails)
 
     def records(self, size: int) -> Iterator[CompletionsRecord]:
@@ -529,10 +532,12 @@ class Completions(Sequence[int]):
         self.bulk_count, self.bulk_time = record.bulk_count, record.bulk_time
 
     def _note_if_warned(self, index: int, outcome_number: int) -> None:
+        """Adds a task to the short list of the latest ones with warnings, if its outcome has any."""
         if self._table[outcome_number].warnings:
             self.last_warned = (*self.last_warned, index)[-WARNED_TASKS:]
 
     def _add_outcome(self, outcome: SharedOutcome, key: OutcomeKey) -> int:
+        """Appends an outcome to the table and returns its number. It is cached under `key` if others may share it."""
         if _is_of_many(outcome):
             self._outcome_ids[key] = len(self._table)
         self._table.append(outcome)
@@ -550,6 +555,7 @@ class Completions(Sequence[int]):
         return self._usage
 
     def _pad_tails(self, count: int) -> None:
+        """Fills the column of output tails with None up to `count` rows, since it is empty until a task has a tail."""
         missing = count - len(self._tails)
         if missing > 0:
             self._tails += [None] * missing

@@ -114,8 +114,9 @@ class EventLog:
             records.popleft()
 
     def sign(self, first: int, user: str, *, claimed: bool) -> None:
-        """Adds `by: user` to the events from number `first` on, except mere consequences. `claimed`: no token proves
-        it.
+        """Names the `user` who caused them in the events from number `first` on, except in mere consequences.
+
+        `claimed` marks the name as one that no personal token proves.
         """
         for record in reversed(self.records):
             if record.first < first:

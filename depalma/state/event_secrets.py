@@ -40,5 +40,6 @@ def cut_earlier_events(events: EventLog) -> None:
 
 
 def _cut(record: EventRecord) -> EventRecord:
+    """Returns a copy of an event record in which the one detail that may hold a secret is redacted."""
     (key, cut), detail = _CUTS[record.kind], record.detail or {}
     return replace(record, detail={**detail, key: cut(str(detail.get(key, "")))})

@@ -73,6 +73,7 @@ def _must(holds: bool, message: str) -> None:
 
 
 def _check_job(job: Job) -> None:
+    """Checks that a job's counters, queue cursor and flags agree with the state bytes of its tasks."""
     name, states = f"job {job.id}", job.states
     queued = states.count(QUEUED) + states.count(BLOCKED)
     live = states.count(ASSIGNED) + states.count(RUNNING)
@@ -129,6 +130,7 @@ def _check_running(state: ClusterState, job: Job, live: dict[str, dict[AttemptRe
 
 
 def _check_ready(state: ClusterState, ready: int) -> None:
+    """Checks that the index of ready jobs is sorted, has no empty part, and holds exactly `ready` jobs."""
     indexed = 0
     for priority, level in state.ready.levels.items():
         _must(bool(level.queues_by_user), f"ready index: priority {priority} is empty")
@@ -235,6 +237,7 @@ def _check_counts(state: ClusterState) -> None:
 
 
 def _check_host(state: ClusterState, host: Host, live: dict[AttemptRef, Attempt]) -> None:
+    """Checks a host's bookings against `live`, the attempts that the jobs have there, and its state against both."""
     name = f"host {host.name}"
     _must(host.attempts.keys() == live.keys(), f"{name}: attempts {set(host.attempts) ^ set(live)} do not match")
     _must(all(host.attempts[ref] is attempt for ref, attempt in live.items()), f"{name}: two objects for an attempt")
@@ -276,6 +279,7 @@ def _check_host(state: ClusterState, host: Host, live: dict[AttemptRef, Attempt]
 
 
 def _check_workers(host: Host, requests: dict[AttemptRef, ResourceRequest]) -> None:
+    """Checks that a host's kept workers and its attempts name each other, and agree on the resources that they hold."""
     calls = {ref: attempt.worker for ref, attempt in host.attempts.items() if attempt.worker is not None}
     listed = {ref: name for name, worker in host.workers.items() for ref in worker.calls}
     _must(calls == listed, f"host {host.name}: the calls of its workers are {calls}, they say {listed}")
@@ -287,6 +291,7 @@ def _check_workers(host: Host, requests: dict[AttemptRef, ResourceRequest]) -> N
 
 
 def _check_events(state: ClusterState) -> None:
+    """Checks that the latest events are numbered without gaps, except before a restore."""
     expected = state.events.next_index
     may_skip = False
     for record in islice(reversed(state.events.records), _CHECKED_RECORDS):
@@ -297,6 +302,7 @@ def _check_events(state: ClusterState) -> None:
 
 
 def _check_webhooks(state: ClusterState) -> None:
+    """Checks that each webhook's delivery cursor and outbox agree, and that no event is waiting to be sorted in."""
     webhooks = state.webhooks
     _must((state.events.fresh is not None) == bool(webhooks.by_name), "events are kept for webhooks, or not, wrongly")
     _must(not state.events.fresh, f"{len(state.events.fresh or ())} events are in no outbox yet")

@@ -20,13 +20,13 @@ class JobSources(Struct, array_like=True):
     missing: dict[int, dict[int, None]] = {}
 
     def group_of(self, position: int) -> int | None:
-        """Returns the number of a task's group, or None if the task has no sources."""
+        """Returns the number of the group of tasks that take the same results as this one; None if it takes none."""
         number = bisect_right(self.groups, position, key=_FIRST) - 1
         if number < 0 or position >= self.groups[number].first + self.groups[number].count:
             return None
         return number
 
     def of_task(self, position: int) -> tuple[Source, ...]:
-        """Returns the sources of a task."""
+        """Returns the tasks whose results the task at `position` takes as arguments."""
         number = self.group_of(position)
         return () if number is None else self.groups[number].sources

@@ -193,7 +193,7 @@ class Job:
         self.queue: Any = None  #: its `JobQueue` while it is ready
         self.counted = 0  #: tasks on hosts that limits and shares know of
         self.states = bytearray(spec.count)
-        self.cursor = 0
+        self.cursor = 0  #: the position from which queued tasks are found by searching `states`
         self.requeued: list[int] = []  #: sorted positions below the cursor
         #: live attempts by their `alternative` and `gpu_parts`; None until `on_hosts` needs it
         self._by_request: Counter[tuple[int, int]] | None = None
@@ -204,7 +204,7 @@ class Job:
         self.histories: dict[int, AttemptHistory] = {}  #: by position
         self.resumption: Resumption | None = None
         self.sources: JobSources | None = None
-        self.done = NOTHING_DONE
+        self.done = NOTHING_DONE  #: the outcomes of finished tasks, in order of completion
         self.tally = [0] * len(WORDS)  #: finished tasks by state
         self.exit_code_seen = 0  #: first exit code in order of completion that is not 0
         self.first_bad = -1  #: first task in that order that did not succeed and was not cancelled
@@ -264,7 +264,11 @@ class Job:
         return self.done
 
     def reruns(self, positions: range | None = None) -> Reruns:
-        """Returns how any of the tasks at these positions, or else of the whole job, may still run."""
+        """Returns how any of the tasks at these positions, or else of the whole job, may still run.
+
+        `in_this_job` means now, after a retry, or to compute a lost result again. `in_a_copy` means in a new job that
+        `submit --like` makes.
+        """
         if self.removed:
             return Reruns(in_this_job=False, in_a_copy=False)
         spec = self.spec
@@ -408,6 +412,11 @@ class Job:
         return _TAKES_NOTHING if attempt.awaits_room else self._request(attempt.alternative, attempt.gpu_parts)
 
     def _request(self, number: int, gpu_parts: int) -> ResourceRequest:
+        """Returns the request with this number: an alternative, a step of the memory range, or one from before a
+        change.
+
+        `gpu_parts` are the hundredths of a GPU that the attempt holds, if it asked by GPU memory.
+        """
         if self.spec.memory_max_bytes or self.earlier_requests:
             request = request_of(self.spec_of(number), self.code_index)
         else:
@@ -482,11 +491,14 @@ class Job:
             self.request = request_of(self.spec, self.code_index, environment)
 
     def change_spec(self, changes: Mapping[str, object]) -> None:
-        """Replaces fields of the spec that say nothing about what a task takes."""
+        """Replaces fields of the spec.
+
+        It leaves `request` alone, so the caller must renew that if it depends on them.
+        """
         self.spec = replace(self.spec, **changes)
 
     def ensure_resumption(self) -> Resumption:
-        """Returns `resumption`, which is made at its first use."""
+        """Returns the record of what tasks carry between attempts, such as checkpoints, creating it on first use."""
         if self.resumption is None:
             self.resumption = Resumption()
         return self.resumption
@@ -570,11 +582,15 @@ class Job:
         self._end_pause(at)
 
     def _begin_pause_if_idle(self, at: float) -> None:
-        """Starts the clock of a pause if the job has begun, and now has queued tasks but none on a host."""
+        """Starts the clock of a pause if the job has begun, and now has queued tasks but none on a host.
+
+        The pauses add up to the time in which the job has only waited for retries.
+        """
         if self.counts_pauses and not self.running and self.queued and self.started_at is not None:
             self.paused_since = at
 
     def _end_pause(self, at: float) -> None:
+        """Adds the current wait for a retry, if there is one, to `paused_s`, and stops its clock."""
         self.paused_s, self.paused_since = self.paused_until(at), None
 
     def paused_until(self, at: float) -> float:

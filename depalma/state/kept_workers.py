@@ -74,6 +74,7 @@ def pool_of(spec: JobSpec, code_index: int) -> str:
 
 
 def _needs_a_process_for_each_call(spec: JobSpec) -> bool:
+    """Returns whether a job has an option, such as isolation or a limit for each call, that rules out kept workers."""
     limits_of_a_call = spec.cpu_time_s, spec.max_output_bytes, spec.scratch_bytes, spec.memory_max_bytes
     return any(
         (spec.isolate, spec.warn_signal, spec.ports, spec.gang, spec.hosts, spec.alternatives, *limits_of_a_call)

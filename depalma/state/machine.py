@@ -268,6 +268,7 @@ class ClusterStateMachine:
         return outcome
 
     def _apply(self, data: bytes, index: int) -> Outcome | Steps[Outcome]:
+        """Decodes a log command and returns the steps that apply it. Bytes that do not decode are refused at once."""
         bare, origin = split_origin(data)
         try:
             command = commands.decode(bare)
@@ -290,7 +291,10 @@ class ClusterStateMachine:
         self.state, self._chain = state, bytes.fromhex(state_hash)
 
     def begin_anew(self, reason: str) -> int:
-        """Makes the state the beginning of another cluster; returns how many attempts were lost."""
+        """Turns a restored state into the start of a new cluster, and returns how many attempts were lost.
+
+        The step is chained into `state_hash`, although it is no log command.
+        """
         lost = new_cluster.begin_anew(self.state, reason)
         chain = hashlib.blake2b(self._chain, digest_size=16)
         chain.update(f"begin anew at {self.state.version}".encode())

@@ -22,7 +22,7 @@ WHOLE_JOB = -1
 
 
 def collect_mail(state: ClusterState, record: EventRecord) -> None:
-    """Queues the mail that some events call for."""
+    """Queues the mails that a record's events call for, for the jobs that have asked for mail."""
     if record.kind not in _KINDS:
         return
     for place, (job_id, index, _) in enumerate(record.refs or ((record.job, WHOLE_JOB, 0),)):
@@ -59,6 +59,7 @@ def _collect(state: ClusterState, record: EventRecord, job: Job, index: int, wor
 
 
 def _wants_end(types: frozenset[str], job: Job, word: str) -> bool:
+    """Returns whether the mail types that a job has asked for call for a mail about an end in the state `word`."""
     return (
         "end" in types
         or ("fail" in types and word != "succeeded")

@@ -99,6 +99,7 @@ class WebhookOutbox:
 
 
 def _open(entry: Outgoing, last_id: int) -> Iterator[tuple[int, EventView]]:
+    """Yields the id and the event for each event of an outbox entry whose id is above `last_id`."""
     for place in range(max(0, last_id + 1 - entry.first), entry.record.count):
         number = entry.numbers[place] if entry.numbers else entry.record.first + place
         yield entry.first + place, entry.record.event(place, number)
@@ -142,6 +143,7 @@ class _Routes:
 
 
 def _file(index: dict[K, list[str]], keys: Iterable[K], name: str) -> None:
+    """Lists a webhook's name in an index under each of the keys."""
     for key in keys:
         index.setdefault(key, []).append(name)
 
@@ -261,6 +263,7 @@ def _put_some(state: ClusterState, routes: _Routes, record: EventRecord) -> None
 
 
 def _wanting(state: ClusterState, routes: _Routes, job_id: int) -> Sequence[str]:
+    """Returns the names of the filtered webhooks among `routes` that want the events of a job."""
     job = state.jobs.get(job_id)
     if job is None:
         return ()
@@ -272,5 +275,6 @@ def _wanting(state: ClusterState, routes: _Routes, job_id: int) -> Sequence[str]
 
 
 def _put(state: ClusterState, name: str, record: EventRecord, numbers: tuple[int, ...] = ()) -> None:
+    """Adds events to a webhook's outbox, and marks the webhook as changed, so that the leader delivers them."""
     state.webhooks.put(name, record, numbers)
     state.changes.webhooks.add(name)

@@ -38,6 +38,7 @@ def shown(value: object) -> str:
 
 
 def _unescaped(match: re.Match[str]) -> str:
+    """Turns an escape sequence of `ascii` back into its character if that is visible; otherwise keeps it."""
     digits = match[1] or match[2] or match[3]
     character = chr(ascii_int(digits, 16)) if digits else ""
     return character if character and is_plain(character) else match[0]

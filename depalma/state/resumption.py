@@ -40,7 +40,10 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     earlier_warnings: tuple[CommitWarning, ...] = ()  #: about the versions that attempts have gone on from
 
     def warnings_before(self, fence: int) -> tuple[CommitWarning, ...]:
-        """Returns the warnings about the versions that have led to the start of the attempt with this fence."""
+        """Returns the warnings about the checkpoints that were committed before the attempt with this fence began.
+
+        The fence identifies an attempt: it is the state version at which that attempt was assigned.
+        """
         return self.earlier_warnings if fence == self.fence else self.all_warnings
 
     @property
@@ -57,7 +60,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         return max(filter(None, (self.current, self.other)), key=lambda version: version.number, default=None)
 
     def add(self, checkpoint: Checkpoint, at: float, left_by: int | None = None) -> None:
-        """Makes a checkpoint the current version."""
+        """Makes a checkpoint the current version, with no failures yet. The previous one stays as a fallback."""
         number = self.newest.number + 1 if self.newest else 1
         self.other = self.current
         self.current = Version(number, checkpoint.digest, checkpoint.size_bytes, at, self.fence, left_by)

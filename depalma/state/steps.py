@@ -37,14 +37,14 @@ def without_pauses(work: Callable[P, Steps[T]]) -> Callable[P, T]:
 
 
 def batches(values: Iterable[T]) -> Iterator[list[T]]:
-    """Yields the values in lists of one step each."""
+    """Yields the values in lists of `BATCH`, each of which is small enough to handle between two pauses."""
     remaining = iter(values)
     while batch := list(islice(remaining, BATCH)):
         yield batch
 
 
 def listed(values: Iterable[T]) -> Steps[list[T]]:
-    """Returns the values of a lazy iterable, one a step."""
+    """Collects a lazy iterable into a list, and allows a pause after each value."""
     found = []
     for value in values:
         found.append(value)

@@ -133,6 +133,6 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
 
 
 def transitions_markdown() -> str:
-    """Returns the table as it stands in DESIGN.md."""
+    """Returns the legal changes of a task's state as the Markdown table that stands in DESIGN.md."""
     rows = [f"| {start} | {end} | {cause} |" for (start, end), cause in TRANSITIONS.items()]
     return "\n".join(["| from | to | by |", "|---|---|---|", *rows])

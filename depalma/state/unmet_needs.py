@@ -24,7 +24,10 @@ class UnmetNeed(Struct, frozen=True, array_like=True, gc=False):
 
 
 def need_in_words(reason: str) -> UnmetNeed | None:
-    """Returns the need from a reason that was stored before feature level 5, when the state had no field for it."""
+    """Parses the reason of a cancellation for the job or task that was waited for in vain; None if it names none.
+
+    This serves records from before feature level 5, when the state had no field for that.
+    """
     if match := _RESULT.match(reason):
         return UnmetNeed("result", ascii_int(match[1]), ascii_int(match[2]))
     if match := _JOB.match(reason):

@@ -295,13 +295,14 @@ class SimCluster(Generic[MachineT]):
         return answer
 
     def _start(self, name: str) -> None:
+        """Start a replica, and add that to the trace of the run."""
         self._note(f"start {name}")
         self.nodes[name].start()
 
     # -- checks --------------------------------------------------------------------------------------------------
 
     def note_leadership(self, name: str, leads: bool, term: int) -> None:
-        """A replica has begun or ceased to lead."""
+        """Trace that a replica has begun or ceased to lead, and tell the test's `on_leadership` hook."""
         self._note(f"lead {name} {leads} {term}")
         self.on_leadership(name, leads, term)
 
@@ -357,6 +358,7 @@ class SimCluster(Generic[MachineT]):
         self._trace.update(f"{self.clock.monotonic():.6f} {text}\n".encode())
 
     def _trace_delivery(self, at: float, sender: str, receiver: str, frame: bytes) -> None:
+        """Add a frame that the network has delivered to the hash that `digest` returns."""
         self._trace.update(b"%.6f %b %b " % (at, sender.encode(), receiver.encode()))
         self._trace.update(frame)
 

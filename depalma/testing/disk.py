@@ -110,6 +110,7 @@ class SimDisk:
         self.capacity_bytes = None
 
     def flip_bit(self, name: str, offset: int, bit: int = 0) -> None:
+        """Corrupt one bit of a file, as a failing disk may."""
         self._files[name].data[offset] ^= 1 << bit
 
     def clone(self) -> SimDisk:

@@ -182,12 +182,14 @@ class SimNetwork:
         return link
 
     def _reachable(self, one: str, other: str) -> bool:
+        """Whether two nodes can connect: both run and accept each other, and nothing is frozen or cut."""
         both_up = one in self._nodes and other in self._nodes
         if not both_up or one in self._stalled or other in self._stalled or not self._accept_each_other(one, other):
             return False
         return (one, other) not in self._blocked and (other, one) not in self._blocked
 
     def _accept_each_other(self, one: str, other: str) -> bool:
+        """Whether each node has let the other in. A node that has never called `let_in` accepts all."""
         return all(there in self._let_in.get(here, (there,)) for here, there in ((one, other), (other, one)))
 
     def _dial(self, one: str, other: str) -> None:
@@ -232,6 +234,7 @@ class SimNetwork:
             self._deliver(sender, receiver, frame)
 
     def _deliver(self, sender: str, receiver: str, frame: bytes) -> None:
+        """Hand a frame to its receiver and to the `on_delivery` hook, unless the receiver has stopped meanwhile."""
         node = self._nodes.get(receiver)
         if node is None:
             return

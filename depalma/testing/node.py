@@ -60,6 +60,7 @@ class SimNode(Generic[MachineT]):
         return isinstance(self.stopped_by, (JournalDamaged, SnapshotDamaged))
 
     def start(self) -> None:
+        """Start a new replica on the node's disk, and connect it to the network unless it fails to open its files."""
         self.generation += 1
         self.machine = self._cluster.make_machine()
         self._tick_planned = False
@@ -83,7 +84,10 @@ class SimNode(Generic[MachineT]):
         self._on_timer(generation, self._timer_at)
 
     def stop(self) -> Core | None:
-        """Stop the replica at once; returns its core."""
+        """Stop the replica at once, and return its core.
+
+        Requests that waited while it was frozen get OutcomeUnknown.
+        """
         core, self.core = self.core, None
         self.generation += 1
         self.frozen = False
@@ -171,6 +175,7 @@ class SimNode(Generic[MachineT]):
         self._run_or_hold(peer, lambda: self._take(lambda _: self.attempt(partial(tell, peer))))
 
     def _on_frame(self, peer: str, frame: bytes) -> None:
+        """Pass a peer's frame to the replica if it is up, and plan a tick to process it."""
         if self.core is not None:
             self.core.deliver(peer, frame)
             self.plan_tick()

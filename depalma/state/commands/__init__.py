@@ -295,6 +295,7 @@ def encode(command: AnyLogCommand) -> bytes:
 
 
 def _is_too_large(value: object) -> bool:
+    """Returns whether a value contains an integer beyond the 64 bits that msgpack can encode."""
     try:
         _encoder.encode(value)
     except OverflowError:

@@ -36,7 +36,7 @@ class AppendCode(LogCommand, frozen=True, tag="code.append"):
     chunked: str = ""
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need: a higher one if the archive is stored in chunks."""
         return Capability.CHUNKED_BLOBS if self.chunked else self.since
 
 

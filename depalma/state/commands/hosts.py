@@ -133,7 +133,7 @@ class DrainHost(LogCommand, frozen=True, tag="host.drain"):
     awaits_copies: bool = False  #: it keeps data that has too few copies elsewhere: the drain lasts until NoteCopies
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need: a higher one if the drain waits for copies of data."""
         return Capability.COPIES_ON_HOSTS if self.awaits_copies else self.since
 
 
@@ -167,7 +167,7 @@ class SetOwner(LogCommand, frozen=True, tag="host.set_owner"):
     from_file: bool = False
 
     def needed_level(self) -> int:
-        """See `LogCommand`. Among the changes, `keep_gpus` names the cards that are kept out."""
+        """Returns the feature level that all masters need: a higher one if the owner withholds GPUs (`keep_gpus`)."""
         return Capability.GPU_CARDS if "keep_gpus" in self.changes else self.since
 
 
@@ -193,7 +193,10 @@ class NoteCards(LogCommand, frozen=True, tag="host.note_cards"):
     at: float
 
     def needed_level(self) -> int:
-        """See `LogCommand`. Whether a master before 0.6 accepts recent characters depends on its Python."""
+        """Returns the feature level that all masters need: a higher one for driver facts or recent Unicode in names.
+
+        Whether a master before 0.6 accepts recent characters depends on its Python, so replicas could disagree.
+        """
         if any(card.driver is not None for card in self.cards):
             return Capability.DRIVER_FACTS
         if any(has_recent_characters(card.uuid + card.model) for card in self.cards):

@@ -18,7 +18,7 @@ class SubmitJob(LogCommand, frozen=True, tag="job.submit"):
     at: float
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need to understand the options of this spec."""
         return submission_level(self.spec)
 
 
@@ -31,7 +31,7 @@ class SubmitGraph(LogCommand, frozen=True, tag="job.submit_graph"):
     at: float
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need to understand the options of all these specs."""
         return max(map(submission_level, self.specs), default=self.since)
 
 
@@ -46,7 +46,7 @@ class AddTasks(LogCommand, frozen=True, tag="job.add_tasks"):
     sources: tuple[SourceGroup, ...] = ()
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need: a higher one if the tasks take other tasks' results."""
         return Capability.RESULTS_AS_INPUTS if self.sources else self.since
 
 
@@ -108,7 +108,7 @@ class RetryJobs(LogCommand, frozen=True, tag="job.retry"):
     cancelled: bool = False  #: a cancelled job runs again too, instead of being refused
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need: a higher one to change jobs or to rerun cancelled ones."""
         if self.changes:
             return self.changes.needed_level()
         return Capability.JOB_CHANGES if self.cancelled else self.since
@@ -136,7 +136,7 @@ class SetJobs(LogCommand, frozen=True, tag="job.set"):
     changes: JobChanges | None = None
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need, which depends on the fields in `changes`."""
         return self.changes.needed_level() if self.changes else self.since
 
 
@@ -181,7 +181,7 @@ class ForgetJobs(LogCommand, frozen=True, tag="job.forget"):
     reason: str = ""  #: why results go that would have lasted; each job then gets an event
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need: a higher one if a `reason` is to be recorded in events."""
         return Capability.LASTING_RESULTS if self.reason else self.since
 
 

@@ -23,7 +23,7 @@ class AddSchedule(LogCommand, frozen=True, tag="schedule.add"):
     by: str = ""
 
     def needed_level(self) -> int:
-        """See `LogCommand`."""
+        """Returns the feature level that all masters need to understand the options of the scheduled spec."""
         return submission_level(self.spec)
 
 

@@ -29,7 +29,10 @@ class SetQuota(LogCommand, frozen=True, tag="order.quota"):
     at: float
 
     def needed_level(self) -> int:
-        """An older leader would take `storage_bytes` for a resource of hosts, and not enforce it."""
+        """Returns the feature level that all masters need: a higher one for a quota of storage.
+
+        An older leader would take `storage_bytes` for a resource of hosts, and not enforce it.
+        """
         return Capability.STORAGE_QUOTAS if STORAGE in (self.most or ()) else self.since
 
 

@@ -272,6 +272,7 @@ def assign_nested(state: ClusterState, command: AssignNested) -> Applied | LogCo
     waiting, inner = state.nested.waiting(state.jobs, state.hosts), replace(command.assignment, at=command.at)
 
     def count(sign: int) -> None:
+        """Takes the waiting parents out of the counts of limits and quotas (`sign` -1), or puts them back (1)."""
         for task in waiting:
             state.shares.usage(task.job.spec.user).tasks += sign
             state.limits.count(task.job, sign)
@@ -284,6 +285,7 @@ def assign_nested(state: ClusterState, command: AssignNested) -> Applied | LogCo
 
 
 def _stale_term(state: ClusterState, term: int) -> LogCommandRejected:
+    """Returns the refusal of an assignment that was planned by a leader who has since been replaced."""
     return LogCommandRejected("stale_term", f"assigned by a leader of term {term}, term {state.term} has begun")
 
 

@@ -31,7 +31,7 @@ def extend_leases(state: ClusterState, command: ExtendLeases) -> Applied | LogCo
 
 
 def lose_some_attempts(state: ClusterState, command: LoseAttempts) -> Steps[Applied | LogCommandRejected]:
-    """Takes dead attempts from a host that keeps others. Answers Applied(attempts lost)."""
+    """Ends the named attempts as lost, while the host's others go on. Answers Applied(number of attempts lost)."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
     if host is None or refusal:

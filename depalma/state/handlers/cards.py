@@ -15,7 +15,7 @@ from depalma.state.hosts import Host
 
 
 def note_cards(state: ClusterState, command: NoteCards) -> Applied | LogCommandRejected:
-    """Records the cards that an agent has found. Tasks keep theirs."""
+    """Records the GPUs that a host's agent has found. A GPU in use keeps its number, even if it has gone missing."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
     if host is None or refusal:
@@ -32,6 +32,7 @@ def note_cards(state: ClusterState, command: NoteCards) -> Applied | LogCommandR
 
 
 def _is_valid(card: Card) -> bool:
+    """Returns whether the texts and the memory size that an agent reports of a GPU are fit to be stored and shown."""
     if card.driver and not all(len(text) <= MAX_NAME and is_printable(text) for text in card.driver.texts):
         return False
     has_names = all(0 < len(text) <= MAX_NAME and is_printable(text) for text in (card.uuid, card.model))
@@ -39,7 +40,10 @@ def _is_valid(card: Card) -> bool:
 
 
 def named_cards(state: ClusterState, host: Host, names: str | float | None) -> tuple[str, ...] | LogCommandRejected:
-    """Returns the UUIDs of the cards that an owner has named: `all`, `none`, or numbers and UUIDs with commas."""
+    """Returns the UUIDs of the GPUs that an owner withholds from tasks, or a refusal.
+
+    `names` is `all`, `none`, or numbers and UUIDs with commas between them.
+    """
     if names in ("", "none"):
         return ()
     if names == "all" and host.cards:

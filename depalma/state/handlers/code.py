@@ -53,6 +53,7 @@ def append_code(state: ClusterState, command: AppendCode) -> Applied | LogComman
 
 
 def _archive_problem(command: AppendCode) -> LogCommandRejected | None:
+    """Refuses an entry of the code log with files if its name, kind or digests are invalid, or if it has a command."""
     wrong = code_name_problem("name", command.name)
     if not wrong and command.kind not in ARCHIVE_KINDS:
         wrong = bad_field("kind", command.kind, ", ".join((*ARCHIVE_KINDS, COMMAND)))
@@ -64,6 +65,7 @@ def _archive_problem(command: AppendCode) -> LogCommandRejected | None:
 
 
 def _command_problem(command: AppendCode) -> LogCommandRejected | None:
+    """Refuses an entry of the code log that runs a command on every host, if that command or its digest is invalid."""
     words = command.argv
     if not words or not words[0] or any("\0" in word for word in words):
         return bad_field("argv", list(words), "at least the program's name, no NUL")
@@ -77,7 +79,7 @@ def _command_problem(command: AppendCode) -> LogCommandRejected | None:
 
 
 def _roll_back(state: ClusterState, command: AppendCode) -> Applied | LogCommandRejected:
-    """Appends an entry with which the tree is that of an earlier index again."""
+    """Appends an entry to the code log that restores the code of an earlier index. The log itself only grows."""
     target = command.rollback_of
     if not 1 <= target <= state.code_index:
         return LogCommandRejected("unknown_code", f"there is no code index {target}; the newest is {state.code_index}")
@@ -166,7 +168,7 @@ def ack_code(state: ClusterState, command: AckCode) -> Applied | LogCommandRejec
 
 
 def fail_code(state: ClusterState, command: FailCode) -> Applied | LogCommandRejected:
-    """Records why a host cannot apply an entry: it lags from now on."""
+    """Records why a host cannot apply an entry of the code log, and marks the host as lagging."""
     host = _host(state, command.host, command.incarnation)
     if isinstance(host, LogCommandRejected):
         return host
@@ -211,6 +213,7 @@ def _lag(state: ClusterState, host: Host, reason: str, at: float, *, kicked: boo
 
 
 def _note(state: ClusterState, host: Host) -> None:
+    """Marks a host and the code log as changed, which wakes the readers that wait for either."""
     state.changes.hosts.add(host.name)
     state.changes.code = True
 

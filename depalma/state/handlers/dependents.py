@@ -41,7 +41,7 @@ def cancelled_waiters(state: ClusterState) -> Steps[dict[int, list[Job]]]:
 
 
 def _first_causes(job: Job) -> Steps[dict[int, task_sources.TaskId]]:
-    """Returns, by position, the first cause of each task that was cancelled for lack of a result."""
+    """Returns, by position, the task whose missing result first caused each cancellation in this job."""
     causes: dict[int, task_sources.TaskId] = {}
     if job.sources is None or job.cancelled or not job.tally[CANCELLED]:
         return causes

@@ -13,7 +13,7 @@ from depalma.state.task_states import FAILED, QUEUED
 
 
 def note_environments(state: ClusterState, command: NoteEnvironments) -> Applied | LogCommandRejected:
-    """Records what a host's agent has said of its environments."""
+    """Records which project environments a host has installed and is installing, as its agent has reported."""
     host = state.hosts.get(command.host)
     refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
     if host is None or refusal:
@@ -25,7 +25,10 @@ def note_environments(state: ClusterState, command: NoteEnvironments) -> Applied
 
 
 def fail_queued_tasks(state: ClusterState, command: FailQueuedTasks) -> Steps[Applied | LogCommandRejected]:
-    """Fails the queued tasks of those jobs that still wait for a host."""
+    """Fails all queued tasks of the named jobs without an attempt, because no host can install their environment.
+
+    Jobs that are not ready any more are skipped.
+    """
     if not 0 < len(command.error) <= MAX_ERROR:
         return bad_field("error", len(command.error), f"1 to {MAX_ERROR} characters")
     # They are chosen before any fails, since that may release others.

@@ -40,6 +40,7 @@ def exec_task(state: ClusterState, command: ExecTask) -> Applied | LogCommandRej
 
 
 def _words_problem(command: ExecTask) -> LogCommandRejected | None:
+    """Refuses an exec session whose command line or user name is malformed or too long."""
     if command.argv and not command.argv[0]:
         return bad_field("argv", list(command.argv), "the program's name first, or nothing for a shell")
     if sum(len(word) + 1 for word in command.argv) > MAX_COMMAND_BYTES or any("\0" in word for word in command.argv):

@@ -43,7 +43,7 @@ class _Decision(NamedTuple):
     """What the end of an attempt means for its task."""
 
     code: int  #: how the attempt ended, which is the task's state if it is not to run again
-    again: bool
+    again: bool  #: the task goes back to the queue
     counts: bool  #: against the retries of this kind
     word: str  #: for humans
 
@@ -56,14 +56,17 @@ class _Endings:
 
     def __init__(self) -> None:
         self.ended: list[AttemptRef] = []
-        self.words = bytearray()
+        self.words = bytearray()  #: the final state of each attempt in `ended`
         self.lost: list[AttemptRef] = []
-        self.back: list[AttemptRef] = []
-        self.back_words = bytearray()
+        self.back: list[AttemptRef] = []  #: attempts whose tasks are requeued
+        self.back_words = bytearray()  #: how each of these has ended
         self.touched: dict[int, Job] = {}
 
     def note(self, ref: AttemptRef, decision: _Decision, *, again: bool) -> None:
-        """Notes that a task goes back to the queue, or has ended for good."""
+        """Collects an ended attempt for the events of `publish`.
+
+        With `again` its task is requeued; else it has ended.
+        """
         if again:
             self.back.append(ref)
             self.back_words.append(_BACK_WORDS.get(decision.word, decision.code))
@@ -74,7 +77,7 @@ class _Endings:
             self.words.append(decision.code)
 
     def publish(self, state: ClusterState, host: Host, at: float, reason: str = "") -> Steps[None]:
-        """Adds the events and settles the jobs."""
+        """Adds the events of the finished, lost and requeued tasks, then updates their jobs and the host."""
         add, name = state.events.add, host.name
         detail = {"reason": reason} if reason else None
         if self.ended:
@@ -273,7 +276,11 @@ def _use_retry(state: ClusterState, job: Job, position: int, code: int, at: floa
 def _end_member(
     state: ClusterState, job: Job, attempt: Attempt, report: Report, decision: _Decision, at: float
 ) -> bool:
-    """Ends an attempt of a gang's member. Returns whether the task goes back, or has ended for good."""
+    """Ends the attempt of a gang's member, and returns whether the task is to run again.
+
+    The first member that does not succeed decides that for the whole gang. Those that run again stay blocked until the
+    last member has left its host, and are then queued together.
+    """
     number = gang_of(job, report.task)
     run = job.gangs[number]
     run.live -= 1
@@ -314,6 +321,7 @@ def _note_first_bad_end(job: Job, attempt: Attempt, report: Report, decision: _D
 
 
 def _why_gang_ends(job: Job, attempt: Attempt, report: Report, word: str) -> str:
+    """Returns the reason that the other members of a gang get: which member has ended how (`word`), and its error."""
     lines = report.error.strip().splitlines()
     if lines:
         why = lines[-1]

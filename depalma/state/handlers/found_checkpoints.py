@@ -51,7 +51,10 @@ def _go_on(state: ClusterState, job: Job, task: int, at: float) -> None:
 
 
 def _inheritance(state: ClusterState, source: Job, task: int) -> dict[tuple[int, int], Version]:
-    """Returns what heirs (`--checkpoint DIR=job:N`) would get now, by job and task; nothing unless `task` has ended."""
+    """Returns the checkpoints of `source` that other jobs (`--checkpoint DIR=job:N`) would start from now.
+
+    The keys are the job and the task of each heir. The result is empty unless `task` has ended.
+    """
     found = {}
     for heir in state.jobs.values() if end_of(source, task) else ():
         for dependency in heir.spec.after:
@@ -86,10 +89,12 @@ def can_adopt(job: Job, index: int) -> bool:
 
 
 def _running(job: Job, index: int) -> list[int]:
+    """Returns the indices of those tasks that are on hosts, among a task and the rest of its gang."""
     return [job.first + position for position in positions_with(job, index) if job.first + position in job.running]
 
 
 def _problem(job: Job, command: AdoptCheckpoints) -> LogCommandRejected | None:
+    """Refuses checkpoints that were found after a restore if they are malformed, or the task has gone on meanwhile."""
     if not job.has(command.task):
         return LogCommandRejected("bad_field", job.no_such_task(command.task))
     if not can_adopt(job, command.task) or job.checkpoint_number(command.task) != command.replaces:

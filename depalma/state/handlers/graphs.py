@@ -110,8 +110,10 @@ def _resolved(one: Dependency, base: int) -> Dependency:
 
 
 def _label(specs: Sequence[JobSpec], place: int) -> str:
+    """Returns what a refusal calls the job at `place` in a graph: its name, or else its position."""
     return specs[place].name or f"jobs.{place}"
 
 
 def _within(specs: Sequence[JobSpec], place: int, wrong: LogCommandRejected) -> LogCommandRejected:
+    """Returns the refusal with the graph's job at `place` named in front of its message."""
     return LogCommandRejected(wrong.code, f"{_label(specs, place)}: {wrong.message}")

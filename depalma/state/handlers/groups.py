@@ -60,6 +60,7 @@ def members(state: ClusterState, group: str) -> list[str]:
 
 
 def _group_problem(state: ClusterState, command: SetGroup | AddToGroup) -> LogCommandRejected | None:
+    """Refuses an invalid group name, an empty list of hosts, an unknown host, or one with too many groups."""
     if wrong := name_problem("group", command.group):
         return wrong
     if not command.hosts:
@@ -92,6 +93,7 @@ def _change(
 
 
 def _listed(names: Iterable[str]) -> str:
+    """Joins host names for an event, cut to 500 characters."""
     text = ",".join(names)
     return text if len(text) <= 500 else text[:499] + "…"
 

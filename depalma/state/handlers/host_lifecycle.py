@@ -182,6 +182,7 @@ def refusal_for(host: Host | None, name: str, incarnation: str, states: tuple[st
 
 
 def _over(host: Host, incarnation: str) -> LogCommandRejected:
+    """Returns the refusal of a message from an agent process that was declared lost or has been replaced."""
     return LogCommandRejected(
         "incarnation_over", f"incarnation {incarnation} of host {host.name} is over; come back as a new one"
     )

@@ -74,11 +74,12 @@ def change_job(state: ClusterState, job: Job, changes: dict[str, Any], at: float
 
 
 def _was_on_hosts(job: Job) -> bool:
+    """Returns whether any task of the job was ever given to a host, so that attempts may refer to its old spec."""
     return bool(job.running or job.histories) or job.started_at is not None
 
 
 def _concerns_agents(job: Job, spec: JobSpec) -> bool:
-    """Returns whether agents may have a template of the job that the new specification outdates."""
+    """Returns whether the new spec outdates the copy of the job that agents may have, and so needs a new revision."""
     differs = spec.timeout_s != job.spec.timeout_s or requests_of(spec) != requests_of(job.spec)
     # Running tasks may exceed a lowered limit, which the invariants allow only in a job with a revision.
     return _was_on_hosts(job) and (differs or 0 < spec.max_running < len(job.running))
@@ -151,6 +152,10 @@ def _drop_start_deadlines(job: Job) -> None:
 
 
 def _ended_members_of_unsuccessful_gangs(job: Job) -> Iterator[int]:
+    """Yields the positions of the ended tasks in each gang of which some member has not succeeded.
+
+    A gang only runs as a whole, so a retry reopens its successful members too.
+    """
     # Up to the gang in which the range of cancelled tasks began: the rest is queued already.
     stop = len(job.states.rstrip(bytes([QUEUED]))) + 1
     is_unsuccessful = job.states[:stop].translate(_IS_UNSUCCESSFUL)

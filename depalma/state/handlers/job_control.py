@@ -71,6 +71,7 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogComman
         return wrong
 
     def applies_to(job: Job) -> bool:
+        """Returns whether the job can be changed: an ended or cancelled one only in whether it is kept."""
         return _lives(job) or "keep" in changes
 
     def problem(job: Job) -> LogCommandRejected | None:
@@ -83,6 +84,7 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogComman
         return change_problem(state, job, changes, command.at) if command.changes and applies_to(job) else None
 
     def change(job: Job) -> bool:
+        """Applies the changes, and always counts the job as changed."""
         change_job(state, job, changes, command.at)
         return True
 
@@ -92,6 +94,7 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogComman
 
 
 def _further_changes(command: SetJobs | RetryJobs) -> dict[str, Any]:
+    """Returns the fields that a log command sets in its optional `changes`, by name."""
     return command.changes.given() if command.changes else {}
 
 
@@ -107,6 +110,7 @@ def _detail(changes: dict[str, Any]) -> Detail:
 
 
 def _lives(job: Job) -> bool:
+    """Returns whether a job has neither ended nor been cancelled."""
     return not job.is_final and not job.cancelled
 
 
@@ -170,6 +174,7 @@ def retry_jobs(
 
 
 def _retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> LogCommandRejected | None:
+    """Refuses the retry of a job that was removed, is cancelled and may not rerun, or cannot take the changes."""
     if job.removed:
         return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so it cannot run again")
     if job.cancelled and not command.cancelled:

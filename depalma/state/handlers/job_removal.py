@@ -12,7 +12,7 @@ from depalma.state.steps import Steps
 
 
 def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | LogCommandRejected]:
-    """Removes all of the jobs, or none."""
+    """Marks ended jobs as removed, which frees their files, results and checkpoints. If one is refused, all are."""
     if known := state.dedup.find("remove", command.request):
         return Applied(known.value, state.version)
     wrong = text_problem("by", command.by) or (yield from removal_problem(state, command.jobs))

@@ -28,7 +28,10 @@ def is_on_host_only(job: Job, outcome: FinishedTask) -> bool:
 
 
 def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[Applied | LogCommandRejected]:
-    """Queues the task again, unless that has happened since the attempt that the command names."""
+    """Queues a task again whose result was only on its host and is lost.
+
+    Nothing happens if the task has run again since the attempt that the log command names, so a repeat is harmless.
+    """
     job_id, task, attempt = command.attempt
     job = state.jobs.get(job_id)
     if job is None:
@@ -94,7 +97,7 @@ def _lost_sources(state: ClusterState, group: SourceGroup, digest: str) -> Steps
 
 
 def _has_been_away(state: ClusterState, outcome: FinishedTask) -> bool:
-    """Returns whether the host of a task is not up, or has come up since the task ended."""
+    """Returns whether a task's host is not up, or has come up since the task ended, so that the result may be gone."""
     host = state.hosts.get(outcome.host)
     return host is None or host.state != "up" or host.since > outcome.finished_at
 

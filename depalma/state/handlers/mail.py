@@ -12,7 +12,10 @@ _KEEP = 10_000
 
 
 def queue_mail(state: ClusterState, command: QueueMail) -> Applied | LogCommandRejected:
-    """Makes the outbox if there is none, and queues the warnings of time limits that are due."""
+    """Turns mail on, and queues the warnings about time limits that are due.
+
+    Mail waits in the outbox of a webhook of its own, which the first call creates.
+    """
     if MAIL_WEBHOOK not in state.webhooks.by_name:
         state.webhooks.add(Webhook(MAIL_WEBHOOK, "smtp:", (), (), (), (), "", _KEEP, command.at, "", state.version))
         if state.events.fresh is None:

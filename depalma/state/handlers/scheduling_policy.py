@@ -84,6 +84,7 @@ def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | LogComm
 
 
 def _amounts_problem(most: dict[str, float]) -> LogCommandRejected | None:
+    """Refuses a quota that is empty or too long, names something that cannot be counted, or is out of range."""
     if not 0 < len(most) <= MAX_RESOURCES:
         return bad_field("quota", f"{len(most)} numbers", f"1 to {MAX_RESOURCES} numbers of what is counted")
     for name, number in most.items():

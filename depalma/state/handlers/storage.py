@@ -44,7 +44,10 @@ def await_room(state: ClusterState, command: AwaitRoom) -> Applied | LogCommandR
 
 
 def set_storage_holds(state: ClusterState, command: SetStorageHolds) -> Steps[Applied | LogCommandRejected]:
-    """Replaces the storage holds, and moves each job whose hold has changed out of the ready index or back into it."""
+    """Replaces the storage holds, which keep the tasks of users, tags or groups queued for lack of storage.
+
+    Each job whose hold has changed leaves the index of ready jobs, or returns to it.
+    """
     for cause, _, _ in command.holds:
         if cause not in CAUSES:
             return bad_field("cause", cause, ", ".join(CAUSES))

@@ -35,6 +35,7 @@ def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | L
 
 
 def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTasks) -> Steps[None]:
+    """Cancels these tasks of a job, each with its gang. Waiting ones end; running ones are marked to be killed."""
     # Cancelling an earlier task of this log command may have cancelled this job, if it depended on that task.
     if job.cancelled or job.is_final:
         return

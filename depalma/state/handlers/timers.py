@@ -78,7 +78,11 @@ class Timers:
         return self._heap[0][0] if self._heap else None
 
     def pop_additions(self, at: float, job: int) -> Iterator[int]:
-        """Takes out the job's other start deadlines of tasks at this very time; yields their places in `Job.added`."""
+        """Pops the job's other timers for start deadlines of tasks that are due at exactly `at`, to handle them
+        together.
+
+        Each stands for tasks that were added at once. Yields their places in `Job.added`.
+        """
         while self._heap and self._heap[0] <= (at, job, _TASKS):
             yield _TASKS - heappop(self._heap)[2]
 
@@ -159,11 +163,13 @@ def _cancel_late_tasks(state: ClusterState, job: Job, additions: list[int], due_
 
 
 def _waiting(job: Job, additions: list[int]) -> Iterator[int]:
+    """Yields the positions of the queued and blocked tasks among those that these entries of `Job.added` stand for."""
     for place in additions:
         stop = job.added[place + 1][0] if place + 1 < len(job.added) else job.total
         yield from job.positions_of(QUEUED, BLOCKED, start=job.added[place][0], stop=stop)
 
 
 def _has_begun(job: Job, position: int) -> bool:
+    """Returns whether a task has met its start deadline: it had an attempt that was not just given back unstarted."""
     history = job.histories.get(position)
     return history is not None and any(past.state != "returned" for past in history.attempts)

@@ -89,6 +89,7 @@ def add_token(state: ClusterState, command: AddToken) -> Applied | LogCommandRej
 
 
 def _give_token(state: ClusterState, kind: str, user: User, command: AddUser | AddToken) -> Applied:
+    """Stores the user with the log command's token, and caches the token's id as the request's answer."""
     user.tokens[command.token_id] = Token(command.token_id, command.token_hash, command.at, command.expires_at)
     state.users.put(user)
     number = ascii_int(command.token_id, 16)
@@ -104,6 +105,7 @@ def _token_problem(state: ClusterState, command: AddUser | AddToken) -> LogComma
 
 
 def _permissions_problem(state: ClusterState, role: str, submits_for: tuple[str, ...]) -> LogCommandRejected | None:
+    """Refuses an unknown role, or an unknown name among the users for whom somebody may submit jobs."""
     if role not in ROLES:
         return bad_field("role", role, ", ".join(ROLES))
     found = (find_user(state, name, "submits_for") for name in submits_for)
@@ -217,6 +219,7 @@ def _set_of_host(
 
 
 def _change_host(state: ClusterState, host: Host, field: str, value: object, at: float) -> None:
+    """Sets one attribute of a host, and records an event if that changes it."""
     if getattr(host, field) != value:
         setattr(host, field, value)
         state.events.add("host.changed", at, host=host.name, detail={"fields": field})

@@ -183,6 +183,7 @@ def _terminal_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _ports_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses invalid ports of a job, or an invalid list of the users with whom they are shared."""
     if spec.share and not spec.ports:
         return bad_field("share", ", ".join(spec.share), "only in a job that was submitted with --port")
     if len(spec.share) > MAX_GUESTS or not all(0 < len(name) <= 200 and is_plain(name) for name in spec.share):
@@ -236,6 +237,7 @@ def _indices_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _image_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses an invalid container image or entry point, or an image beside a project's own packages."""
     image = spec.image
     if spec.entrypoint and (image is None or spec.kind != "command"):
         return bad_field("entrypoint", spec.entrypoint, "an entry point only for a command that runs in an image")
@@ -304,6 +306,7 @@ def _work_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses names, paths, tags, arguments and environment variables of a spec that are malformed or too long."""
     for field in ("name", "user", "group", "on_host", "cwd", "function", "stdout", "stderr", "entrypoint"):
         if (text := getattr(spec, field)) and (wrong := text_problem(field, text)):
             return wrong
@@ -348,6 +351,7 @@ def _ranges_problem(spec: JobSpec | Alternative, fields: Iterable[str]) -> LogCo
 
 
 def _numbers_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses the first numeric option of a spec that is out of range."""
     if wrong := _cpus_problem(spec.cpus) or _ranges_problem(spec, _RELEASED_ORDER):
         return wrong
     if _ranges_problem(spec, ["survive_s"]):
@@ -361,6 +365,7 @@ def _numbers_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _files_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses output globs that are malformed or leave the scratch directory, and invalid input files or stdin."""
     if not spec.outputs and spec.inputs is None and spec.stdin is None:
         return None
     if len(spec.outputs) > MAX_GLOBS or any(not glob or len(glob) > 1000 for glob in spec.outputs):
@@ -406,6 +411,7 @@ def _data_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _hub_problem(data: DataVersion) -> LogCommandRejected | None:
+    """Refuses data from the Hugging Face Hub that has a bad address, or that the client has not fetched."""
     try:
         if data.hub is None:
             readings_of(data.name)
@@ -420,7 +426,7 @@ def _hub_problem(data: DataVersion) -> LogCommandRejected | None:
 
 
 def _parts_problem(spec: JobSpec) -> LogCommandRejected | None:
-    """Refuses a part of a branch beside another commit of that branch, since tasks would find only one of them."""
+    """Refuses some files of a Hub branch beside another commit of that branch, since tasks would find only one."""
     pinned = [(data, data.repository, data.hub.commit) for data in spec.data if data.hub]
     for part, repository, commit in pinned:
         for other, other_repository, other_commit in pinned if part.pattern else ():
@@ -435,6 +441,7 @@ def _is_subdirectory(path: str) -> bool:
 
 
 def _placement_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses invalid label rules, limits of tags, GPU options and counted resources of a spec."""
     for field, rules in (("labels", spec.labels), ("prefer", spec.prefer)):
         if len(rules) > MAX_RULES:
             return bad_field(field, f"{len(rules)} rules", f"at most {MAX_RULES}")
@@ -459,6 +466,7 @@ def _placement_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _gpus_problem(asked: JobSpec | Alternative) -> LogCommandRejected | None:
+    """Refuses an invalid number, model or memory size of the GPUs that a job or one of its alternatives asks for."""
     try:
         parts_of(asked.gpus)
     except ValueError as error:
@@ -472,6 +480,7 @@ def _gpus_problem(asked: JobSpec | Alternative) -> LogCommandRejected | None:
 
 
 def _hosts_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses a job over several hosts whose gang size, task count or named host does not fit that number of hosts."""
     if not 1 <= spec.hosts <= MAX_HOSTS:
         return bad_field("hosts", spec.hosts, f"1 to {MAX_HOSTS}")
     if spec.gang != spec.hosts:
@@ -523,6 +532,7 @@ def _inheritance_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _dependency_problem(one: Dependency) -> LogCommandRejected | None:
+    """Refuses a dependency whose job name is too long, or whose awaited task conflicts with its other fields."""
     if _too_long([one.job_name]):
         return bad_field("after.job_name", one.job_name, "the name of a job")
     if one.task is None:
@@ -554,6 +564,7 @@ def _after_problem(spec: JobSpec) -> LogCommandRejected | None:
 
 
 def _tasks_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses packed arguments unless there is exactly one item for each task of the spec."""
     if spec.arguments is None:
         return None
     if not spec.count:

@@ -41,7 +41,7 @@ _KIND = re.compile(r"\*|[a-z_]+\.(?:\*|[a-z_]+)")
 
 
 def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | LogCommandRejected:
-    """Makes a target; its ids begin at 1."""
+    """Adds a webhook with an empty outbox. It gets the events from now on, with ids that begin at 1."""
     if state.dedup.find("add_webhook", command.request):
         return Applied(None, state.version)
     name, webhooks = command.name, state.webhooks
@@ -223,6 +223,7 @@ def _jobs_problem(jobs: tuple[int, ...]) -> LogCommandRejected | None:
 def _list_problem(
     field: str, values: Iterable[str], pattern: re.Pattern[str], allowed: str
 ) -> LogCommandRejected | None:
+    """Refuses a webhook's filter list that is too long, or has an entry that does not match `pattern`."""
     values = list(values)
     if len(values) > MAX_FILTERS:
         return bad_field(field, f"{len(values)} entries", f"at most {MAX_FILTERS}")

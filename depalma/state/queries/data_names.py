@@ -22,7 +22,10 @@ class DataName(NamedTuple):
 
 
 def data_name(state: ClusterState, job: Job, index: int, digest: str) -> Steps[DataName | None]:
-    """Returns the name of a blob; None if the state has none for it, as for the attachments of a call."""
+    """Returns what a blob is to the task that needs it, in its user's words, and what to do if it is lost.
+
+    Returns None if the state has no name for the blob, as for the attachments of a call.
+    """
     spec = job.spec
     if job.resumption is not None and job.resumption.digest_for(checkpoint_owner(job, index)) == digest:
         return DataName("its checkpoint", f"start from the beginning with `depalmactl submit --like {job.id}`")
@@ -42,7 +45,7 @@ def data_name(state: ClusterState, job: Job, index: int, digest: str) -> Steps[D
 
 
 def _product_name(state: ClusterState, job: Job, index: int, digest: str) -> Steps[DataName | None]:
-    """Returns the name of a blob that another task has made."""
+    """Names a blob that is an output, a checkpoint or a result of a task that this one depends on; else None."""
     for dependency in job.spec.after:
         maker = state.jobs.get(dependency.job) if dependency.files else None
         if maker is not None and digest in maker.done.blobs():

@@ -58,10 +58,12 @@ def _blocked_by_each_other(state: ClusterState, tasks: list[WaitingTask]) -> lis
 
     @cache
     def lacks_room(request: ResourceRequest) -> bool:
+        """Returns whether hosts suit the request, but the waiting tasks alone leave room on none of them."""
         places = [(each, host) for each in request.variants for host in state.hosts.values() if _suits(each, host)]
         return bool(places) and not any(host.has_room(each, taken[host.name]) for each, host in places)
 
     def is_blocked(job: Job) -> bool:
+        """Returns whether all running tasks of a child job wait themselves, and its queued ones find no room."""
         running = ((job.id, index, attempt.number) for index, attempt in job.running.items())
         return refs.issuperset(running) and (not job.queued or lacks_room(job.request))
 
@@ -69,6 +71,7 @@ def _blocked_by_each_other(state: ClusterState, tasks: list[WaitingTask]) -> lis
 
 
 def _request(task: WaitingTask) -> ResourceRequest:
+    """Returns the slots and resources that a waiting parent task holds."""
     return task.job.request_of(task.job.running[task.ref[1]])
 
 

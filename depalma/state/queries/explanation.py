@@ -96,6 +96,7 @@ def _of_task(record: EventRecord, place: int) -> str:
 
 
 def _detail_text(name: str, value: object) -> str:
+    """Formats one detail of an event for `explain`, with times and sizes in readable form."""
     if name == "start_at" and isinstance(value, int | float):
         return f"start at {moment(value)}"
     if name.endswith("_bytes") and isinstance(value, int | float):

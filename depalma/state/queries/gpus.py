@@ -102,6 +102,7 @@ def _holders(state: ClusterState, host: Host, gpu: int) -> Iterator[GpuHolder]:
 
 
 def _with_use(state: ClusterState, holder: GpuHolder, ref: AttemptRef, place: int) -> GpuHolder:
+    """Returns the holder with the measured use of its GPU at `place`, if this attempt has been sampled."""
     sample = state.samples.get(ref[0], {}).get(ref[1])
     if sample is None or sample.attempt != ref[2] or place >= len(sample.cards):
         return holder

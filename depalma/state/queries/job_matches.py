@@ -48,7 +48,7 @@ class JobSearch(Struct, frozen=True, kw_only=True):
     commands_of: frozenset[str] | None = None  #: only the commands of these users may be searched; None = of all
 
     def has_words(self, job: int, name: str, user: str, tags: Collection[str], command: str) -> bool:
-        """Returns whether a job has all the words."""
+        """Returns whether each search word is in a job's id, name, user, tags, or command if that may be read."""
         readable = command[:_COMMAND_CHARACTERS] if self.commands_of is None or user in self.commands_of else ""
         text = f"{job} {name} {user} {' '.join(tags)} {readable}".lower()
         return all(word in text for word in self.words)

@@ -108,6 +108,7 @@ class _Figure:
         self._count, self._total, self._max, self._max_task = 0, 0.0, -1.0, 0
 
     def add(self, tasks: Sequence[int], values: Sequence[float]) -> None:
+        """Adds one value for each of `tasks`, skipping those not measured, and remembers the task with the maximum."""
         if isinstance(values, array) and values.tobytes() == _NOT_MEASURED * len(values):
             return  # as for short calls, which the largest jobs consist of
         known, total = values, sum(values)
@@ -120,6 +121,7 @@ class _Figure:
             self._max, self._max_task = most, tasks[values.index(most)]
 
     def view(self, job: int) -> Measured | None:
+        """Returns count, sum, mean and maximum, and which task has the maximum; None without any value."""
         if not self._count:
             return None
         total, mean, most = (round(value, 6) for value in (self._total, self._total / self._count, self._max))
@@ -213,7 +215,7 @@ class JobFigures:
         return JobUsage(*asked, run, cpu, memory, disk, spec.scratch_bytes, codes, *gpu)
 
     def slices_at(self, at: float) -> list[int]:
-        """Returns the first rows of the slices that may have a task that ran at a moment."""
+        """Returns the first row of each slice of `ROWS` finished tasks of which one may have run at time `at`."""
         return [first for first, (begin, end) in self._spans.items() if begin <= at < end]
 
     def timeline(self, since: float, until: float, bins: int, now: float) -> Generator[None, None, Timeline]:
@@ -270,11 +272,15 @@ def _edges(since: float, until: float, bins: int) -> tuple[float, list[float]]:
 
 
 def _mean(value: float) -> float:
+    """Rounds a mean number of tasks to two decimals, and raises a negative one to 0."""
     return int(value * 100 + 0.5) / 100 if value > 0 else 0
 
 
 def ran_at(job: Job, at: float, slices: Iterable[int]) -> Generator[None, None, list[PastTask]]:
-    """Returns the attempts of a job that ran at a moment; of final ones, those in these slices of ROWS rows."""
+    """Returns the attempts of a job that ran at the time `at`: live, final and earlier ones.
+
+    Final attempts are searched only in the slices of `ROWS` rows that begin at `slices` (see `JobFigures.slices_at`).
+    """
     found = {(each.id, each.attempt): each for each in _still_running(job, at)}
     for first in slices:
         for index, outcome, begin, end in job.done.attempts(first, first + ROWS):
@@ -292,6 +298,7 @@ def ran_at(job: Job, at: float, slices: Iterable[int]) -> Generator[None, None, 
 
 
 def _still_running(job: Job, at: float) -> Iterator[PastTask]:
+    """Yields the job's live attempts that had started by the time `at`."""
     for index, attempt in job.running.items():
         if attempt.started_at is not None and attempt.started_at <= at:
             yield PastTask(f"{job.id}.{index}", attempt.host, attempt.number, attempt.started_at, None, "running")

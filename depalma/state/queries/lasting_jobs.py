@@ -85,7 +85,7 @@ def with_sources(jobs: Iterable[Job]) -> Steps[set[int]]:
 
 
 def kept_with_sources(state: ClusterState) -> Steps[set[int]]:
-    """Returns the ids of all jobs that `--keep` protects."""
+    """Returns the ids of the jobs with `--keep`, and of the jobs whose files or results these have read."""
     kept = yield from kept_jobs(state)
     return (yield from with_sources(kept))
 

@@ -30,7 +30,10 @@ class _Shortfall(NamedTuple):
 
 
 def never_warnings(state: ClusterState, ids: Iterable[int]) -> Steps[list[str]]:
-    """Returns the first warnings about jobs that were just submitted, changed or retried."""
+    """Returns a few warnings about those of the jobs that can never start, or that were cancelled at once.
+
+    It is for jobs that were just submitted, changed or retried.
+    """
     warnings: list[str] = []
     for job in filter(None, map(state.jobs.get, ids)):
         warning = never_warning(state, job)

@@ -19,7 +19,7 @@ WholeVersion = tuple[CommitNote, ...]
 
 
 def note_of(job: Job, index: int, version: Version) -> CommitNote:
-    """Returns the note for a version of a task."""
+    """Returns the note by which a committed checkpoint of a task can be found again after the cluster is restored."""
     return CommitNote(
         job=job.id,
         task=index,
@@ -42,7 +42,7 @@ def _identity(job: Job, index: int) -> str:
 
 
 def job_of(state: ClusterState, note: CommitNote) -> Job | None:
-    """Returns the job of a note's task; None if the state does not have that task."""
+    """Returns the job that a note about a committed checkpoint belongs to; None if the state lacks that very task."""
     job = state.jobs.get(note.job)
     return job if job is not None and job.has(note.task) and _identity(job, note.task) == note.identity else None
 
@@ -64,7 +64,11 @@ def whole_versions(job: Job, index: int, notes: Iterable[CommitNote]) -> list[Wh
 
 
 def notes_of_archives(job: Job, digests: set[str]) -> Iterator[CommitNote]:
-    """Yields the notes of a job's own whole versions with one of these archives. The job may change meanwhile."""
+    """Yields the notes of the job's checkpoints whose archives are among `digests`.
+
+    Only versions count that all members of a gang have committed, and that were not inherited from another job. The job
+    may change between two notes.
+    """
     seen: set[int] = set()
     for index, kept in list(job.resumption.checkpoints.items()) if job.resumption else ():
         if index not in seen and any(version and version.digest in digests for version in (kept.current, kept.other)):

@@ -37,6 +37,7 @@ def explain(state: ClusterState, job: Job, index: int | None = None) -> list[str
 
 
 def _task_lines(state: ClusterState, job: Job, index: int) -> list[str]:
+    """Returns the lines of `explain` for a task: earlier attempts, then how it ended, waits or runs."""
     word = job.state_of(index)
     lines = _history_lines(job, index)
     if word in FINAL_STATES:
@@ -161,6 +162,7 @@ def _job_lines(state: ClusterState, job: Job) -> list[str]:
 
 
 def _waiting_lines(state: ClusterState, job: Job) -> list[str]:
+    """Returns the lines of `explain` on why tasks wait: the cause, the place in the queue, each host's fit."""
     reason = waiting_reason(state, job)
     lines = [reason] if reason else []
     if job.suspension is not None and job.held:
@@ -246,6 +248,7 @@ def _kept(host: Host, need: str) -> str:
 
 
 def _history_lines(job: Job, index: int) -> list[str]:
+    """Returns a line for each earlier attempt of a task, and one on the retries that it has used."""
     history = job.histories.get(index - job.first)
     if history is None:
         return []
@@ -262,6 +265,7 @@ def _history_lines(job: Job, index: int) -> list[str]:
 
 
 def _final_lines(job: Job, index: int) -> list[str]:
+    """Returns the lines of `explain` on how a finished task has ended, and why it was placed on its host."""
     record = job.outcome(index)
     if record is None:
         return []

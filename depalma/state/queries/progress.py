@@ -12,11 +12,12 @@ from depalma.state.steps import BATCH, Steps, batches
 
 
 def live_samples(state: ClusterState, job: Job) -> list[TaskSample]:
-    """Returns the samples of the attempts that still run."""
+    """Returns the latest measurements and progress that agents have reported of the job's running attempts."""
     return [sample for sample in state.samples.get(job.id, {}).values() if _is_live(job, sample)]
 
 
 def _is_live(job: Job, sample: TaskSample) -> bool:
+    """Returns whether a sample is of the task's running attempt, and not left over from an earlier one."""
     attempt = job.running.get(sample.task)
     return attempt is not None and attempt.number == sample.attempt
 
@@ -86,6 +87,7 @@ def task_gpu_use(state: ClusterState, job: Job, index: int) -> CurrentGpuUse | N
 
 
 def _gpu_use(samples: list[TaskSample]) -> CurrentGpuUse | None:
+    """Returns the samples' mean GPU load, total GPU memory and longest idle time; None if not measured."""
     uses = [use for sample in samples for use in sample.cards]
     busy = [use.busy_percent for use in uses if use.busy_percent is not None]
     memory = [use.memory_bytes for use in uses if use.memory_bytes is not None]
@@ -124,7 +126,7 @@ def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:
 
 
 def first_reporters(state: ClusterState, job: Job, most: int) -> Steps[list[int]]:
-    """Returns the lowest indices of tasks that have reported."""
+    """Returns the lowest `most` indices of tasks that have reported progress or other values."""
     first: list[int] = []
     for batch in batches(last_values(state, job)):
         first = sorted([*first, *(index for index, values in batch if values)])[:most]
@@ -133,7 +135,7 @@ def first_reporters(state: ClusterState, job: Job, most: int) -> Steps[list[int]
 
 
 def last_values(state: ClusterState, job: Job) -> Iterator[tuple[int, LastValues]]:
-    """Yields the index and the values of tasks that may have reported, in no order."""
+    """Yields the index and the last reported values, which may be empty, of running and finished tasks, in no order."""
     rows = job.done.rows if job.done.has_values else 0  # of this moment, so that no task is seen running and ended
     for sample in live_samples(state, job):
         yield sample.task, sample.values

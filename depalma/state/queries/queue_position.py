@@ -45,6 +45,7 @@ def _competition_of(state: ClusterState, job: Job) -> Callable[[JobClass], bool]
 
     @cache
     def competes(job_class: JobClass) -> bool:
+        """Returns whether a job class can start at all and shares a host with the job; if that fits no host, all do."""
         shares_hosts = not own_hosts or bool(own_hosts & index.of(job_class, state.hosts))
         return shares_hosts and not no_host_cause(state, job_class.request)
 

@@ -38,6 +38,7 @@ def task_results(job: Job, state: ClusterState | None = None, part: slice = _ALL
 
 
 def _task_result(state: ClusterState | None, job: Job, index: int) -> TaskResult:
+    """Returns one task's state and last reported values. Without `state` it is the shorter form for the archive."""
     result = TaskResult(job.state_of(index), None if job.chunks else "")
     result.array_index = job.array_index(index)
     if state is not None and (attempt := job.running.get(index)):

@@ -71,7 +71,7 @@ def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str], missi
 
 
 def repeated_returns(job: Job) -> str:
-    """Returns a sentence about a task that keeps coming back to the queue and has not started since; else nothing."""
+    """Returns a sentence about a task that keeps coming back to the queue and has not started since; else `""`."""
     on_hosts = islice(reversed(job.running.items()), _SEARCHED)
     unstarted = (index - job.first for index, attempt in on_hosts if attempt.started_at is None)
     for position in chain(islice(job.queued_positions(), _SEARCHED), unstarted):
@@ -94,6 +94,7 @@ def is_fetching_data(job: Job) -> bool:
 
 
 def _ending(job: Job) -> str:
+    """Returns a sentence on how a job has ended or why it was cancelled."""
     reason = job_reason(job)
     if job.cancelled:
         return f"Job {job.id} was {reason}."
@@ -160,6 +161,7 @@ def _by_hosts(state: ClusterState, job: Job, withheld: Mapping[str, str]) -> Ste
 
 
 def _why_unusable(request: ResourceRequest, host: Host) -> str:
+    """Returns a clause on why a host of the right kind cannot take the request now."""
     if host.takes_work:
         return f"{host.name}: {misfit(request, host, host.slots)}"
     text = f"{host.name} is {_HOST_STATES.get(host.shown_state, host.shown_state)}"
@@ -178,10 +180,12 @@ def _scarcest(request: ResourceRequest, host: Host, tasks: int) -> str:
 
 
 def _largest(tasks: Counter[int]) -> tuple[int, ...]:
+    """Returns the ids of the few jobs with the most tasks in the way, the largest first."""
     return tuple(job for job, _ in tasks.most_common(_MOST_IN_THE_WAY))
 
 
 def _jobs_text(state: ClusterState, asking: Job, ids: Sequence[int]) -> str:
+    """Names the first few jobs with their users, for a sentence about the job `asking`, which may be one of them."""
     names = []
     for job_id in ids[:_NAMED]:
         user = state.jobs[job_id].spec.user if job_id in state.jobs else ""

@@ -140,6 +140,7 @@ def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
 
 
 def _checkpoint_view(state: ClusterState, job: Job, index: int) -> CheckpointView | None:
+    """Returns what users see of a task's checkpoints; None if it has none."""
     kept = job.resumption.checkpoints.get(index) if job.resumption else None
     if kept is None:
         return None
@@ -150,6 +151,7 @@ def _checkpoint_view(state: ClusterState, job: Job, index: int) -> CheckpointVie
 
 
 def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:
+    """Returns the basic view of a finished, waiting or running task, to which `task_view` adds the optional parts."""
     word = job.state_of(index)
     record = job.outcome(index)
     history = job.histories.get(index - job.first) if job.histories else None
@@ -194,6 +196,7 @@ def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:
 def _view(
     job: Job, index: int, word: TaskState, attempt: int, *, reason: str, history: AttemptHistory | None
 ) -> TaskView:
+    """Returns the view of a task that waits and so has no host. `word` is its state, `attempt` its last attempt."""
     return TaskView(
         id=f"{job.id}.{index}",
         job=job.id,
@@ -215,6 +218,7 @@ def _view(
 def _final_view(
     state: ClusterState, job: Job, index: int, record: FinishedTask, history: AttemptHistory | None
 ) -> TaskView:
+    """Returns the view of a finished task, with its measured usage and all attempts on record."""
     last = None
     cpu_s, peak_memory_bytes = job.done.usage_of(index) or (None, None)
     disk_bytes = None if cpu_s is None else 0  # an attempt that was measured and wrote nothing reports no directory
@@ -261,6 +265,7 @@ def _final_view(
 
 
 def _live(attempt: Attempt, word: str) -> AttemptView:
+    """Returns the view of an attempt that is still on its host, in the state `word`."""
     return AttemptView(
         number=attempt.number,
         host=attempt.host,
@@ -272,6 +277,7 @@ def _live(attempt: Attempt, word: str) -> AttemptView:
 
 
 def _attempts(history: AttemptHistory | None, last: AttemptView | None) -> tuple[AttemptView, ...]:
+    """Returns the views of a task's earlier attempts, followed by `last`, the running or final one, if there is one."""
     past = (
         ()
         if history is None

@@ -57,7 +57,7 @@ class ConcurrencyLimits:
         return tuple(sorted(gates))
 
     def bound(self, gate: Gate) -> int:
-        """Returns how many tasks a gate lets be on hosts at once."""
+        """Returns how many tasks of a tag or group may run at once: the cluster's limit, or the job's if lower."""
         kind, name, own = gate
         standing = self._kinds[kind].get(name, MAX_TASKS)
         return min(own, standing) if own else standing
@@ -74,7 +74,7 @@ class ConcurrencyLimits:
         return usage.tasks if usage is not None else 0
 
     def room(self, gate: Gate) -> int:
-        """Returns how many more tasks a gate lets through now."""
+        """Returns how many more tasks the limit of a tag or group (a *gate*) allows on hosts now."""
         return self.bound(gate) - self.tasks.get(gate[:2], 0)
 
     def bound_of_user(self, name: str) -> int:
@@ -106,7 +106,7 @@ class ConcurrencyLimits:
 
 
 def counted(job: Job) -> list[tuple[str, str]]:
-    """Returns the tags and the group that its tasks are counted under, as (kind, name)."""
+    """Returns the tags and the group under whose limits a job's tasks are counted, each as (kind, name)."""
     spec = job.spec
     keys = [("tag", tag) for tag in tags_of(job)] if spec.tags or spec.limits else []
     if spec.group:

@@ -72,7 +72,7 @@ class Dependents:
                 self.seen[one.job] = seen[one.job]
 
     def between(self, source: Job, waiter: Job) -> list[Dependency]:
-        """Returns what a job still waits for of another one, apart from single tasks, in the order of its spec."""
+        """Returns the unmet dependencies of `waiter` on `source` in spec order, except those on single tasks."""
         found = [
             index[source.id][waiter.id] for index in (self.each, self.whole) if waiter.id in index.get(source.id, ())
         ]
@@ -130,6 +130,7 @@ def doomed(state: ClusterState, spec: JobSpec) -> str:
 
 
 def _end_as_verb(end: str) -> str:
+    """Returns the end of an awaited job or task as the predicate of a sentence, such as `timed out`."""
     return "does not exist" if end == ABSENT else as_verb(end)
 
 
@@ -195,7 +196,10 @@ def _follow_tasks(state: ClusterState, source: Job, at: float) -> Steps[dict[int
 
 
 def _follow_single(state: ClusterState, source: Job, tasks: list[int], at: float) -> Steps[dict[int, None]]:
-    """Updates the jobs that wait for one of these tasks, if it has ended; returns them."""
+    """Meets the dependency of, or cancels, each job that waits for one of these ended tasks.
+
+    Returns those jobs' ids.
+    """
     told: dict[int, None] = {}
     by_task = state.dependents.single.get(source.id, {})
     for task in tasks:
@@ -209,7 +213,10 @@ def _follow_single(state: ClusterState, source: Job, tasks: list[int], at: float
 
 
 def _follow_end(state: ClusterState, source: Job, at: float) -> Steps[dict[int, None]]:
-    """Updates all jobs that wait for the source if it has ended; returns them."""
+    """If `source` has ended, meets the dependency of, or cancels, each job that waits for it.
+
+    Returns those jobs' ids.
+    """
     if not source.is_final:
         return {}
     each, whole = state.dependents.each.get(source.id, ()), state.dependents.whole.get(source.id, ())

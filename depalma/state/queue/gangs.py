@@ -54,7 +54,10 @@ def checkpoint_owner(job: Job, index: int) -> int:
 
 
 def committing_members(job: Job, index: int) -> list[int]:
-    """Returns the indices of the task's gang that commit; a task that is in none is a gang of one."""
+    """Returns the tasks that must all commit before a checkpoint of this task counts.
+
+    These are the members of its gang, or only rank 0 in a job over several hosts, or the task alone.
+    """
     if not job.request.gang or job.spec.hosts:
         return [checkpoint_owner(job, index)]
     return [job.first + position for position in members(job, gang_of(job, index))]
@@ -125,5 +128,6 @@ def check_gangs(job: Job, must: Callable[[bool, str], None]) -> None:
 
 
 def _indices(job: Job, number: int) -> range:
+    """Returns the task indices of a gang's members, whereas `members` returns their positions."""
     span = members(job, number)
     return range(job.first + span.start, job.first + span.stop)

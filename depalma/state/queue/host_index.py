@@ -100,7 +100,7 @@ class HostIndex:
         return hosts[self._names[number]]
 
     def stamps(self, hosts: Mapping[str, Host]) -> list[object]:
-        """Returns `Host.stamp` by bit; None where no host has the bit."""
+        """Returns each host's change marker (`Host.stamp`) by bit number; None where no host has the bit."""
         return [hosts[name].stamp if name else None for name in self._names]
 
     def requirements(self, request: ResourceRequest) -> tuple[Requirement, ...]:

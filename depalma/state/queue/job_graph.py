@@ -24,6 +24,7 @@ def predecessors_of(specs: Sequence[JobSpec]) -> Predecessors:
 
 
 def _awaited(spec: JobSpec) -> list[int]:
+    """Returns the jobs that a spec waits for or takes results from. A negative number names a job of the same graph."""
     return [one.job for one in spec.after] + [source.job for group in spec.sources for source in group.sources]
 
 

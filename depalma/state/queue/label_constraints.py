@@ -78,6 +78,7 @@ def broken(rules: Iterable[str], labels: Mapping[str, str]) -> str:
 
 
 def _number(text: str) -> float | None:
+    """Parses a label's value as a finite number in ASCII digits; None if it is not one."""
     try:
         # Which other digits there are depends on the Python, and replicas must agree.
         number = float(text) if text.isascii() else None

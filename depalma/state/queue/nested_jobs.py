@@ -63,8 +63,7 @@ class NestedJobs:
                 del self._by_parent[ref]
 
     def waiting(self, jobs: Mapping[int, Job], hosts: Mapping[str, Host]) -> list[WaitingTask]:
-        """Returns the live attempts that have unfinished child jobs, oldest job first. Without nested jobs
-        it is free."""
+        """Returns the live attempts that have unfinished child jobs, oldest job first."""
         found = []
         for host in hosts.values() if self._by_parent else ():
             for ref in host.attempts.keys() & self._by_parent.keys():

@@ -34,7 +34,7 @@ class Quotas:
     def __init__(self, hosts: Mapping[str, Host]) -> None:
         self._hosts = hosts
         self._largest_parts: dict[CardFilter, int] = {}
-        self.most: dict[Holder, Amounts] = {}
+        self.most: dict[Holder, Amounts] = {}  #: the quotas that are set
         self.used: dict[Holder, Amounts] = {}
 
     def __bool__(self) -> bool:

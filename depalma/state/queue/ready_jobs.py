@@ -102,7 +102,7 @@ class PriorityLevel:
         self.order: list[tuple[float, int]] = []  #: keys and numbers of the users, smallest first
 
     def user_queues(self, usage: UserUsage) -> UserQueues:
-        """Returns the queues of a user; new ones if there are none yet."""
+        """Returns a user's queues at this priority. A new user is first added to the fair-share order."""
         user_queues = self.queues_by_user.get(usage.number)
         if user_queues is None:
             user_queues = self.queues_by_user[usage.number] = UserQueues(self, usage)
@@ -241,12 +241,12 @@ class ReadyJobs:
         self._moved.clear()
 
     def priorities(self) -> list[int]:
-        """Returns the priorities of which jobs are ready, highest first."""
+        """Returns each priority that has at least one ready job, highest first."""
         return [-negated for negated in self._priorities]
 
     @property
     def highest(self) -> int:
-        """Returns the highest priority of which jobs are ready. Errors: IndexError when there is none."""
+        """Returns the highest priority that has a ready job. Errors: IndexError when no job is ready."""
         return -self._priorities[0]
 
     def starved(self, now: float, age_s: float) -> list[int]:

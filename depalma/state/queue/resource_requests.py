@@ -89,6 +89,7 @@ def request_of(spec: JobSpec, code_index: int, environment: str = "") -> Resourc
 
 
 def _card_filter(spec: JobSpec) -> CardFilter:
+    """Returns which GPUs a job accepts: by model, by memory, and by the driver that its container image needs."""
     drivers = driver_requirements(spec.image, spec.env) if spec.image is not None and wants_gpus(spec) else ()
     if not (spec.gpu_model or spec.gpu_memory_bytes or drivers):
         return ANY_CARD

@@ -74,6 +74,7 @@ class SortedKeys:
         return smaller + (bisect_left(self._chunks[at], key) if at < len(self._chunks) else 0)
 
     def _split(self, at: int) -> None:
+        """Splits a chunk that has grown too long in two, so that an insertion never moves many keys."""
         chunk = self._chunks[at]
         self._chunks[at : at + 1] = [chunk[:_CHUNK], chunk[_CHUNK:]]
         self._lasts[at : at + 1] = [chunk[_CHUNK - 1], chunk[-1]]

@@ -79,7 +79,7 @@ class ResultWaiters:
         self.seen: dict[int, int] = {}  #: for each of these jobs, how much of its order of completion was looked at
 
     def add(self, source: Job, task: int, waiter: Waiter) -> None:
-        """Notes a waiter for a task that has not ended."""
+        """Indexes a waiter under the unfinished task of `source` whose result it takes as an argument."""
         self.by_job.setdefault(source.id, {}).setdefault(task, set()).add(waiter)
         self.seen.setdefault(source.id, len(source.finished_order))
 
@@ -153,9 +153,10 @@ def _is_earlier_call(state: ClusterState, source: Source, group: SourceGroup, ea
 
 
 def in_graph(groups: Sequence[SourceGroup], first_job: int) -> tuple[SourceGroup, ...]:
-    """Returns the groups with the ids that the jobs of their graph have got."""
+    """Returns the groups with each reference to a job of the same graph (-1 is `first_job`) replaced by its id."""
 
     def resolved(source: Source) -> Source:
+        """Replaces a negative job number, which counts within the graph, by that job's id."""
         return replace(source, job=first_job - 1 - source.job) if source.job < 0 else source
 
     return tuple(replace(group, sources=tuple(map(resolved, group.sources))) for group in groups)
@@ -167,6 +168,7 @@ def add_sources(state: ClusterState, job: Job, groups: Sequence[SourceGroup], po
     """
 
     def resolved(source: Source) -> Source:
+        """Replaces a reference to a task of the same submission by its job id and task index."""
         if source.job != SAME_SUBMISSION:
             return source
         return Source(source.key, job.id, job.first + position + source.task)
@@ -278,6 +280,7 @@ def cancel_group(state: ClusterState, job: Job, number: int, cancellation: Cance
 
 
 def _stop_waiting(state: ClusterState, job: int, sources: JobSources, number: int) -> Steps[None]:
+    """Removes all results that the group `number` still waits for, from its job and from the index of waiters."""
     for place in sources.missing.pop(number, ()):
         state.dependents.results.remove(sources.groups[number].sources[place], Waiter(job, number, place))
         yield
@@ -312,7 +315,7 @@ def _first_cause(source: Source, outcome: FinishedTask) -> Cancellation:
 
 
 def cause_of(outcome: FinishedTask) -> TaskId | None:
-    """Returns the first cause of a task that was cancelled because of its sources; None for any other task."""
+    """Returns the task whose missing result first caused this task's cancellation; None for any other outcome."""
     need = outcome.unmet_need
     return TaskId(need.job, need.task) if need is not None and need.kind == "result" else None
 

@@ -13,13 +13,20 @@ from depalma.state.task_states import QUEUED
 
 
 def follow_holds(job: Job, holds: frozenset[StorageHold]) -> None:
-    """Derives a job's storage hold, and whether tasks that ran before may go on. Refresh the ready index afterwards."""
+    """Records on a job which hold for lack of storage keeps its tasks queued, if any.
+
+    Under a hold for an exceeded quota, tasks that have run before may still go on. Refresh the index of ready jobs
+    afterwards.
+    """
     job.storage_hold = hold = hold_of(job, holds)
     job.resumes_despite_hold = hold is not None and hold.cause == OVER_QUOTA and any(_begun_gangs(job))
 
 
 def hold_of(job: Job, holds: frozenset[StorageHold]) -> StorageHold | None:
-    """Returns the strictest hold that applies to the queued tasks of a job."""
+    """Returns the strictest of the holds for lack of storage that keeps the job's tasks queued; None if none does.
+
+    Each hold names a cause, and a user, tag or group.
+    """
     if not (holds and job.queued):
         return None
     spec = job.spec

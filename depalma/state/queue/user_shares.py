@@ -62,7 +62,7 @@ class FairShares:
         self.rebased = False  #: all keys have changed, so `ReadyJobs` must sort its users anew
 
     def usage(self, name: str) -> UserUsage:
-        """Returns the record of a user; a new one if there is none yet."""
+        """Returns the usage record of a user, adding an empty one if there is none yet."""
         usage = self.by_user.get(name)
         if usage is None:
             usage = self.by_user[name] = UserUsage(name, self.next_number)

@@ -257,6 +257,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
 
 
 def _audit(entries: list[AuditEntry]) -> Iterator[bytes]:
+    """Yields the audit log in pieces of events, where older releases skip it. A new kind of piece would stop them."""
     for start in range(0, len(entries), ROWS):
         yield _encode(EventsPiece([], entries[start : start + ROWS]))
 
@@ -355,6 +356,10 @@ class _Reader:
         self._seen: dict[Payload, Payload] = {}
 
     def read(self, pieces: Iterable[bytes]) -> tuple[ClusterState, str]:
+        """Loads all pieces after the first, and returns the state and its hash.
+
+        Errors: ValueError if any are missing.
+        """
         ended = False
         for data in pieces:
             piece = _piece.decode(data)
@@ -368,6 +373,7 @@ class _Reader:
         return self._state, self._state_hash
 
     def _take(self, piece: AnyPiece) -> None:
+        """Adds the contents of one decoded piece to the state that is being built."""
         state = self._state
         match piece:
             case FeatureLevelPiece():

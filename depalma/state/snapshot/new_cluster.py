@@ -94,12 +94,13 @@ def blobs_of_job(job: Job) -> Iterator[str]:
 
 
 def printed_blobs_of_job(job: Job) -> Iterator[str]:
-    """Yields the part of `blobs_of_job` that holds the ends of what its tasks have printed."""
+    """Yields the digests of the blobs with the output tails of a job's attempts. Some are empty strings."""
     yield from job.done.printed_blobs()
     yield from _printed_by_past_attempts(job)
 
 
 def _printed_by_past_attempts(job: Job) -> Iterator[str]:
+    """Yields the blob digest of the output tail of each attempt that was followed by another; empty if it has none."""
     for history in list(job.histories.values()):  # a copy: the caller may let others run meanwhile
         yield from (past.tail.digest if past.tail is not None else "" for past in history.attempts)
 

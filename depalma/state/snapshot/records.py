@@ -308,4 +308,5 @@ def recount(state: ClusterState, job: Job) -> None:
 
 
 def _sorted(limits: dict[str, int]) -> dict[str, int]:
+    """Returns limits in the order of their names, so that equal states give equal snapshot bytes."""
     return dict(sorted(limits.items()))
