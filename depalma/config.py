@@ -131,11 +131,14 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
     @property
     def results_last(self) -> bool:
-        """Returns whether jobs with results stay beyond `history_days`, as they do unless the file states it."""
+        """Whether jobs with results stay beyond `history_days`, as they do unless the cluster file states that.
+
+        The default of `history_days` is a value that no file states, so comparing with it tells the two cases apart.
+        """
         return self.history_days == _UNSTATED_HISTORY_DAYS
 
     def stated(self) -> dict[str, Any]:
-        """Returns what a cluster file must say to give these settings."""
+        """Returns the settings that differ from their defaults, which is all that a cluster file has to state."""
         defaults = msgspec.to_builtins(Settings())
         return {name: value for name, value in msgspec.to_builtins(self).items() if value != defaults[name]}
 
@@ -146,7 +149,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
     @property
     def survival(self) -> SurvivalRule:
-        """Returns the rule for the leases of single attempts."""
+        """The rule for how long a running attempt may go on while its host reaches no leader."""
         return SurvivalRule(self.survive_share, self.survive_max_s)
 
 

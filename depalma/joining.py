@@ -173,7 +173,10 @@ def common_tokens(raft_secret: bytes, first: str, revoked: Container[str]) -> li
 
 
 def is_signed(secrets: Secrets, revoked: Revocations, host: str, index: int, digest: str, signature: str) -> bool:
-    """Returns whether a host signed for a code tree, with its own token or with one that all agents shared."""
+    """Returns whether `signature` is the host's HMAC for having installed the code tree `digest` at `index`.
+
+    The key may be the host's own token, or any of the tokens that all agents share or have shared.
+    """
     keys = common_tokens(secrets.raft_secret, secrets.agent_token, revoked.tokens)
     keys.append(host_token(secrets.raft_secret, host, revoked.generation(host)))
     return any(hmac.compare_digest(sign(key, host, index, digest), signature) for key in keys)

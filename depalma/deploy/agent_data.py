@@ -63,6 +63,7 @@ def _move_blobs(source: Path, target: Path) -> None:
     folders = [one for one in _FOLDERS if (source / one).is_dir() and not (source / one).samefile(target / one)]
 
     def present(names: Iterable[str]) -> list[str]:
+        """Returns those of the files that exist in `source`, in a folder that `target` does not share."""
         return [name for name in names if os.path.dirname(name) in folders and (source / name).exists()]
 
     # A blob with neither a manifest nor a commit note is small and only cached, so it is not moved.
@@ -89,6 +90,7 @@ def _is_needed(digest: str, source: Path, target: Path) -> bool:
     """
 
     def gains(names: Iterable[str]) -> list[int]:
+        """Returns by how many bytes each of these files of the blob is larger in `source` than in `target`."""
         return [_size(source / name.format(digest)) - _size(target / name.format(digest)) for name in names]
 
     is_there = (source / "cache" / digest).exists()

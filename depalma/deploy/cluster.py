@@ -238,9 +238,9 @@ class Deployment:
                 upgrade.masters(self._in_upgrade_order(outdated))
 
     def _may_restart(self, masters: Sequence[Placed]) -> bool:
-        """Returns whether masters may be restarted, which could cost the majority while any master has a problem.
+        """Returns whether these masters may be restarted, which could cost the majority while any master has a problem.
 
-        If not, the reports of these masters say why.
+        If they may not, it writes the reason into the report on each of them.
         """
         unwell = [name for name, master in self._masters.items() if self.fleet.problem(*master)]
         for master in masters if unwell else ():
@@ -295,7 +295,7 @@ class Deployment:
     def _waits(self, agent: Placed) -> bool:
         """Returns whether an agent must not start yet, because the agent that it replaces still runs.
 
-        If so, the agent's report says that.
+        If so, it also writes that as a problem into the agent's report.
         """
         for machine, daemon in self._unlisted.replaced() if self._due(agent) == "start" else ():
             if machine is agent.machine or daemon.id == agent.daemon.id:
@@ -304,6 +304,7 @@ class Deployment:
         return False
 
     def _start(self, daemons: Sequence[Placed]) -> None:
+        """Has the machines start, restart or update these daemons, and tells the user of those that get started."""
         if names := [placed.daemon.id for placed in daemons if self._due(placed) != "update"]:
             self._tell(f"starting {', '.join(names)}")
         self.fleet.send("start", daemons)
@@ -313,7 +314,10 @@ class Deployment:
         return [placed for placed in daemons if self._due(placed) in due]
 
     def _due(self, placed: Placed) -> str:
-        """Returns what a daemon needs: start, upgrade, restart, update (of files, without a restart), or nothing."""
+        """Returns what a daemon needs according to its last report: `start`, `upgrade`, `restart` or `update`.
+
+        `update` replaces files without a restart. The result is empty if the daemon is up to date.
+        """
         report = self.fleet.report(*placed)
         if not report.running:
             return "start"

@@ -95,6 +95,7 @@ def gather(remote: RemotePython, directory: Path, wheelhouse: Path | None) -> li
     options += ["--no-index", "--find-links", str(wheelhouse)] if wheelhouse else []
 
     def download(pip: Path, requirements: Iterable[str]) -> list[Path]:
+        """Has `pip download` select the wheels for the remote Python, and returns all wheels chosen so far."""
         argv = [sys.executable, str(pip / "pip"), "download", *options, *sorted(requirements)]
         done = subprocess.run(argv, capture_output=True, text=True, check=False)
         if done.returncode:

@@ -77,6 +77,7 @@ def count(tasks: int) -> str:
 
 
 def _is_drained(host: HostView) -> bool:
+    """Returns whether somebody has drained the host already, even if its tasks have not ended yet."""
     if host.state in ("down", "lost", "suspect"):  # These states hide a drain, which only the reason then shows.
         return "(by " in host.reason or host.reason.endswith("drained")
     return host.state in ("draining", "drained")

@@ -114,6 +114,7 @@ class Fleet:
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Closes the shared ssh connections in parallel, and then removes the directory of their sockets."""
         list(self._pool.map(Ssh.close, list(self._connections.values())))
         self._pool.shutdown(cancel_futures=True)
         self._stack.close()
@@ -257,6 +258,7 @@ class Fleet:
         found: dict[str, Findings] = {}
 
         def check(machine: Machine) -> None:
+            """Runs preflight.py on one machine, and notes in `found` what it lacks, including wheels for its Python."""
             outcome = self.outcomes[machine.target]
             bare = outcome.bare_python
             python = bare.python if bare else outcome.executable

@@ -141,7 +141,11 @@ class RecordedDaemon:
         return self.report(differs=self._differs(spec), note=note)
 
     def _differs(self, spec: DaemonSpec) -> str:
-        """Returns what the daemon needs to match `spec`: "restart", "files" (its files or its service), or ""."""
+        """Returns what the daemon needs to match `spec`: "restart", "files", or "" if it is up to date.
+
+        It needs a restart if it runs with another fingerprint, which is the hash of all that it reads only at its
+        start. "files" means that its files, its supervisor or its start at boot have to be set up again.
+        """
         if self.identity and self.record and self.record.fingerprint != spec.fingerprint:
             return "restart"
         definition = self._service.definition()
@@ -211,6 +215,7 @@ class RecordedDaemon:
         """
 
         def has_started() -> bool:
+            """Returns whether the recorded process is the new agent, as its fingerprint shows."""
             record = self._read()
             return record is not None and record.fingerprint == spec.fingerprint
 
@@ -224,6 +229,7 @@ class RecordedDaemon:
         return self._await_start(spec, "")
 
     def _config(self, spec: DaemonSpec) -> Path:
+        """Returns the daemon's cluster file: the one that a joined agent has of its own, or that in its directory."""
         return Path(spec.config) if spec.config else self.directory / "cluster.yaml"
 
     def _definition(self, spec: DaemonSpec) -> Definition:

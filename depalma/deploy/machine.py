@@ -55,9 +55,10 @@ def handle(request: HelperRequest) -> HelperReply:
 
 
 def _keep(request: HelperRequest) -> list[DaemonReport]:
-    """Passes a request on to keeper.py, and also applies it to joined agents that keeper.py has no record of.
+    """Passes a request on to keeper.py, and also applies it to agents that keeper.py has no record of.
 
-    Returns the reports on both, with the release of each daemon.
+    These joined with an invitation and were started by hand. Returns the reports on all daemons, with the release of
+    each.
     """
     named = {daemon.name for daemon in request.daemons}
     stops = request.action in ("stop", "kill")

@@ -137,6 +137,7 @@ def _config_file(config: ClusterConfig) -> bytes:
 
 
 def _fingerprint(*parts: object) -> str:
+    """Returns a hash of all that a daemon reads only at its start. If it changes, the daemon is restarted."""
     return hashlib.sha256(msgspec.json.encode(parts)).hexdigest()
 
 

@@ -61,6 +61,7 @@ def _modules() -> Iterator[str]:
 
 
 def _kernel() -> Iterator[str]:
+    """Yields a problem if this machine's Linux is older than 5.3."""
     system = os.uname()
     version = tuple(int(part) for part in system.release.replace("-", ".").split(".")[:2] if part.isdigit())
     if version < (5, 3):

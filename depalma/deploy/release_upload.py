@@ -53,7 +53,10 @@ _INSTALL = (
 
 
 def bare_python(done: SshResult) -> RemotePython | None:
-    """Returns the machine's Python if KEEPER found no release. Errors: HostFailed if it can do nothing there."""
+    """Returns the machine's Python if the shell script KEEPER has found no release installed there; otherwise None.
+
+    Errors: HostFailed if the machine has no suitable Python, or has daemons whose release is gone.
+    """
     if done.code == NO_PYTHON:
         found = done.output.decode("utf-8", "replace").strip()
         raise HostFailed(
@@ -100,7 +103,8 @@ class Uploads:
     def lacking(self, remote: RemotePython) -> list[str]:
         """Gathers the wheels of the dependencies for a machine's Python, once for each kind of Python.
 
-        Returns why that failed, but only if the machine may not fall back on its own package index.
+        Returns a list with the reason if that has failed and the machine may not fall back on its own package index;
+        otherwise an empty list.
         """
         with self._lock:
             if remote.kind not in self._gathered:
@@ -167,6 +171,7 @@ def install(ssh: Ssh, remote: RemotePython, name: str, uploads: Uploads) -> None
     """
 
     def send(file: Path, origin: str) -> None:
+        """Runs install.py on the machine with a bundle. `origin` says where dependencies come from."""
         with file.open("rb") as bundle:
             done = ssh.run(_INSTALL, remote.python, name, origin, stdin=bundle, timeout_s=INSTALL_S)
         if done.code:

@@ -98,9 +98,9 @@ def plan(config: ClusterConfig, directory: Path, urls: Mapping[str, str], *, all
 
 
 def interrupted(directory: Path, without: str = "") -> Rotation | None:
-    """Returns the saved plan of an unfinished rotation, if there is one, leaving out the master `without`.
+    """Returns the saved plan of an unfinished replacement of secrets; None if there is none.
 
-    Errors: ConfigError.
+    The master `without` is taken off the list of those that get the new secrets. Errors: ConfigError.
     """
     try:
         found = msgspec.msgpack.decode((directory / ROTATION_FILE).read_bytes(), type=Rotation)

@@ -41,9 +41,9 @@ def read_secret(file: Path) -> str:
 
 
 def refresh(config: ClusterConfig, directory: Path) -> None:
-    """Renews the masters' certificates.
+    """Renews the masters' certificates in the administrator's directory of secrets, where that is due.
 
-    If a leader answers, it also updates the agents' token and the revocations. Errors: ConfigError.
+    If a leader answers, it also updates the agents' token and the list of revoked hosts there. Errors: ConfigError.
     """
     if (directory / ROTATION_FILE).exists():
         raise ConfigError(

@@ -45,6 +45,7 @@ class ControlSockets:
     """A temporary directory for control sockets, whose paths must be short. Use it as a context."""
 
     def __enter__(self) -> Path:
+        """Creates the directory for ssh's control sockets; in /tmp if the usual place would make paths too long."""
         usual = tempfile.gettempdir()
         place = usual if len(usual) <= _LONGEST_DIRECTORY else "/tmp"
         self._directory = tempfile.TemporaryDirectory(prefix="dpc-", dir=place)
@@ -58,6 +59,7 @@ class Ssh:
     """Runs programs on one machine."""
 
     def __init__(self, target: str, sockets: Path, options: Sequence[str] = ()) -> None:
+        """Prepares the `ssh` command line: no prompts, no forwarding, and a shared connection below `sockets`."""
         self.target = target
         settings = {
             "BatchMode": "yes",  # nobody could answer a prompt

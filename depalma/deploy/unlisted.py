@@ -181,7 +181,11 @@ class Unlisted:
         return self.hosts is None or any(host.name == name for host in self.hosts)
 
     def _placed(self, machine: Machine, host: str, config: str = "", python: str = "") -> Placed:
-        """Returns the spec of an unlisted agent. It has no files, so those on its machine stay as they are."""
+        """Returns an agent that the cluster file does not list, with its machine and a spec to start or stop it.
+
+        The spec has no files, so those on the machine stay as they are. `config` is the cluster file of a joined agent,
+        and `python` its interpreter if that is not of a release that `cluster up` has installed.
+        """
         fingerprint = python or self._fleet.release
         daemon = DaemonSpec(role="agent", id=host, fingerprint=fingerprint, config=config, python=python)
         return Placed(machine, replace(daemon, autostart=self._autostart))

@@ -40,8 +40,8 @@ class Upgrade:
         self._fleet = fleet
         self._before = {placed.daemon.name: fleet.report(*placed) for placed in fleet.placed("master")}
         self._masters: list[Placed] = []  #: those that were changed, in that order
-        self._failures: dict[str, str] = {}
-        self._proven = False
+        self._failures: dict[str, str] = {}  #: by the name of a daemon, why the new release has failed there
+        self._proven = False  #: some agent works with the new release, so the others may be upgraded in batches
 
     def masters(self, outdated: Sequence[Placed]) -> None:
         """Restarts these masters with the new release, each when the previous one serves. Errors: ReleaseFailed."""
@@ -139,7 +139,10 @@ class Upgrade:
         return former
 
     def _unsteady(self, masters: Sequence[Placed]) -> dict[str, str]:
-        """Returns the masters that have crashed or do not serve steadily, each with the reason."""
+        """Waits until each of these masters has served for a while without a break, and returns those that have not.
+
+        The result has the reason by the daemon's name. A crash also counts, and is written into the master's report.
+        """
         fleet = self._fleet
         pids = {master.daemon.name: fleet.report(*master).pid for master in masters}
         fleet.send("verify", [master for master in masters if pids[master.daemon.name]])
@@ -147,6 +150,7 @@ class Upgrade:
         return {master.daemon.name: why for master in masters if (why := fleet.problem(*master))}
 
     def _failure(self) -> ReleaseFailed:
+        """Returns the error that names each daemon on which the new release has failed, and why."""
         return ReleaseFailed("; ".join(f"{name.replace('-', ' ', 1)}: {why}" for name, why in self._failures.items()))
 
 
@@ -170,7 +174,10 @@ def handing_over(agents: Sequence[Placed], hosts: Iterable[HostView]) -> list[Pl
 
 
 def may_stop(fleet: Fleet, agent: Placed, tasks: int) -> bool:
-    """Returns whether an agent that still runs this many tasks may be stopped. If not, its report says why."""
+    """Returns whether an agent that still runs this many tasks may be stopped, which needs `--move-tasks`.
+
+    If it may not, this writes the reason into the agent's report.
+    """
     if tasks and not fleet.options.move_tasks:
         advice = "run `cluster up` again later, with a longer --drain, or with --move-tasks"
         fleet.amend(*agent, problem=f"left as it is, as it still runs {draining.count(tasks)}: {advice}")

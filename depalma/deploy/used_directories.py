@@ -43,6 +43,7 @@ def of_this_machine(cluster_directory: Path) -> list[Path]:
     own = machine_marks.own()
 
     def is_own(use: _Use | None) -> bool:
+        """Returns whether a record says that this cluster has used a directory on this machine."""
         return (
             use is not None and use.cluster == cluster_directory.name and machine_marks.same_machine(use.machine, own)
         )

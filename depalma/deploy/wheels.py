@@ -99,6 +99,7 @@ def pack_pip(directory: Path) -> Path:
 
 
 def _distribution(name: str) -> Distribution:
+    """Returns the metadata of an installed distribution. Errors: CannotPack if it has none here."""
     try:
         return importlib.metadata.distribution(name)
     except PackageNotFoundError as error:

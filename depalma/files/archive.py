@@ -350,6 +350,7 @@ def _modified_ns(member: tarfile.TarInfo) -> int | None:
 
 
 def _extents_of(member: tarfile.TarInfo) -> sparse.Extents:
+    """Returns where a member's data belongs in its file: the map of a sparse member, or else the whole file."""
     if member.sparse is None:
         return sparse.whole(member.size)
     return tuple(cast("list[tuple[int, int]]", member.sparse))
@@ -429,10 +430,11 @@ class _Inflater:
         self._inflate = zlib.decompressobj(wbits=31)
         self._buffer = b""
         self._position = 0  # of the next byte to be read
-        self._in = 0
-        self._out = 0
+        self._in = 0  #: compressed bytes that were read
+        self._out = 0  #: bytes that came of them; the ratio shows a decompression bomb
 
     def tell(self) -> int:
+        """Returns the position in the decompressed bytes. `tarfile` calls this."""
         return self._position
 
     def seek(self, position: int, whence: int = 0) -> int:

@@ -239,9 +239,11 @@ class _PieceReader(io.RawIOBase):
         self._piece = io.BytesIO()
 
     def readable(self) -> bool:
+        """Tells `io.BufferedReader`, which refuses other streams, that this one can be read."""
         return True
 
     def readinto(self, buffer: Any) -> int:
+        """Fills `buffer` from the current piece, or from the next if that is used up; returns 0 after the last."""
         if count := self._piece.readinto(buffer):
             return count
         self._piece = io.BytesIO(next(self._pieces, b""))
@@ -249,6 +251,7 @@ class _PieceReader(io.RawIOBase):
 
 
 def _piece_sizes(size_bytes: int) -> Iterator[int]:
+    """Divides a number of bytes into the sizes of pieces of at most `_PIECE_BYTES`, to bound the memory in use."""
     return (min(_PIECE_BYTES, size_bytes - done) for done in range(0, size_bytes, _PIECE_BYTES))
 
 

@@ -44,6 +44,7 @@ class GzipBlocks:
         offset, size_bytes, checksum = self._target.tell(), self._size_bytes, self._checksum
 
         def take_back() -> None:
+            """Drops all that was written since `mark` was called, both from the target and from the buffer."""
             if self._size_bytes != size_bytes:
                 self._target.seek(offset)
                 self._target.truncate(offset)

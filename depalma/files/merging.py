@@ -52,7 +52,11 @@ def merge(source: Path, target: Path, *, replaces_equal: bool = False) -> None:
 
 
 def add_newer(source: Path, target: Path) -> None:
-    """Moves a part of a task's files (model/task_parts.py) over its older parts. Errors: OSError."""
+    """Merges the directory `source`, with newer files of a task, into `target`, which has its older ones.
+
+    The newer file wins even if the contents are equal, so that its mode and time count. model/task_parts.py says which
+    files are newer. Errors: OSError.
+    """
     merge(source, target, replaces_equal=True)
 
 

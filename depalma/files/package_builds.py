@@ -46,7 +46,10 @@ def build_wheel(
 
 
 def locked_requirements(settings: BuildSettings, installed: Sequence[Path]) -> list[Path]:
-    """Returns those of an environment's wheels that a package is built against."""
+    """Returns those of an environment's `installed` wheels that a package is built against.
+
+    These are all of them for a build without isolation, and otherwise those that `requires_locked` names.
+    """
     names = {canonicalize_name(Requirement(one).name) for one in settings.requires_locked}
     return sorted(wheel for wheel in installed if not settings.isolated or parse_wheel_filename(wheel.name)[0] in names)
 

@@ -25,6 +25,7 @@ PARALLEL_DOWNLOADS = 8
 
 
 def _no_logins(url: str) -> Mapping[str, str]:
+    """The default for `logins`: it gives no headers, whatever the URL."""
     return {}
 
 
@@ -83,9 +84,11 @@ def _save(file: PackageFile, logins: Logins, stream: BinaryIO) -> None:
         return logins(first_urls.setdefault(origin_of(location), location))
 
     def request(headers: Headers) -> Response:
+        """Requests the file with the given headers, and with the login for each server along the redirects."""
         return session.request("GET", url, lambda location: {**headers, **login_at(location)})
 
     def restart() -> None:
+        """Empties the file, because the download begins again from its first byte."""
         stream.seek(0)
         stream.truncate()
 

@@ -122,6 +122,7 @@ def is_needed(marker: str, python: str) -> bool:
 
 @cache
 def _all_targets(python: str) -> list[Target]:
+    """Returns this version of Python on each kind of processor that a host may have."""
     return [Target(python, Platform(machine, "musl")) for machine in _MACHINES]  # No marker asks for the libc.
 
 
@@ -173,6 +174,7 @@ def _file_of(package: dict[str, Any], target: Target) -> PackageFile:
     name, version = package["name"], package.get("version", "")
 
     def file_for(entry: dict[str, Any]) -> PackageFile:
+        """Converts the lock's entry for a wheel, an archive or an sdist of this package."""
         file_name = entry.get("name") or os.path.basename(entry.get("path", ""))
         sha256 = entry.get("hashes", {}).get("sha256", "")
         return package_file(entry.get("url", ""), sha256, name=file_name, package=name, version=version)

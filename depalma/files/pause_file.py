@@ -22,7 +22,7 @@ _MAX_BYTES = 10_000
 
 
 def begin(directory: Path, pause: HostPause) -> None:
-    """Writes the pause file, in one step. Errors: OSError."""
+    """Pauses the host of the agent that has this directory, by writing the pause file atomically. Errors: OSError."""
     replace_file(directory / FILE, msgspec.json.encode(pause))
 
 
@@ -44,7 +44,7 @@ class LocalAgent(NamedTuple):
 
 
 def name_directory(directory: Path, host: str) -> None:
-    """Writes the name of the host into its agent's directory. Errors: OSError."""
+    """Writes the host's name into its agent's directory, where `local_agents` finds it. Errors: OSError."""
     (directory / _NAME_FILE).write_text(host)
 
 
@@ -92,7 +92,7 @@ class PauseFile:
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE
-        self._known: tuple[int, int, int] | None = None
+        self._known: tuple[int, int, int] | None = None  #: inode, time and size of the file when it was parsed
         self._pause: HostPause | None = None
 
     def read(self) -> HostPause | None:

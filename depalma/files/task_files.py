@@ -103,6 +103,7 @@ class _Packer:
         take_back = self._packed.mark()
 
         def read(status: os.stat_result, data: FileData) -> os.stat_result:
+            """Writes the file to the archive. `read_file` calls this again if the file has changed meanwhile."""
             take_back()  # what an earlier try has written
             self._add_file(name, status, dict(headers), data)
             return status

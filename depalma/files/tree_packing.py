@@ -128,9 +128,10 @@ class TreePacker:
         self.files = 0
         self.size_bytes = 0  #: of the files
         self._root = os.path.realpath(root)
-        self._settled_before_ns = time.time_ns() - _SETTLED_NS
+        self._settled_before_ns = time.time_ns() - _SETTLED_NS  #: hashes of files changed later are not reused
         self._cache_file = _cache_directory() / chunk_hash(os.fsencode(f"{purpose} {self._root}")).hex()[:32]
         self._cache = _load(self._cache_file)
+        #: The entries of the last run, from the cache, and those that `add` has added in this one; both by name.
         self._known = {hashed.entry.name: hashed for hashed in self._cache.files}
         self._hashed: dict[str, _Hashed] = {}
         self._by_inode: dict[tuple[int, ...], _Hashed] = {}  #: the first name of each file that has several
@@ -138,7 +139,7 @@ class TreePacker:
         self._large: list[Entry] = []
         self._large_starts = [0]  #: where each is in the blob, and where the last one ends
         self._listings: dict[bytes, list[Entry]] = {}  #: by their own hashes, and by those of their packs
-        self._contents = b""
+        self._contents = b""  #: the encoded table of contents, which is the last chunk
 
     def add(self, found: Found, progress: Callable[[int], object] = lambda _: None) -> None:
         """Adds a file, a directory or a link, in any order. `progress` is told the bytes of all files so far."""
@@ -250,7 +251,10 @@ class TreePacker:
         return [hashed.entry for hashed in self._hashed.values()]
 
     def remembers(self, digest: str) -> bool:
-        """Returns whether `lay_out` can build on this tree without reading its listings."""
+        """Returns whether the cache has the entries of the tree with this digest.
+
+        If so, `lay_out` can add a layer to that tree without reading its listings.
+        """
         return digest == self._cache.digest
 
     def lay_out(self, base: Tree | None = None) -> Manifest:
@@ -287,6 +291,7 @@ class TreePacker:
         index.append((chunk_hash(self._contents), len(self._contents)))
 
         def chunks() -> Iterator[tuple[bytes, int]]:
+            """Yields the hash and size of all chunks in the tree's order: those of the large files, then the index."""
             for hashed in files:
                 yield from _CHUNK.iter_unpack(hashed.chunks)
             yield from index
@@ -359,6 +364,7 @@ class TreePacker:
         return bytes(pack)
 
     def _read_file(self, entry: Entry, offset: int, size_bytes: int) -> bytes:
+        """Reads a part of a file again from the disk. `offset` counts its stored bytes, which omit the holes."""
         with open(self._elsewhere.get(entry.name) or f"{self._root}/{entry.path}", "rb", buffering=0) as file:
             return FileData(file, entry.extents, offset).read(size_bytes)
 
@@ -386,9 +392,14 @@ def _listings_of(entries: list[Entry]) -> Iterator[list[Entry]]:
 
 
 def _can_take_layer(base: Tree, changes: list[Entry], entries: list[Entry]) -> bool:
-    """Returns whether one more layer leaves the index at most half again as large as a fresh one would be."""
+    """Returns whether `changes` may be added to the tree `base` as one more layer, instead of packing it anew.
+
+    The number of layers is limited, and the layered index may be at most half again as large as a fresh index of all
+    `entries` would be.
+    """
 
     def index_bytes(some: list[Entry]) -> int:
+        """Estimates what these entries take in a tree's index: their listings, and the packed small files."""
         return sum(_ENTRY_BYTES + len(entry.name) + entry.packed_bytes for entry in some)
 
     layered_bytes = base.manifest.size_of(base.index) + index_bytes(changes)

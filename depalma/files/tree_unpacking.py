@@ -53,6 +53,7 @@ class UnpackedTree:
 
     @property
     def _is_read_only(self) -> bool:
+        """Whether the files get no write permission. A project snapshot is exempt, because tasks get only copies."""
         return self._read_only and not self.tree.contents.is_snapshot
 
     def write(self, chunk: Chunk, data: Bytes) -> None:
@@ -150,6 +151,7 @@ class UnpackedTree:
             return fingerprint == entry.fingerprint and file.seek(0, os.SEEK_END) == sparse.end_of(entry.extents)
 
     def _read_index(self, chunk: Chunk) -> bytes:
+        """Returns a chunk of the tree's index from the index file. Errors: OSError if it is missing or damaged."""
         data = self.read(chunk)
         if data is None:
             raise OSError(f"{self._index_file} is damaged")
@@ -191,6 +193,7 @@ def _packed_file(member: Member, pack: bytes) -> bytes:
 
 @contextlib.contextmanager
 def _as_archive_error() -> Iterator[None]:
+    """Turns the directory writer's `BadEntry` into the `ArchiveError` that callers expect of an invalid tree."""
     try:
         yield
     except BadEntry as error:

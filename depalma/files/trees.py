@@ -146,7 +146,7 @@ class Tree:
 
     @property
     def listings(self) -> range:
-        """The numbers of the chunks that `members` reads."""
+        """The numbers of the chunks that list the entries. In the index they alternate with packs of small files."""
         return self.index[:-1:2]
 
     def members(self) -> Iterator[Member]:

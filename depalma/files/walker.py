@@ -172,7 +172,10 @@ def _open_to_read(path: str, _flags: int) -> int:
 
 
 def _check_fits_its_disk(fd: int, size_bytes: int) -> None:
-    """Refuses a file whose holes could not be located, or are too many to list, if reading them could take days."""
+    """Refuses a huge file whose `size_bytes` to be read exceed the size of its whole disk. Errors: Unreadable.
+
+    Such a file has holes that could not be located, or too many to list, and reading them as zeros could take days.
+    """
     if size_bytes > _HUGE_HOLES_BYTES:
         disk = os.fstatvfs(fd)
         if 0 < disk.f_blocks * disk.f_frsize < size_bytes:

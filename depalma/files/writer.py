@@ -53,6 +53,7 @@ class DirectoryWriter:
         # Entries without a time all get the same one. It is in the past, so that an immediate change shows.
         self._default_ns = time.time_ns() - 10**9
         self._directories: dict[str, Attributes] = {}
+        # What is left for `finish`: files that arrive in parts (with their sizes), hard links, and symbolic links.
         self._unfinished: list[tuple[str, Attributes, int]] = []
         self._hard_links: list[tuple[str, str]] = []
         self._links: list[tuple[str, str, int | None]] = []
@@ -232,6 +233,7 @@ def copy_project(tree: str, entries: Iterable[Found], target: str) -> None:
 
 
 def _open_private(path: str, flags: int) -> int:
+    """Serves as the `opener` of `open`, so that a new file is created with mode 0600."""
     return os.open(path, flags, 0o600)
 
 

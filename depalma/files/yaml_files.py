@@ -103,6 +103,7 @@ def _value(node: yaml.Node, shape: object, field: str) -> Any:
 
 @cache
 def _fields(shape: type) -> dict[str, Any]:
+    """Returns the type of each field of a struct or a typed dictionary."""
     return get_type_hints(shape)
 
 

@@ -104,6 +104,7 @@ class _OciLayout(ImageOrigin):
         return next(iter(entries))
 
     def read(self, kind: Kind, digest: str) -> Pieces:
+        """Yields a file of the layout's `blobs/` by its digest, or `index.json` if the digest is that of this file."""
         name = _OCI_INDEX if digest == digest_of(self._index) else f"blobs/{digest.replace(':', '/')}"
         return pieces_of(self._files.open(name))
 
@@ -124,6 +125,7 @@ class _DockerArchive(ImageOrigin):
         self._files_by_digest: dict[str, str] = {}
 
     def pin(self) -> str:
+        """Returns the digest of the image's configuration, which is the id that `docker images` shows."""
         return digest_of(self._configuration)
 
     def platforms(self, digest: str, machines: Collection[str]) -> Iterator[PlatformImage]:
@@ -147,4 +149,5 @@ class _DockerArchive(ImageOrigin):
         return Layer(digest, size_bytes)
 
     def read(self, kind: Kind, digest: str) -> Pieces:
+        """Yields the file of a layer. `platforms` must have been called, since that maps digests to files."""
         return pieces_of(self._files.open(self._files_by_digest[digest]))

@@ -44,5 +44,6 @@ class DocumentCache:
                     os.unlink(entry)
 
     def _path(self, reference: Reference, digest: str) -> Path:
+        """Returns the file in which the document with this digest is cached for the image's repository."""
         # Access is granted by repository, so a digest that another repository names must not find the document.
         return self._directory / fingerprint(reference.registry, reference.repository, digest)

@@ -164,6 +164,7 @@ class ImageOrigin(ABC):
         return decode(self._read_document(kind, digest), shape)
 
     def _read_document(self, kind: Kind, digest: str) -> bytes:
+        """Returns the bytes of a manifest or a configuration, after checking them against their digest."""
         data = whole(self.read(kind, digest))
         if digest_of(data) != digest:
             raise ImageError(f"the image {self.name} is damaged: {digest[:19]} does not match its digest")
@@ -214,7 +215,10 @@ def pieces_of(file: IO[bytes]) -> Pieces:
 
 
 def whole(pieces: Pieces, buffer: bytearray | None = None) -> bytes:
-    """Returns a small document, which is collected in `buffer` if one is given. Errors: ImageError if it is large."""
+    """Joins the pieces of a small document, such as a manifest. Errors: ImageError if it is too large.
+
+    A caller whose download may restart passes `buffer`, in which the pieces are collected, so that it can clear that.
+    """
     data = bytearray() if buffer is None else buffer
     with closing(pieces):
         for piece in pieces:

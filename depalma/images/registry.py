@@ -104,6 +104,7 @@ class Registry(ImageOrigin):
             self._request("GET", f"blobs/{layer.digest}", {"Range": "bytes=0-0"}).close()
 
     def read(self, kind: Kind, digest: str) -> Pieces:
+        """Yields a manifest or a blob from the registry, unverified. A broken download is resumed."""
         with self._explained():
             yield from self._session.download(partial(self._request, "GET", f"{kind}/{digest}"))
 
@@ -120,6 +121,7 @@ class Registry(ImageOrigin):
 
     @cached_property
     def _login(self) -> Login | None:
+        """The account's Docker or Podman login for this image; None if it has none, or may not use it."""
         return find_login(self._reference) if self._may_log_in else None
 
     def _request(self, method: str, path: str, headers: Headers) -> Response:
@@ -127,6 +129,7 @@ class Registry(ImageOrigin):
         url = f"{self._api}{self._reference.repository}/{path}"
 
         def headers_for(location: str) -> Headers:
+            """Returns the headers for one URL along the redirects. Only the registry gets the authorization."""
             chosen = {"Accept": ", ".join((*_MANIFEST_TYPES, "*/*")), **headers}
             if self._authorization and location.startswith(self._api):  # Storage servers must not see it.
                 chosen["Authorization"] = self._authorization
@@ -179,6 +182,7 @@ class Registry(ImageOrigin):
             headers = {"Authorization": login.header} if login else {}
 
         def request(_: Headers) -> Response:
+            """Requests the token. The headers, which may have the login, are not sent on after a redirect."""
             return self._session.request(method, url, lambda location: headers if location == url else {}, body)
 
         received = bytearray()
@@ -211,6 +215,7 @@ class Registry(ImageOrigin):
             raise TransferFailed(f"{registry} cannot be reached: {error}") from None
 
     def _denial(self) -> AccessDenied:
+        """Returns the error for a refused request. Many registries also refuse one for an image that they lack."""
         registry = self._reference.registry
         why = "refuses your login" if self._login else "needs a login"
         advice = f"; try `docker login {registry}` or `podman login {registry}`" if self._may_log_in else ""

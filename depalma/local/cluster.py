@@ -55,6 +55,7 @@ _TRIES = 3
 
 
 def _check_numbers(masters: int, agents: int, slots: int | None) -> None:
+    """Raises ConfigError unless a local cluster can have these numbers of masters, agents and slots."""
     for field, number, allowed, fits in (
         ("masters", masters, "1, 3 or 5", (1, 3, 5).__contains__),
         ("agents", agents, "0 to 1000", range(1001).__contains__),
@@ -91,7 +92,7 @@ class LocalCluster:
         self.directory = Path(directory or tempfile.mkdtemp(prefix="depalma-")).resolve()
         self.leftovers: list[str] = []  #: processes that had to be killed at the end; there should be none
         self._daemons: dict[str, Daemon] = {}
-        self._started_s: dict[str, float] = {}
+        self._started_s: dict[str, float] = {}  #: when each daemon was last started, by the monotonic clock
         self._detached = False
         self._stopped = False
         if not self._temporary:
@@ -178,9 +179,11 @@ class LocalCluster:
             self._orphan_guard.watch(entry.role, daemon.identity)
 
     def _environ(self) -> dict[str, str]:
+        """Returns the environment for daemons: this process's, with the mark by which leftover processes are found."""
         return {**os.environ, MARK: str(self.directory)}
 
     def _save(self) -> None:
+        """Writes `cluster.json`, by which other programs find the daemons and addresses of this cluster."""
         cluster_directory.save_record(self.directory, self._record)
 
     def wait_ready(self, timeout_s: float = START_S) -> None:
@@ -409,10 +412,10 @@ class LocalCluster:
         return self.leftovers
 
     def _prepare_hand_over(self) -> float:
-        """Returns the extra time that stopping agents may need to hand their durable blobs over to the masters.
+        """Prepares for stopping the agents, and returns the extra seconds that they may need for that.
 
-        That is needed because the next start may have fewer agents. The agents of a temporary cluster are told to skip
-        it, since its data is about to be deleted.
+        A stopping agent hands its durable blobs over to the masters, because the next start may have fewer agents. In a
+        temporary cluster, whose data is about to be deleted, this writes a marker file that makes the agents skip that.
         """
         from depalma.model.blob_protocol import DISPOSABLE_MARK, HAND_OVER_S
 
@@ -448,6 +451,7 @@ class LocalCluster:
             warnings.warn("local cluster: had to kill: " + "; ".join(self.leftovers), ResourceWarning, stacklevel=4)
 
     def _entries(self) -> list[ProcessEntry]:
+        """Returns the records of the cluster's daemons; none if the start has failed before they were made."""
         state = getattr(self, "_record", None)  # stop() also cleans up after a start that failed early
         return state.processes if state is not None else []
 
@@ -462,11 +466,13 @@ class LocalCluster:
             time.sleep(0.02)
 
     def _close_fork_server(self) -> None:
+        """Ends the process from which daemons are forked, unless it was ended before. The daemons keep running."""
         server, self._fork_server = self._fork_server, None
         if server is not None:
             server.close()
 
     def _dismiss_orphan_guard(self) -> None:
+        """Ends the process that would stop the daemons if this program were killed. It does not stop them."""
         guard, self._orphan_guard = self._orphan_guard, None
         if guard is not None:
             guard.dismiss()
@@ -530,5 +536,6 @@ _running: weakref.WeakSet[LocalCluster] = weakref.WeakSet()
 
 @atexit.register
 def _stop_all() -> None:
+    """Stops, when the program exits, each local cluster that was neither stopped nor detached."""
     for cluster in list(_running):
         cluster.stop()

@@ -141,6 +141,7 @@ def _user_of(port: int) -> str:
 
 
 def _settings(chosen: dict[str, Any]) -> Settings:
+    """Returns the settings of a local cluster: `SETTINGS`, overridden by the user's. Errors: ConfigError."""
     try:
         return msgspec.convert({**SETTINGS, **chosen}, Settings)
     except msgspec.ValidationError as error:

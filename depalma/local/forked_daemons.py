@@ -40,6 +40,10 @@ class DaemonForkServer:
     """Starts masters and agents in milliseconds. It has to be closed; the daemons go on without it."""
 
     def __init__(self, environ: Mapping[str, str], modules: tuple[str, ...] = _DAEMONS) -> None:
+        """Starts the fork server, which imports `modules` once, with a socket to this process as its stdin.
+
+        The argument made of dots is padding, which each forked daemon overwrites with its own command line.
+        """
         self._modules = modules
         self._near, far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._lock = threading.Lock()

@@ -67,7 +67,7 @@ def send(identity: ProcessIdentity, number: int) -> bool:
 
 
 def describe(identity: ProcessIdentity) -> str:
-    """Returns pid and command line."""
+    """Returns the pid and the command line of a process, for messages."""
     try:
         words = Path(f"/proc/{identity.pid}/cmdline").read_bytes().replace(b"\0", b" ").decode("utf-8", "replace")
     except OSError:
@@ -261,6 +261,7 @@ class OrphanGuard:
     """A small process that stops the daemons if this program is killed (see orphan_guard.py)."""
 
     def __init__(self, remove: str) -> None:
+        """Starts the guard. If this program is killed, the guard also deletes the directory `remove`, if given."""
         script = Path(__file__).with_name("orphan_guard.py")
         self._popen = subprocess.Popen(
             [sys.executable, "-I", "-S", str(script)],
@@ -287,6 +288,7 @@ class OrphanGuard:
         self._popen.wait()
 
     def _say(self, line: str) -> None:
+        """Sends one line of instructions to the guard's stdin, unless the guard has been dismissed."""
         if self._popen.stdin is None or self._popen.stdin.closed:
             return
         with contextlib.suppress(BrokenPipeError):  # it was killed; the cluster works without it

@@ -43,7 +43,10 @@ class Card(Struct, frozen=True, array_like=True, gc=False):
     driver: DriverFacts | None = None  #: None for AMD's cards, and before `Capability.DRIVER_FACTS`
 
     def without_traits(self) -> Card:
-        """Returns the card as masters before `Capability.CARD_TRAITS` would read it."""
+        """Returns the card with only the fields that masters before `Capability.CARD_TRAITS` know.
+
+        Its CUDA index, its MIG and exclusive flags, and the facts of its driver are reset to their defaults.
+        """
         return Card(self.uuid, self.model, self.memory_bytes, self.vendor, self.is_missing)
 
 

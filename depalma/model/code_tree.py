@@ -92,7 +92,7 @@ def requirements_of(tree: dict[str, CodeEntry]) -> tuple[str, ...]:
 
 
 def command_digest(argv: Sequence[str], timeout_s: float) -> str:
-    """Returns the digest that identifies a command: the SHA-256 over its words and its limit."""
+    """Returns the SHA-256 of a command's words and timeout, which identifies the command in the code log."""
     return hashlib.sha256("\0".join([*argv, f"{timeout_s:g}"]).encode(errors="surrogateescape")).hexdigest()
 
 

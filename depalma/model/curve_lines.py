@@ -21,7 +21,11 @@ class RecordedAttempt(NamedTuple):
 
 
 def lines_of(attempts: Iterable[RecordedAttempt]) -> Generator[None, None, list[CurveLine]]:
-    """Returns the lines for the attempts of one task, which are given oldest first. Yields between attempts."""
+    """Returns the lines of a chart for the attempts of one task, which are given oldest first.
+
+    An attempt that has resumed continues the line before it, and any other begins a new one. This is a generator that
+    yields before each attempt, so that its caller can let other work run.
+    """
     lines: list[CurveLine] = []
     latest = -1  # The place of the last line with reports. An attempt that failed before any report interrupts no line.
     for attempt in attempts:

@@ -158,7 +158,11 @@ def _requirement(platform: PlatformImage, job_variables: Mapping[str, str]) -> D
 
 
 def _cuda_expressions(image_variables: Mapping[str, str]) -> list[str]:
-    """Returns what an image's CUDA requires, allowing for minor version compatibility."""
+    """Returns the expressions that a driver must meet to run an image's CUDA, such as `cuda>=12`.
+
+    The image's minimum is lowered to its major version where minor versions are compatible. An image from NVIDIA's NGC
+    catalogue also accepts an older driver, on cards that may have forward compatibility.
+    """
     stated = image_variables.get(_REQUIRE_CUDA, "")
     if least := _LEAST_CUDA.match(stated):
         stated = f"cuda>={_oldest_compatible(least[1])}{stated[least.end() :]}"

@@ -95,6 +95,7 @@ class _Pattern:
     """One line of an ignore file, with cheap tests that spare most paths the slow match by pathspec."""
 
     def __init__(self, line: str) -> None:
+        """Parses a line, and derives the literal parts, the depth and the glob with which `matches` rules out paths."""
         self.takes_back = line.startswith("!")
         self.is_for_directories = _is_for_directories(line)
         body = _NAMED_CLASSES.sub(lambda found: _CLASSES[found[1]], _without_final_slash(line).removeprefix("!"))

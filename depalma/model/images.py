@@ -72,6 +72,7 @@ class Image(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True)
 
     @property
     def layers(self) -> list[Layer]:
+        """The layers of all platforms together."""
         return [layer for platform in self.platforms for layer in platform.layers]
 
     @property

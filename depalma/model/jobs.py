@@ -118,6 +118,7 @@ class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     gpu_model: str = ""
 
     def __post_init__(self) -> None:
+        """Makes the number of GPUs canonical (1.0 becomes 1), so that equal requests have equal bytes in the log."""
         if self.gpus.__class__ is float:
             force_setattr(self, "gpus", normal(self.gpus))
 
@@ -352,6 +353,10 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     # fmt: on
 
     def __post_init__(self) -> None:
+        """Makes the number of GPUs canonical (1.0 becomes 1), so that equal requests have equal bytes in the log.
+
+        It also fills in `gang` from `hosts`.
+        """
         if self.gpus.__class__ is float:
             force_setattr(self, "gpus", normal(self.gpus))
         # `hosts` implies gangs of that size.
@@ -428,7 +433,10 @@ def may_get_gpus(spec: JobSpec) -> bool:
 
 
 def fixed_gpus(spec: JobSpec | Alternative) -> int | float:
-    """Returns how many GPUs each task gets; 0 also if that depends on the card. A model alone asks for one."""
+    """Returns how many GPUs each task gets. A request that names only a model asks for one.
+
+    The result is 0 for a request that names only GPU memory, because its fraction of a GPU depends on the card.
+    """
     return spec.gpus or int(bool(spec.gpu_model) and not spec.gpu_memory_bytes)
 
 
@@ -523,7 +531,10 @@ def further_requests(spec: JobSpec) -> tuple[Alternative, ...]:
 
 
 def spec_as(spec: JobSpec, number: int) -> JobSpec:
-    """Returns the specification of a task that runs with this alternative; 0: with the job's first request."""
+    """Returns the job's specification with the resources of its alternative request `number`, counted from 1.
+
+    For 0, which is the job's first request, the specification is returned as it is.
+    """
     if not number:
         return spec
     return replace(spec, **asdict(further_requests(spec)[number - 1]), alternatives=())

@@ -76,6 +76,10 @@ class LeaseTimes(Struct, frozen=True):
 
 
 def lease_times(lease_s: float, margin: float, heartbeat_s: float = 0.0) -> LeaseTimes:
-    """Returns the times that follow from the settings; `heartbeat_s` 0 is a tenth of the lease."""
+    """Returns the timeouts that follow from a host's lease. A `heartbeat_s` of 0 means a tenth of the lease.
+
+    The agent stops its tasks when the lease ends. The leader waits longer by the fraction `margin` before it moves
+    them.
+    """
     renew_s = heartbeat_s or lease_s / RENEWALS
     return LeaseTimes(renew_s, max(3 * renew_s, lease_s / 3), lease_s, lease_s * (1 + margin))

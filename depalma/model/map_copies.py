@@ -24,7 +24,11 @@ def drops_values(command: TypedCommand, earlier_argv: tuple[str, ...], argument:
 
 
 def _has_literal_braces(argv: tuple[str, ...]) -> bool:
-    """Returns whether a map needed `--literal-braces`, without which no replacement string but `{}` is left."""
+    """Returns whether the map with this `argv` was submitted with `--literal-braces`.
+
+    Without that option, `map` turns every replacement string other than `{}` into a shell variable. So any that is
+    still in the `argv` was meant literally.
+    """
     return plain_argv(argv) is None
 
 
@@ -56,7 +60,7 @@ def mapped_again(
 
 
 def headings_of(argv: tuple[str, ...], argument: str) -> Sequence[str]:
-    """Returns the names of a task's columns; nothing if its map had no `--header`."""
+    """Returns the names of the columns in a task's argument; empty if its map had no `--header`."""
     headings = headings_in(argument) if has_assignments(argv) else []
     return headings if any(headings) else ()
 

@@ -161,7 +161,10 @@ class Template:
         return found
 
     def _reference(self, match: re.Match[str], quote: str) -> str:
-        """Returns the shell variables for a replacement string, quoted for the `quote` that is open at its place."""
+        """Returns the shell code that expands to the value of a replacement string, such as `"${_2}"` for `{2}`.
+
+        `quote` is the quote that is open at that place of the line; empty if none is.
+        """
         if match[0] == "{%}":
             names = [_SLOT]
         else:
@@ -281,7 +284,11 @@ def filled(text: str, row: Row, number: int) -> str:
 
 
 def _values(match: re.Match[str], row: Row, number: int) -> dict[str, str]:
-    """Returns what a replacement string stands for, by the names of the variables."""
+    """Returns the values of a replacement string for a row, by the names of their shell variables.
+
+    `{1.}` gives `{"_1_noext": "a"}` for the row `("a.txt",)`. `number` is the value of `{#}`. The slot `{%}` gives
+    none, because only the agent knows it.
+    """
     if match[0] in ("{#}", "{%}"):
         return {"_seq": str(number)} if match[0] == "{#}" else {}
     ending, make = _PARTS[match["part"]]
@@ -316,8 +323,8 @@ class _ShellText:
     """The text around the values in a shell line; follows which quotes are open."""
 
     def __init__(self) -> None:
-        self._open = [""]
-        self._is_at_start = True
+        self._open = [""]  #: the stack of open quotes, brackets and here-documents; "" is the line itself
+        self._is_at_start = True  #: nothing has been scanned yet, so a `#` would begin a comment
         self._is_in_comment = False
         self._documents: list[re.Match[str]] = []  #: the here-documents that have been announced and have not ended
 
@@ -396,7 +403,10 @@ class _ShellText:
         return bool(self._documents) and (inner in _DOCUMENTS or (inner in _CODE and not self.is_in_document))
 
     def _after_line_break(self, text: str, position: int) -> int:
-        """Enters or leaves the next here-document at a line break; returns the position of the last character read."""
+        """Enters or leaves the next here-document at a line break; returns the position of the last character read.
+
+        The document is left if the following line is its delimiter.
+        """
         document = self._documents[0]
         end = _end_of(document)
         if not self.is_in_document:

@@ -45,6 +45,7 @@ def with_normalised_names(value: T) -> T:
 
 @cache
 def _fields_with_names(fields: tuple[str, ...]) -> frozenset[str]:
+    """Returns those of a struct's fields that hold names and so have to be normalised."""
     return _FIELDS.intersection(fields)
 
 

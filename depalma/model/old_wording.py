@@ -55,6 +55,9 @@ def _fault_of_return(error: str) -> Fault | None:
 
 
 def without_prefix(error: str) -> str:
-    """Returns the error of a task that was given back, without the beginning that only older leaders need."""
+    """Returns the error of an attempt that its agent has returned unstarted, without a prefix such as `stage: `.
+
+    Only leaders before 0.5 need that prefix, to tell the cause.
+    """
     prefix = _NEED.match(error)
     return error[prefix.end() :] if prefix else error

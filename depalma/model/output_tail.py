@@ -80,5 +80,5 @@ def unpack(data: bytes) -> AttemptTail:
 
 
 def not_kept(reason: str) -> OutputTail:
-    """Returns the placeholder for a tail that could not be kept."""
+    """Returns the record that stands for the end of an attempt's output if that could not be stored, and says why."""
     return OutputTail(lost=reason[:_MAX_REASON] or "for no known reason")

@@ -57,7 +57,7 @@ class HostPause(Struct, frozen=True):
 
     @property
     def words(self) -> str:
-        """The pause for messages: `paused`, or `paused by NAME`."""
+        """The pause as a phrase for messages: `paused`, or `paused by NAME`."""
         return f"paused{' by ' + self.by if self.by else ''}"
 
 
@@ -103,7 +103,10 @@ def _check_type(field: str, value: object) -> None:
 
 
 def check(policy: OwnerPolicy) -> None:
-    """Checks every field. Errors: BadOwnerPolicy, about the first that is wrong."""
+    """Validates an owner's policy: the ranges, the hours, and that the steps of eviction come in order.
+
+    Errors: BadOwnerPolicy, about the first field that is wrong.
+    """
     _check_range("idle_s", policy.idle_s, _MAX_S)
     _check_range("cpu_percent", policy.cpu_percent, 100)
     _check_range("gpu_percent", policy.gpu_percent, 100)

@@ -34,6 +34,6 @@ def decides_packages(path: str, built: Collection[str]) -> bool:
 
 
 def inline_metadata(script: bytes) -> bytes:
-    """Returns the comment in which a script lists its packages; nothing if it has none."""
+    """Returns the `# /// script` block (PEP 723) in which a script lists its packages; empty if it has none."""
     match = _INLINE_METADATA.search(script)
     return match[0] if match else b""

@@ -141,7 +141,7 @@ def meaning_of(claim: Claim, other: Claim) -> Meaning | None:
 
 
 def claims_of(spec: JobSpec) -> Iterator[Claim]:
-    """Yields the claims of a valid specification.
+    """Yields each path of the scratch directory that a valid job uses, as a claim that says what it is used for.
 
     All files of another job are one claim here: whether they include a checkpoint is known only when it has ended.
     """
@@ -181,7 +181,7 @@ def below(directory: str, path: str) -> str:
 
 
 def input_claim(start: str) -> Claim:
-    """Returns the claim of the files that were sent with a job."""
+    """Returns the claim of a job's inputs on `start`, the directory in which its tasks start."""
     return Claim(Kind.INPUT, start, "an input")
 
 
@@ -230,6 +230,6 @@ def claims_problem(spec: JobSpec) -> str:
 
 
 def paths_down_to(path: str) -> Iterator[str]:
-    """Yields `.`, `a` and `a/b` for `a/b`."""
+    """Yields the top of the scratch directory and each prefix of a path: `.`, `a` and `a/b` for `a/b`."""
     yield "."
     yield from (path[:index] for index, character in enumerate(f"{path}/") if character == "/")

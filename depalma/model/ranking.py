@@ -44,7 +44,10 @@ class RankedTasks(Struct, frozen=True):
 
 
 def caveat_of(state: str, values: Mapping[str, float | None], name: str) -> str:
-    """Returns why a task's value of this name cannot be taken as a result; empty if it can."""
+    """Returns why the value that a task has reported as `name` is no final result; empty if it is one.
+
+    The reasons are `missing`, `nan`, `failed` and `unfinished`.
+    """
     if name == BY_INDEX:
         return ""
     if name not in values:

@@ -50,7 +50,7 @@ class CommitNote(Struct, frozen=True, gc=False):
 
 
 def highest_of_each_task(notes: Iterable[CommitNote]) -> list[CommitNote]:
-    """Returns one note for each task: that of its highest version."""
+    """Returns, among the notes of committed checkpoints, that of the highest version for each task."""
     return list({note.owner: note for note in sorted(notes, key=lambda note: note.rank)}.values())
 
 

@@ -100,8 +100,11 @@ def _wide_or_marked(data: bytes) -> str:
 
 
 def _is_latin_1(data: bytes) -> bool:
-    """Returns whether bytes that are not UTF-8 read as a Western language. Any bytes decode as Latin-1, but other
-    encodings then give rare signs, signs within words, or words of nothing but accented letters."""
+    """Guesses whether bytes that are not UTF-8 are a Western language in Latin-1.
+
+    Any bytes decode as Latin-1, so decoding proves nothing. But text in another encoding then has rare signs, signs
+    within words, or words made only of accented letters.
+    """
     text = data.decode(_LATIN_1, "replace")
     if re.search(f"[ÂÃ][^\0-\x7f{_LETTERS}]|â€", text):  # a part of it is UTF-8
         return False

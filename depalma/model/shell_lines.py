@@ -67,7 +67,7 @@ def is_argument(word: str) -> bool:
 
 
 def is_several_arguments(word: str) -> bool:
-    """Returns whether one word holds several arguments, as `--lr 0.1` and `lr=0.1 wd=0` do."""
+    """Returns whether one word of a command line holds several arguments, as `"--lr 0.1"` or `"lr=0.1 wd=0"` does."""
     if re.match(r"[-+][^\s=]+\s", word):
         return True
     return bool(re.match(rf"\s*{_ASSIGNMENT}", word)) and not is_argument(word) and names_no_program(word.strip())
@@ -134,7 +134,7 @@ def expanded_part(line: str) -> str:
 
 
 def shell_syntax(line: str) -> str:
-    """Returns the first operator, expansion or comment of a line; nothing if it has only words and quotes."""
+    """Returns the first sign that needs a shell, such as `|`, `#` or `$`; empty for only words and quotes."""
     code, expanded = _without_literal_text(line)
     found = re.search(r"[|&;<>*]|(?<!\S)#|(?<![^\s=])~(?=[\w.-]*/)", code) or re.search("[$`]", expanded)
     return found[0] if found else ""

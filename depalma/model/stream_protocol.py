@@ -45,8 +45,11 @@ class StreamEnd:
         self.peer_has_ended = False
         self._unsent: deque[bytes] = deque()
         self._unacknowledged: deque[bytes] = deque()
+        #: Offsets in the outgoing messages: confirmed by the other end, put into frames, and given to `write`.
         self._acknowledged = self._sent = self._written = 0
+        #: Offsets in the incoming messages: arrived, acknowledged to the other end, and named in its last HELLO.
         self._received = self._told = self._announced = 0
+        #: Whether a frame of each kind is still to be sent over this connection.
         self._owes_hello = self._owes_end = self._owes_ack = False
 
     @property
@@ -67,12 +70,15 @@ class StreamEnd:
             self._written += len(message)
 
     def end(self, reason: str) -> None:
-        """Ends the stream after the messages that were written."""
+        """Marks the stream as ended, so that END with `reason` follows the queued messages. The first reason stays."""
         if self.reason is None:
             self.reason = reason
 
     def connected(self) -> None:
-        """Begins a new connection. No frame of an earlier one may be given to `receive` from now on."""
+        """Resets the handshake for a new connection, on which HELLO has to be exchanged again.
+
+        No frame of an earlier connection may be given to `receive` from now on.
+        """
         self.is_greeted, self._announced = False, 0
         self._owes_hello = self._owes_end = True
 

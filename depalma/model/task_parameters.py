@@ -125,6 +125,7 @@ def edited_argument(argv: tuple[str, ...], argument: str, edit: Callable[[str, I
             names.setdefault(column_of(variable), []).append(option.name)
 
     def assignment(match: re.Match[str]) -> str:
+        """Returns one `_1=value` of the argument with its value edited; unchanged text keeps its quoting."""
         value = variables[match[1]]
         edited = edit(value, names.get(column_of(match[1]), ()))
         return match[0] if edited == value else f"{match[1]}={shlex.quote(edited)}"
@@ -175,6 +176,7 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
     unused = _unused_columns(argv[2], len(columns), is_cut=argument.endswith(_CUT)) if has_assignments(argv) else ()
 
     def of_column(column: str, name: str) -> _Parameter:
+        """Returns a column of the map as the parameter `name`, marked as unused if the command ignores it."""
         return _Parameter(0, _UNUSED + name if column in unused else name, variables[column])
 
     own = [of_column(column, variables[column + HEADING]) for column in headed]
@@ -199,7 +201,10 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
 
 @lru_cache(maxsize=256)
 def _unused_columns(line: str, columns: int, *, is_cut: bool) -> frozenset[str]:
-    """Returns the variables of the columns of which a map's line takes nothing."""
+    """Returns the variables, such as `_2`, of the columns that the shell line of a map never refers to.
+
+    `is_cut` says that the task's argument was shortened, so that it may have more columns than `columns`.
+    """
     places = {-int(match[3]) if match[2] else int(match[3]) for match in re.finditer(VARIABLE, line) if match[3]}
     if is_cut and any(place < 0 for place in places):  # It is unknown which column is the last.
         return frozenset()
@@ -207,7 +212,10 @@ def _unused_columns(line: str, columns: int, *, is_cut: bool) -> frozenset[str]:
 
 
 def _with_further_numbers(option: _Option, variables: dict[str, str]) -> _Option:
-    """Makes one value of `--layers 64 {1}`, if the task's value is a number."""
+    """Returns the option with the numbers that follow its value joined to that value.
+
+    So `--layers 64 {1}` gets the one value `64 {1}`, provided that the task's column is a number.
+    """
 
     def is_number(word: str) -> bool:
         # A variable that was cut off counts as a number, so that half of a list is never shown as the whole.
@@ -268,7 +276,10 @@ def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
 
 
 def _without_printed_values(words: Iterable[str]) -> Iterator[str]:
-    """Leaves out the `loss=5` of `echo loss=5 >&3`, which is a result."""
+    """Yields the words of a shell line without the `name=value` words that `echo` or `printf` prints.
+
+    In `echo loss=5 >&3` the task reports a result, which must not be taken for one of its parameters.
+    """
     is_printed = False
     for word in words:
         if word in ("echo", "printf"):

@@ -78,7 +78,10 @@ def is_shell_line(spec: JobSpec) -> bool:
 
 
 def _maps_program(argv: tuple[str, ...]) -> bool:
-    """Returns whether `map` has made a shell line of words. An `exec` with a redirection is the user's own."""
+    """Returns whether `argv` is a map of a program with arguments, which `map` has wrapped as `exec PROGRAM …`.
+
+    A line with a redirection or another operator does not count, because its `exec` is one that the user has typed.
+    """
     line = mapped_line(argv)
     return line.startswith("exec ") and not has_operators(line)
 
@@ -151,9 +154,10 @@ def _derived_values(line: str) -> set[str]:
 
 
 def _words_in_image(text: str, earlier_words: str) -> tuple[str, ...]:
-    """Returns the words that a text gives to an entry point; nothing if it is a shell line. Errors: ValueError.
+    """Returns the words that an edited command passes to an image's entry point; empty if it is a shell line.
 
-    `earlier_words` is the earlier command, unless that was a shell line. It decides for `lr=0.1 data.csv`.
+    A text such as `lr=0.1 data.csv` can be read either way, and is then read as the earlier command was.
+    `earlier_words` is that command, or empty if it was a shell line. Errors: ValueError.
     """
     syntax = shell_syntax(text)
     if begins_with_argument(text):
@@ -188,7 +192,10 @@ def command_in(argv: tuple[str, ...]) -> TypedCommand:
 
 
 def argv_of(command: TypedCommand, edited: tuple[str, ...] = ()) -> tuple[str, ...]:
-    """Returns the `argv` for tasks that have no arguments. `edited` is the `argv` of which the command is an edit."""
+    """Returns the `argv` that runs a typed command outside of a map: words as they are, and a line with `SHELL -c`.
+
+    If the command is an edit of an earlier job's, `edited` is the `argv` of that job.
+    """
     if not isinstance(command, str):
         return command
     # Bash stays even if the line no longer needs it, since it may have activated an environment through BASH_ENV.

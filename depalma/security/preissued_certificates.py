@@ -36,9 +36,10 @@ def issue(ca: CertificateAuthority, cluster: str, master_id: str, address: str, 
 
 
 def advanced(data: bytes, now: float) -> bytes:
-    """Returns a master's file with the newest due certificate of its reserve as the active one, at the top.
+    """Returns a master's PEM file with the newest due one of its pre-issued certificates at the top, where it is used.
 
-    No certificate is dropped from the reserve, because the clock may be wrong.
+    These certificates, the reserve, are comment lines of the file. None of them is dropped, because the clock may be
+    wrong.
     """
     lines = list(_LINE.finditer(data))
     if not lines or base64.b64encode(data[: lines[0].start()]) not in (line[3] for line in lines):
@@ -48,5 +49,5 @@ def advanced(data: bytes, now: float) -> bytes:
 
 
 def lasts_until(data: bytes) -> float:
-    """Returns when the last certificate of the reserve expires; 0 without one."""
+    """Returns when the last pre-issued certificate in a master's PEM file expires; 0 if the file has none."""
     return max((float(line[2]) for line in _LINE.finditer(data)), default=0.0)

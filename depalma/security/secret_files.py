@@ -110,8 +110,11 @@ def renew(
 
 
 def keep_renewed(files: CertificateFiles, master_id: str) -> None:
-    """Takes a master's next certificate from its reserve when it is due. A file without a reserve, as release 0.1
-    made them, gets one if the CA's key is here. Errors: ConfigError, OSError."""
+    """Switches a master's file to the next of its pre-issued certificates (its reserve) when that is due.
+
+    A file without a reserve, as release 0.1 made them, is issued anew with one if the CA's key is here. Errors:
+    ConfigError, OSError.
+    """
     directory, data = files.member.parent, files.member.read_bytes()
     if (due := preissued_certificates.advanced(data, time.time())) != data:
         if not _is_whole(due, files):
@@ -189,6 +192,7 @@ def sync(directory: Path) -> None:
 
 
 def _prepare_token(file: Path) -> FileChange:
+    """Creates a file with a new random token unless the file exists, and reports which was the case."""
     if file.exists():
         return FileChange(file=file.name, action="kept")
     _create(file, _new_token())
@@ -257,7 +261,7 @@ def _prepare_member(
 
 
 def _issue(directory: Path, ca: CertificateAuthority, cluster: str, master_id: str, address: str) -> FileChange:
-    """Writes a master's file anew, with a new key, certificate and reserve."""
+    """Writes a master's file anew, with a new key, a certificate, and pre-issued ones for the years to come."""
     file = directory / member_file(master_id)
     action = "renewed" if file.exists() else "made"
     replace_file(file, preissued_certificates.issue(ca, cluster, master_id, address))

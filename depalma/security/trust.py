@@ -21,6 +21,7 @@ class NotAMaster(ssl.SSLCertVerificationError):
     """The other side has a certificate of the cluster, but not one of a master."""
 
     def __str__(self) -> str:
+        """Returns only the message, without the error number that precedes it in the arguments."""
         return str(self.args[-1])
 
 
@@ -37,12 +38,14 @@ def _check(certificate: Any) -> None:
 
 class _Socket(ssl.SSLSocket):
     def do_handshake(self, block: bool = False) -> None:
+        """Performs the TLS handshake of a blocking socket, and raises NotAMaster unless the server is a master."""
         super().do_handshake(block)
         _check(self.getpeercert())
 
 
 class _Object(ssl.SSLObject):
     def do_handshake(self) -> None:
+        """Performs the TLS handshake for asyncio, and raises NotAMaster unless the server is a master."""
         super().do_handshake()
         _check(self.getpeercert())
 
@@ -96,12 +99,17 @@ class Trust:
     def __init__(
         self, ca: str | os.PathLike[str], own: str | os.PathLike[str] = "", *, allow_proxy: bool = False
     ) -> None:
+        """Loads the CAs in the file `ca`, and the client's own certificate if `own` names one. Errors: BadCA.
+
+        With `allow_proxy`, a file without a CA of Depalma is taken for that of a reverse proxy, which is verified by
+        its host name.
+        """
         self._allow_proxy = allow_proxy
         self.authority = Path(ca).expanduser()
         self.own = Path(own).expanduser() if own else None
         self.show_own = True  #: whether to send the own certificate; takes effect at the next `refresh`
         self._followed: tuple[object, str] = (None, "")  #: a fingerprint of the file, and what counts instead of it
-        self._seen = self._look()
+        self._seen = self._look()  #: the state of the files at the last load, by which `refresh` notices a change
         self.context, self.pem = self._read()  #: for new connections
 
     def refresh(self) -> None:

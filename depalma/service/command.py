@@ -44,9 +44,10 @@ def main() -> int:
 
 
 def _change(directory: ServiceDirectory, definition: Definition, verb: str) -> None:
-    """Carries out `stop`, `start` or `boot`.
+    """Carries out the verb `stop`, `start` or `boot` for a service.
 
-    `boot` comes from cron, and leaves a daemon down that has ended for good.
+    `boot` comes from cron, also every five minutes. So it leaves a daemon down that was stopped or removed from the
+    cluster since the machine booted.
     """
     if verb == "stop":
         control.stop(directory)

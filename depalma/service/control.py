@@ -27,6 +27,7 @@ def start(directory: ServiceDirectory, definition: Definition, *, for_this_login
     directory.ending_file.unlink(missing_ok=True)
 
     def has_started() -> bool:
+        """Returns whether the supervisor runs, or has already recorded that the daemon has ended."""
         return bool(directory.supervisor_pid() or directory.ending())
 
     if _has_unit(directory, definition) and (for_this_login or systemd.lingers()):
@@ -69,6 +70,7 @@ def stop(directory: ServiceDirectory, patience_s: float = systemd.STOP_S) -> boo
 
 
 def _has_unit(directory: ServiceDirectory, definition: Definition) -> bool:
+    """Returns whether this account has a systemd unit that runs the script of this service."""
     return autostart.is_account_home() and systemd.names(definition.unit, directory.script)
 
 

@@ -30,6 +30,7 @@ def with_lines(table: str, script: Path) -> str:
 
 
 def without_lines(table: str, script: Path) -> str:
+    """Returns a crontab without the lines that start the service with this script."""
     return "\n".join(line for line in table.split("\n") if not line.endswith(_line_end(script)))
 
 

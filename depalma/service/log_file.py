@@ -43,7 +43,10 @@ def trim(log: Path) -> None:
 
 
 def last_error(log: Path) -> str:
-    """Returns the error with which the daemon's last run ended, or nothing."""
+    """Returns the line of the log that best explains why the daemon's last run ended; empty if there is none.
+
+    That is the last ERROR or CRITICAL line since its start, or else a final line that is not in the log's format.
+    """
     try:
         text = _tail(log, 64 * 1024).decode(errors="replace")
     except OSError:

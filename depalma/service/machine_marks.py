@@ -32,6 +32,7 @@ def same_machine(recorded: Marks, found: Marks) -> bool:
 
 
 def _words(file: Path) -> list[str]:
+    """Returns the words of a file; none if the file cannot be read."""
     try:
         return file.read_text(errors="replace").split()
     except OSError:

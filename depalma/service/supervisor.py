@@ -41,12 +41,14 @@ class Supervisor:
     """Supervises the daemon of one directory; takes over the signals of this process."""
 
     def __init__(self, directory: ServiceDirectory, *, in_unit: bool) -> None:
+        """Installs the signal handlers. `in_unit` says that this process runs as a systemd unit."""
         self._directory = directory
         self._in_unit = in_unit
         self._stopping = False
+        # Each signal writes a byte to this pipe, which ends the sleep in `_wait`.
         self._woken, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wake)
-        signal.signal(signal.SIGCHLD, lambda *_: None)
+        signal.signal(signal.SIGCHLD, lambda *_: None)  # Only a signal with a handler writes to the pipe.
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, self._stop)
 
@@ -149,6 +151,7 @@ class Supervisor:
             os.read(self._woken, 4096)
 
     def _stop(self, *_: object) -> None:
+        """Handles SIGTERM, SIGINT and SIGHUP: it only sets the flag, and the loop in `run` then stops the daemon."""
         self._stopping = True
 
     def _say(self, level: str, text: str) -> None:

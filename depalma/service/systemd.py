@@ -76,7 +76,7 @@ def enable_lingering() -> None:
 
 
 def names(unit: str, path: Path) -> bool:
-    """Returns whether there is such a unit, with this path in its command."""
+    """Returns whether the file of this systemd unit exists and has `path` in its command line."""
     return unit_file(unit).exists() and os.fsencode(quoted(str(path))) in unit_file(unit).read_bytes()
 
 
