@@ -55,6 +55,10 @@ def kills_itself() -> None:
     os.kill(os.getpid(), 9)
 
 
+def gets_a_signal_without_a_name() -> None:
+    os.kill(os.getpid(), 40)
+
+
 def recurses() -> None:
     recurses()
 
@@ -75,6 +79,7 @@ def cannot_be_pickled() -> Any:
         (exits, "the task's process died: exit code 3", 3, None),
         (crashes, "the task's process died: signal 11 (SIGSEGV)", None, 11),
         (kills_itself, "the task's process died: signal 9 (SIGKILL)", None, 9),
+        (gets_a_signal_without_a_name, "the task's process died: signal 40", None, 40),
         (recurses, "RecursionError", None, None),
         (leaves, "SystemExit: so long", None, None),
         (cannot_be_pickled, "the result, of type generator, cannot be pickled", None, None),

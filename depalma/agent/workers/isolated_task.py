@@ -126,9 +126,9 @@ class IsolatedTasks:
             self.learnt = modules[:_LEARN]
             return Outcome(*outcome)
         if code < 0:
-            died = Outcome(
-                error=f"the task's process died: signal {-code} ({signal.Signals(-code).name})", signal=-code
-            )
+            # Real-time signals have no names.
+            name = next((f" ({known.name})" for known in signal.Signals if known == -code), "")
+            died = Outcome(error=f"the task's process died: signal {-code}{name}", signal=-code)
         else:
             died = Outcome(error=f"the task's process died: exit code {code}", exit_code=code)
         if over is not None:
