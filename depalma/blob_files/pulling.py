@@ -99,7 +99,7 @@ class HttpBlobs:
             async with request as answer:
                 data = await _body_of(answer)
         except (aiohttp.ClientError, OSError) as error:
-            raise Unreachable(f"{self._url}: {error or type(error).__name__}") from error
+            raise Unreachable(f"{self._url}: {str(error) or type(error).__name__}") from error
         if answer.status < 300:
             return data
         try:

@@ -452,7 +452,7 @@ class BlobService:
                     return await answer.read()
                 log.info("master %s refused %s: %s %s", peer, path, answer.status, await _start_of(answer))
         except (aiohttp.ClientError, TimeoutError) as error:
-            log.info("master %s does not answer %s: %s", peer, path, error or type(error).__name__)
+            log.info("master %s does not answer %s: %s", peer, path, str(error) or type(error).__name__)
         return None
 
     async def tell_peers(self, path: str, news: msgspec.Struct) -> None:
@@ -482,7 +482,7 @@ class BlobService:
                     return True
                 log.warning("master %s refused blob %s: %s %s", peer, digest, answer.status, await _start_of(answer))
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            log.info("blob %s could not be copied to master %s: %s", digest, peer, error or type(error).__name__)
+            log.info("blob %s could not be copied to master %s: %s", digest, peer, str(error) or type(error).__name__)
         return False
 
     # ------------------------------------------------------------ reading
@@ -636,7 +636,7 @@ class BlobService:
                         self.use(digest)
                         return self.path(digest)
             except (aiohttp.ClientError, TimeoutError, BadBlob) as error:
-                log.warning("blob %s from master %s: %s", digest, peer, error or type(error).__name__)
+                log.warning("blob %s from master %s: %s", digest, peer, str(error) or type(error).__name__)
         raise UnknownBlob(digest)
 
     async def read(self, digest: str) -> bytes:

@@ -100,7 +100,7 @@ class PlainBlobs:
                             os.unlink(f"{target}.part")
                         raise BlobUnavailable(f"blob {digest[:12]} cannot be stored: {error.strerror}") from error
                     denials[url] += isinstance(error, _NotFound)
-                    problem = f"{url}: {error or type(error).__name__}"
+                    problem = f"{url}: {str(error) or type(error).__name__}"
             connect_s = min(_SLOW_CONNECT_S, connect_s + 1)
             if (have_bytes := _fetched_bytes(target)) > most_bytes:  # Progress extends the deadline.
                 most_bytes = have_bytes
@@ -192,7 +192,7 @@ class PlainBlobs:
                     if answer.status == 421 and leader and leader not in urls:
                         urls.append(leader)
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
-                problem = f"{url}: {error or type(error).__name__}"
+                problem = f"{url}: {str(error) or type(error).__name__}"
             log.info("blob %s: %s", digest[:12], problem)
         return problem
 

@@ -44,7 +44,7 @@ class EntryFailed(DepalmaError):
     """An entry cannot be applied now."""
 
     def __init__(self, index: int, cause: Exception) -> None:
-        super().__init__(f"entry {index}: {cause or type(cause).__name__}")
+        super().__init__(f"entry {index}: {str(cause) or type(cause).__name__}")
         self.index, self.cause = index, cause
 
 

@@ -121,7 +121,7 @@ class HostCertificate:
                         return told
                     log.info("%s %s: HTTP %d", method, url + path, answer.status)
             except (aiohttp.ClientError, OSError, TimeoutError) as error:
-                log.info("%s %s: %s", method, url + path, error or type(error).__name__)
+                log.info("%s %s: %s", method, url + path, str(error) or type(error).__name__)
         return None
 
 
