@@ -865,6 +865,7 @@ class Agent:
             self._runner.directories.sweep(self._core.attempts.values(), self._link.has_sandbox)
             await asyncio.to_thread(self._clean_up)
             if self._trust is not None and self._trust.pem != told_pem:
+                # The monitor needs the new CAs to verify a master when it reports this agent's death.
                 told_pem = self._trust.pem
                 self._link.send(msg.Identity({"authority": told_pem}))
 

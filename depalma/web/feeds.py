@@ -134,10 +134,10 @@ class _Feed:
         self._sent_bytes = 0
 
     def start_if_due(self, pause_s: float, now: float, *, beat: bool = False) -> None:
-        """Starts computing the view if the last computation has ended and its pause has passed.
+        """Starts computing the view if the last computation has ended, and about a pause has passed since it began.
 
-        The pause is at least `pause_s` and the view's own pace. It is longer after a large message, to limit the
-        traffic.
+        The pause is the longest of `pause_s`, the view's own pace, and a delay that limits the traffic after a large
+        message. A slow view starts only at a `beat`, the tick at which every socket gets a frame anyway.
         """
         version = self._api.state.version
         pace_s = self.own_pace_s or (_IDLE_S if version == self._version else TICK_S)

@@ -1035,6 +1035,7 @@ class AgentCore:
         """Ends an attempt that has reached its time limit, or warns one that is near it."""
         limit_s = attempt.job.spec.timeout_s
         if attempt.notice is None and not attempt.forced_outcome:
+            # An exit may be reported late. If it came before this time, `take_back_late_timeout` withdraws the timeout.
             attempt.undisturbed_until_s = now
         if limit_s and age_s >= max(limit_s, ANNOUNCE_AFTER_S) and not attempt.forced_outcome:
             self._end(attempt, "timed_out", f"ran longer than its limit of {limit_s:g} s")

@@ -40,7 +40,11 @@ def stable_path(path: str, scratch: str, job: int, task: int) -> str:
 
 
 def use_stable_checkpoint(environment: dict[bytes, bytes]) -> None:
-    """Changes the path of the checkpoint in the environment of a command, or of what a user runs inside a task."""
+    """Points DEPALMA_CHECKPOINT at a path that is the same in every attempt, so that paths a program saved stay valid.
+
+    The path leads through a link to the task's scratch directory, which is made here if the sandbox has a place for
+    such links. `environment` is that of a command, or of what a user runs inside a task.
+    """
     if HAS_LINKS in os.environ and _CHECKPOINT in environment:
         # A task's index is its number, unless the indices of its array have gaps. It then has an id, `JOB.TASK`.
         task = environment.get(b"DEPALMA_TASK_ID", b"").partition(b".")[2] or environment.get(b"DEPALMA_TASK_INDEX")
