@@ -6,8 +6,8 @@ import os
 import re
 from collections.abc import Sequence
 
-from depalma.model.jobs import JobSpec, has_staged_files
-from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
+from depalma.model.jobs import JobSpec
+from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID, needs_other_directory
 
 
 def runs_here(spec: JobSpec, *, needs_scratch: bool, is_script: bool = False) -> bool:
@@ -17,7 +17,7 @@ def runs_here(spec: JobSpec, *, needs_scratch: bool, is_script: bool = False) ->
     that works only in a scratch directory. `needs_scratch` stands for what the spec does not show: `--in-scratch`, and
     inputs that have yet to be uploaded.
     """
-    if needs_scratch or spec.cwd or spec.outputs or spec.scratch_bytes or has_staged_files(spec):
+    if needs_scratch or needs_other_directory(spec):
         return False
     return is_script or _is_program_here(spec.argv)
 

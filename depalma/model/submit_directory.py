@@ -1,7 +1,19 @@
-"""The variables of a job that is to run where it was submitted, on hosts that share that directory. [pure]
+"""Which jobs may run where they were submitted, on hosts that share that directory, and how they ask for it. [pure]
 
-They are no fields of its spec, so that masters and agents of every release take the job. See
+They ask by variables, not by fields of the spec, so that masters and agents of every release take the job. See
 agent/monitor/submit_directory.py.
 """
 
+from __future__ import annotations
+
+from depalma.model.jobs import JobSpec, has_staged_files
+
 SUBMIT_DIR, SUBMIT_DIR_ID = "DEPALMA_SUBMIT_DIR", "DEPALMA_SUBMIT_DIR_ID"
+
+
+def needs_other_directory(spec: JobSpec) -> bool:
+    """Returns whether a job cannot run in the directory of its submission.
+
+    That is so if the job names a directory of its own, or has an option that works only in a scratch directory.
+    """
+    return bool(spec.cwd or spec.outputs or spec.scratch_bytes) or has_staged_files(spec)

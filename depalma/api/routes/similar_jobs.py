@@ -32,19 +32,12 @@ from depalma.model.edit_warnings import warning_of_reading, warnings_of_edit
 from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
-from depalma.model.jobs import (
-    OPTIONS,
-    Dependency,
-    checkpoint_dependency,
-    has_staged_files,
-    merged_dependencies,
-    shown_argv,
-)
+from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, shown_argv
 from depalma.model.map_copies import plain_argv
 from depalma.model.names import with_normalised_names
 from depalma.model.nesting import PARENT
 from depalma.model.policy_views import TrialView
-from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
+from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID, needs_other_directory
 from depalma.model.task_parameters import has_assignments
 from depalma.model.typed_commands import (
     TypedCommand,
@@ -285,9 +278,9 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     if "image" in changes:
         changes = _with_image(earlier, changes)
     spec = changed_spec(spec, changes | {"env": env | changes.get("env", {})})
-    # A client offers its directory with each script, since it does not see what the copy inherits.
-    has_directory = spec.cwd or spec.outputs or spec.scratch_bytes or has_staged_files(replace(spec, inputs=None))
-    if has_directory and SUBMIT_DIR_ID in changes.get("env", ()):
+    # A client offers its directory with each script, since it does not see what the copy inherits. The inputs do
+    # not count here, because the script itself is one of them.
+    if SUBMIT_DIR_ID in changes.get("env", ()) and needs_other_directory(replace(spec, inputs=None)):
         offered = (SUBMIT_DIR, SUBMIT_DIR_ID)
         return replace(spec, env={name: value for name, value in spec.env.items() if name not in offered})
     return spec
