@@ -14,6 +14,9 @@ from pathlib import Path
 
 from depalma.files.durable import sync_to_disk
 
+# The names below are a stored format, and repeat those in the agent's code, which `deploy/` may not import. The files
+# may have been written by an agent of another release than this one.
+
 #: An agent's part of `blobs/`.
 _FOLDERS = ("cache", "commits")
 #: The files of a blob, by its digest (blob_files/chunked_files.py).
