@@ -23,7 +23,7 @@ async def test_only_the_own_failed_jobs_go(lab: Lab, bench, monkeypatch) -> None
         bench.finish(job, 0, outcome=outcome)
         return job
 
-    monkeypatch.setattr("depalma.ctl.commands.rm_found._PAGE", 2)
+    monkeypatch.setattr("depalma.client.routes.jobs.PAGE", 2)
     bench.master.state.feature_level = CURRENT_LEVEL
     bench.host_up()
     assert await removed_by("-o", "json") == []
