@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import sys
 from collections import Counter
@@ -57,6 +58,7 @@ class Lines:
         earlier_trace = sys.gettrace()
         while True:
             self._count = 0
+            gc.disable()  # A collection would run the finalizers of whatever earlier tests have left, and count them.
             sys.settrace(self._trace)
             try:
                 next(work)
@@ -64,6 +66,7 @@ class Lines:
                 return end.value
             finally:
                 sys.settrace(earlier_trace)
+                gc.enable()
                 self.total[what] += self._count
                 self.longest[what] = max(self.longest[what], self._count)
 
@@ -80,6 +83,23 @@ def test_ten_times_the_size_is_ten_times_the_work_in_short_steps(shape, monkeypa
     for what in large.total:
         assert large.total[what] <= 13 * small.total[what], what
         assert large.longest[what] <= 5_000, what
+
+
+def test_the_finalizers_of_other_tests_garbage_are_not_counted():
+    class Cycle:
+        def __del__(self):
+            for _ in range(1000):
+                pass
+
+    def work():
+        garbage = Cycle()
+        garbage.itself = garbage
+        del garbage
+        yield list(map(list, [()] * 100_000))  # So many new objects are due a collection.
+
+    lines = Lines()
+    lines.run("work", work())
+    assert lines.longest["work"] < 100
 
 
 def test_a_round_over_ten_times_the_job_classes_is_ten_times_the_work_in_short_steps(make_bench):
