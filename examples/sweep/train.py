@@ -1,6 +1,7 @@
 """Fits a curve to noisy points by gradient descent, and writes it to fit.csv."""
 
 import argparse
+import time
 
 import numpy as np
 
@@ -9,6 +10,7 @@ import depalma
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("--rate", type=float, default=0.1)
 parser.add_argument("--steps", type=int, default=2000)
+parser.add_argument("--pause", type=float, default=0, help="seconds after each step, to imitate a large model")
 options = parser.parse_args()
 
 x = np.linspace(-1, 1, 200)
@@ -21,6 +23,7 @@ for step in range(1, options.steps + 1):
     weights -= options.rate * 2 * powers.T @ error / x.size
     loss = np.mean(error**2)
     depalma.report(progress=step / options.steps, loss=loss)
+    time.sleep(options.pause)
 
 table = np.column_stack([x, y, powers @ weights])
 np.savetxt("fit.csv", table, fmt="%.4f", delimiter=",", header="x,y,fit", comments="")
