@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from depalma.client.http.transport import BYTES, MSGPACK, Request
 from depalma.client.routes.blobs import MakeBody, post_with_blobs
-from depalma.client.routes.plain import ask, get, send
+from depalma.client.routes.plain import get, get_unless_refused, send
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -86,6 +86,5 @@ def slurm_settings() -> ApiCall[SlurmSettingsJson]:
 
 def mail_status() -> ApiCall[MailStatusJson | None]:
     """Returns whether jobs that ask for mail get it, or None if the master refuses the question."""
-    answer = yield from ask("/v1/mail", raw=True)
-    status: MailStatusJson | None = answer.json() if answer.status == 200 else None
+    status: MailStatusJson | None = yield from get_unless_refused("/v1/mail")
     return status
