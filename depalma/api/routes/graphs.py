@@ -15,7 +15,7 @@ from depalma.event_loop import Slices, in_slices
 from depalma.model import MAX_TASKS, JobSpec
 from depalma.model.wire import SESSION_HEADER
 from depalma.state.commands import Applied, SubmitGraph
-from depalma.state.handlers.graphs import check_acyclic, graph_problem
+from depalma.state.handlers.graphs import check_acyclic, graph_problem, job_label, size_problem
 from depalma.state.queries.never_starts import never_warnings
 
 #: Each task takes memory on every master from its submission on, and the largest graph would take 100 GB.
@@ -57,16 +57,23 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
     """Returns the specs as they go into the log. Errors: Problem, NoMajority."""
-    wrong = await in_slices(graph_problem(wanted.jobs)) or await api.in_thread(lambda: check_acyclic(wanted.jobs))
-    if wrong is not None:
+    if wrong := size_problem(wanted.jobs):
         raise Problem(wrong.code, wrong.message)
     tasks = sum(spec.count for spec in wanted.jobs)
     if tasks > MAX_GRAPH_TASKS:
         raise bad_field("jobs", f"{tasks} tasks", f"up to {MAX_GRAPH_TASKS} in one graph")
     specs, slices = [], Slices()
-    for spec in wanted.jobs:
-        specs.append(await prepare_spec(await with_pinned_image(api, spec), api.services.blobs))
+    for place, spec in enumerate(wanted.jobs):
+        try:
+            specs.append(await prepare_spec(await with_pinned_image(api, spec), api.services.blobs))
+        except Problem as problem:
+            detail = f"{job_label(wanted.jobs, place)}: {problem.detail}"
+            raise Problem(problem.code, detail, status=problem.status) from None
         await slices.pause_if_due()
+    # These are the state's checks. They come last, because they refuse a large value that is not a blob yet.
+    wrong = await in_slices(graph_problem(specs)) or await api.in_thread(lambda: check_acyclic(specs))
+    if wrong is not None:
+        raise Problem(wrong.code, wrong.message)
     return tuple(specs)
 
 

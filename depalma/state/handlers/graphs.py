@@ -44,13 +44,20 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | L
     return Applied(answer, state.version)
 
 
+def size_problem(specs: Sequence[JobSpec]) -> LogCommandRejected | None:
+    """Refuses a graph without jobs, or with too many."""
+    if 1 <= len(specs) <= MAX_GRAPH:
+        return None
+    return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
+
+
 def graph_problem(specs: Sequence[JobSpec]) -> Steps[LogCommandRejected | None]:
     """Refuses a graph for what is wrong whatever the cluster: a bad spec, or a member that is not there."""
-    if not 1 <= len(specs) <= MAX_GRAPH:
-        return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
+    if wrong := size_problem(specs):
+        return wrong
     for place, spec in enumerate(specs):
         if wrong := spec_problem(spec):
-            return LogCommandRejected(wrong.code, f"{_label(specs, place)}: {wrong.message}")
+            return _within(specs, place, wrong)
         missing = next((one.job for one in spec.after if one.job < -len(specs)), None)
         if missing is not None:
             allowed = f"-1 to -{len(specs)} for a job of the graph, or the id of a job that is there"
@@ -68,7 +75,7 @@ def check_acyclic(specs: Sequence[JobSpec]) -> LogCommandRejected | None:
     cycle = find_cycle(predecessors_of(specs))
     if not cycle:
         return None
-    labels = [_label(specs, place) for place in cycle]
+    labels = [job_label(specs, place) for place in cycle]
     if len(labels) > _NAMED_OF_CYCLE:
         labels[_NAMED_OF_CYCLE - 1 : -1] = ["…"]
     allowed = "a graph in which each job can start some time"
@@ -81,7 +88,7 @@ def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[L
     for place, spec in enumerate(specs):
         unknown = next((one.job for one in spec.after if one.job >= 0 and one.job not in state.jobs), None)
         if unknown is not None:
-            message = f"{_label(specs, place)}: after: there is no job {unknown} (or it is no longer kept)"
+            message = f"{job_label(specs, place)}: after: there is no job {unknown} (or it is no longer kept)"
             return LogCommandRejected("unknown_job", message)
         wrong = each_problem(spec, lambda job: specs[-1 - job] if job < 0 else state.jobs[job].spec)
         wrong = wrong or (yield from sources_problem(state, spec, spec.sources, spec.count, earlier))
@@ -109,11 +116,11 @@ def _resolved(one: Dependency, base: int) -> Dependency:
     return msgspec.structs.replace(one, job=base - 1 - one.job) if one.job < 0 else one
 
 
-def _label(specs: Sequence[JobSpec], place: int) -> str:
+def job_label(specs: Sequence[JobSpec], place: int) -> str:
     """Returns what a refusal calls the job at `place` in a graph: its name, or else its position."""
     return specs[place].name or f"jobs.{place}"
 
 
 def _within(specs: Sequence[JobSpec], place: int, wrong: LogCommandRejected) -> LogCommandRejected:
     """Returns the refusal with the graph's job at `place` named in front of its message."""
-    return LogCommandRejected(wrong.code, f"{_label(specs, place)}: {wrong.message}")
+    return LogCommandRejected(wrong.code, f"{job_label(specs, place)}: {wrong.message}")

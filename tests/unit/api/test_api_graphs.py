@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import base64
 from typing import TYPE_CHECKING
+
+from depalma.state.handlers.validation import MAX_INLINE_BYTES
 
 if TYPE_CHECKING:
     from conftest import Bench  # type: ignore[import-not-found]
@@ -50,6 +53,17 @@ async def test_bad_members_are_named(bench: Bench) -> None:
     assert problem["detail"] == "jobs.0: after: there is no job 4 (or it is no longer kept)"
     problem = await bench.post("/v1/graphs", {"jobs": [{**COMMAND, "after": [{"job": 4, "when": "never"}]}]}, 400)
     assert "jobs.0.after.0.when: 'never' given; allowed: any, fail, ok" in problem["detail"]
+
+
+async def test_a_job_of_a_graph_takes_as_large_an_input_as_a_job_alone(bench: Bench) -> None:
+    job = {**COMMAND, "stdin": {"inline": base64.b64encode(bytes(MAX_INLINE_BYTES + 1)).decode()}}
+    await bench.post("/v1/jobs", job, 201)
+
+    await bench.post("/v1/graphs", {"jobs": [job]}, 201)
+
+    alone, in_graph = (bench.master.state.jobs[number].spec.stdin for number in (1, 2))
+    assert in_graph == alone
+    assert in_graph.size_bytes == MAX_INLINE_BYTES + 1
 
 
 async def test_a_job_after_another(bench: Bench) -> None:
