@@ -56,7 +56,7 @@ def measure(cluster: ChaosCluster, client: Client, megabytes: int) -> None:
     sent_before, began = sent_by_masters(), time.monotonic()
     spec = {"kind": "command", "argv": ["true"], "stdin": msgspec.to_builtins(payload)}
     jobs = [client.job(client.post("/v1/jobs", {**spec, "on_host": host})["id"]) for host in HOSTS]
-    assert all(job.wait().state == "succeeded" for job in jobs)
+    assert all(job.wait(600).state == "succeeded" for job in jobs)
     work = f"{megabytes} MB to {len(HOSTS)} hosts"
     print_row(work, "s", time.monotonic() - began)
     print_row(f"{work}: sent by the masters", "times", (sent_by_masters() - sent_before) / payload.size_bytes)

@@ -38,6 +38,7 @@ INTERPRETER_FILES = (
     "tests/unit/shipping/*",
     "tests/unit/test_archive.py",
     "tests/unit/test_event_loop.py",
+    "tests/unit/test_loop_errors.py",
     "tests/unit/test_package_downloads.py",
     "tests/unit/test_trees.py",
     "tests/integration/test_agent_clean_workers.py",
