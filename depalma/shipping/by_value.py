@@ -193,8 +193,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind.__module__ != "__main__":
             return self._reduce_sentinel(value)
         if kind.__reduce_ex__ is enum.Enum.__reduce_ex__:
-            # Pickle would look a member up by its value, but a worker may have the enum already, with an unequal copy.
-            return (getattr, (kind, value._name_)) if value._name_ in kind.__members__ else None
+            return _reduce_member(value)
         if kind.__reduce__ is not object.__reduce__:
             return self._reduce_by_own_method(value)
         self._ordinary_types.add(kind)
@@ -237,3 +236,16 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if self._is_named(value, name):
             make, fill = step("make_named", make, name), step("fill_named", fill)
         return make, arguments, attributes, None, None, fill
+
+
+def _reduce_member(member: enum.Enum) -> Reduction | None:
+    """Returns a reduction that finds a member of the script's enum by its name; None for the usual one, by its value.
+
+    A worker may have the enum already, with a copy of the value that is not equal to this one. But an enum with its own
+    `_missing_` may make members of texts and numbers at any time, and their names mean nothing to another process.
+    """
+    kind, name = type(member), getattr(member, "_name_", "")
+    makes_members = any("_missing_" in vars(base) for base in kind.__mro__ if base is not enum.Enum)
+    if (makes_members and isinstance(member._value_, str | bytes | int)) or kind.__members__.get(name) is not member:
+        return None
+    return operator.getitem, (kind, name)

@@ -141,7 +141,8 @@ def fill(cls: Any, body: Body) -> None:
     """
     set_attributes(cls, body.attributes)
     for name, attributes in body.member_attributes.items():
-        vars(cls.__members__[name]).update(attributes)
+        if name in cls.__members__:  # The sender's `_missing_` may have added members since this copy was made.
+            vars(cls.__members__[name]).update(attributes)
     for subclass in body.virtual_subclasses:
         abc.ABCMeta.register(cls, subclass)
     for base in body.virtual_bases:

@@ -363,6 +363,25 @@ def test_the_values_of_an_enum_need_not_equal_their_copies(client: Client) -> No
         assert list(executor.map(main["read"], main["Size"])) == [(size, "gpu") for size in main["Size"]]
 
 
+@pytest.mark.parametrize(
+    "naming",
+    [
+        "made._name_ = 'UNKNOWN'",
+        "pass",
+        "made._name_ = f'N{value}'; cls._member_map_[made._name_] = made",
+        "made._name_ = 'OTHER'; cls._member_map_[made._name_] = made",
+    ],
+)
+def test_a_member_that_an_enum_makes_for_an_unknown_value_keeps_that_value(client: Client, naming: str) -> None:
+    main = script(
+        "import enum\nclass Status(enum.IntEnum):\n UNKNOWN = 0\n @classmethod\n def _missing_(cls, value):\n"
+        f"  made = int.__new__(cls, value); made._value_ = value; {naming}; return made\n"
+        "def load(): Status(0)\ndef following(status): return Status(status + 1)"
+    )
+    with client.executor(initializer=main["load"], max_workers=1) as executor:
+        assert [int(executor.submit(main["following"], main["Status"](code)).result(60)) for code in (0, 7)] == [1, 8]
+
+
 def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(client: Client) -> None:
     with client.executor(initializer=int, max_workers=1, on_host=client.hosts()[0].name) as executor:
         pid = executor.submit(os.getpid).result(60)
