@@ -7,6 +7,7 @@ import re
 from collections.abc import Sequence
 
 from depalma.model.jobs import JobSpec
+from depalma.model.map_preambles import without_preamble
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID, needs_other_directory
 
 
@@ -44,6 +45,6 @@ def _is_program_here(argv: Sequence[str]) -> bool:
     Such a command would not be found in a scratch directory.
     """
     first = argv[2] if len(argv) > 2 and argv[0].endswith("sh") and argv[1] == "-c" else argv[0]
-    first = first.removeprefix('eval "$1"; ').removeprefix("exec ")  # as `depalmactl map` begins its lines
+    first = without_preamble(first).removeprefix("exec ")  # as `depalmactl map` begins its lines
     names = first, re.split(r"[\s;|&<>]", first.strip(), maxsplit=1)[0]
     return any("/" in name and not name.startswith("/") and os.path.isfile(name) for name in names)

@@ -7,7 +7,7 @@ puts in place of `{}`, while a map may have several columns and derived values s
 So no value is ever pasted into a line that runs. Each replacement string becomes a reference to a shell variable,
 quoted as its place needs; `_ShellText` tracks which quotes are open there. A single value reaches the shell as `$1`.
 Where that is not enough, the task's argument is a list of quoted assignments (`_1=a.txt _1_noext=a`), which the line
-evaluates first. Agents of all releases can run that.
+evaluates first (`map_preambles.py`). Agents of all releases can run that.
 """
 
 from __future__ import annotations
@@ -19,6 +19,15 @@ from collections.abc import Callable, Iterable, Sequence
 
 from depalma.model.amounts import counted
 from depalma.model.jobs import JOB_SLOT
+from depalma.model.map_preambles import (
+    ASSIGN,
+    KEEP,
+    assigning,
+    may_change_arguments,
+    needs_exports,
+    preamble_of,
+    without_preamble,
+)
 from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
 
 Row = tuple[str, ...]
@@ -31,8 +40,6 @@ _UNSUPPORTED = re.compile(
     re.DOTALL,
 )
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
-#: How a line begins whose argument is a list of assignments.
-ASSIGN = 'eval "$1"; '
 VARIABLE = r"\$\{(_seq|_(last)?([1-9][0-9]{0,2})(_noext|_base|_dir|_stem)?)(?:\+\"\$\w+\")?\}"
 #: Ends the name of the variable that holds the heading of a column: `_1_name=lr _1=0.1`.
 HEADING = "_name"
@@ -95,8 +102,9 @@ class Template:
         self._used = [match for word in words for match in self._replacements(word)]
         #: Whether a task's argument is its one value as it is.
         self.is_plain = most == 1 and not headings and all(match[0] == "{}" for match in self._used)
+        #: Whether the values have to be in exported variables, which no part of the line changes or misses.
+        self.needs_exports = self._is_shell_line and needs_exports(words[0])
         if self._is_shell_line:
-            self.is_plain &= not any(_has_other_arguments(match.string, match.start()) for match in self._used)
             self._line(self._reference)  # It raises for a place at which no value can stand.
 
     def argv(self, rows: Iterable[Row] = (), starter: Sequence[str] = ()) -> list[str]:
@@ -110,9 +118,14 @@ class Template:
             shell = "bash"
         if not self._is_shell_line:
             line = f"{shlex.join(['exec', *starter])} {line}"
-        if not self.is_plain:
-            line = ASSIGN + line
-        return [shell, "-c", line, "sh", "{}"]
+        return [shell, "-c", self._preamble() + line, "sh", "{}"]
+
+    def _preamble(self) -> str:
+        """Returns the shell code that turns the task's argument into the variables that the line refers to."""
+        if self.is_plain:
+            return KEEP if self.needs_exports else ""
+        used = (name for match in self._used for name in _values(match, ("",) * self._most, 0))
+        return assigning(used if self.needs_exports else ())
 
     def argument(self, row: Row, number: int) -> str:
         """Returns the argument of the task for a row: its only value, or else shell assignments such as `_1=a _2=b`.
@@ -167,8 +180,10 @@ class Template:
         """
         if match[0] == "{%}":
             names = [_SLOT]
+        elif self.is_plain and not self.needs_exports:
+            names = ["1"]
         else:
-            names = ["1"] if self.is_plain else list(_values(match, ("",) * self._most, 0))
+            names = list(_values(match, ("",) * self._most, 0))
         references = ["$1" if name == "1" else f"${{{name}}}" for name in names]
         if quote:
             # Single quotes expand nothing, so they are closed before the variables and opened again after them.
@@ -198,27 +213,14 @@ def _ends_in_document(line: str) -> bool:
     return shell.is_in_document
 
 
-def _has_other_arguments(line: str, position: int) -> bool:
-    """Returns whether `$1` may not be the task's value at a place of a line: in a function, or after `set` or `shift`.
-
-    It errs towards yes, which only makes the value travel in a named variable.
-    """
-    before, after = line[:position], line[position:]
-    if re.search(r"\bshift\b|\bset[ \t]+(?:-\w+[ \t]+)*(?:--|[^-+\s])", before.replace("o pipefail", "")):
-        return True
-    function = re.search(r"\w[ \t]*\([ \t]*\)|\bfunction[ \t]", before)
-    end_of_body = re.compile(r"[;&\n]\s*\}")
-    return function is not None and bool(end_of_body.search(after) or not end_of_body.search(before, function.end()))
-
-
 def original_line(line: str, *, has_one_column: bool) -> str:
     """Recovers the line that the user typed for a map, by turning its variables back into replacement strings.
 
     The result is checked by translating it again, and is empty unless that gives exactly `line`.
     """
-    reference = rf"{VARIABLE}|\$\{{{re.escape(_SLOT)}\}}" if line.startswith(ASSIGN) else r"\$1"
+    reference = rf"{VARIABLE}|\$\{{{re.escape(_SLOT)}\}}" if preamble_of(line) else r"\$1"
     forms = {"": f'"(?:{reference})"|{reference}', '"': reference, "'": f"'\"(?:{reference})\"'"}
-    rest, text, shell = line.removeprefix(ASSIGN), "", _ShellText()
+    rest, text, shell = without_preamble(line), "", _ShellText()
     is_numbered = _columns(line) > 1 or not has_one_column  # `{}` would also stand for the unused columns.
     position = 0
     for candidate in re.finditer(r"""(?<!\\)(?='"\$|"\$|\$[{1])""", rest):
@@ -244,8 +246,11 @@ def _line_like(earlier: str, text: str) -> str:
     # The blank makes a shell line even of a single word.
     template = Template([f" {text}"], 0 if '+"$_' in earlier else columns, columns)
     template.is_plain &= not earlier.startswith(ASSIGN)
+    # Releases before 0.6 exported nothing. Their `$1` is taken for the value, unless the line itself may change it.
+    if preamble_of(earlier) in ("", ASSIGN):
+        template.needs_exports &= template.is_plain and may_change_arguments(text)
     line = template.argv()[2]
-    return line[1:] if template.is_plain else ASSIGN + line.removeprefix(f"{ASSIGN} ")
+    return preamble_of(line) + without_preamble(line).removeprefix(" ")
 
 
 def _columns(line: str) -> int:
@@ -310,13 +315,16 @@ class _PlainWord:
         return shlex.quote(text) if text else ""
 
 
+#: Stands among the open brackets for the first of a command's `((`. It is quoted as `(` is, since sh takes these for
+#: two subshells. But for bash it is arithmetic, where `<<` is a bit shift.
+_DOUBLED = "( ("
 #: What ends each kind of quote or bracket; nothing ends the line itself.
-_CLOSERS = {"": "", "'": "'", "$'": "'", '"': '"', "`": "`", "(": ")", "((": ")", "${": "}"}
+_CLOSERS = {"": "", "'": "'", "$'": "'", '"': '"', "`": "`", "(": ")", _DOUBLED: ")", "((": ")", "${": "}"}
 _HERE_DOCUMENT = re.compile(r"""(?<!<)<<(?P<indented>-?)[ \t]*(?P<word>(?:'[^']*'|"[^"\\]*"|\\.|[^\s|&;<>()'"\\`])+)""")
 #: These stand among the open quotes for the text of a here-document, in which the shell expands variables or not.
 _DOCUMENTS = _DOCUMENT, _LITERAL_DOCUMENT = "<<", "<<'"
 #: Where the shell reads commands.
-_CODE = ("", "(", "`")
+_CODE = ("", "(", _DOUBLED, "`")
 
 
 class _ShellText:
@@ -380,11 +388,13 @@ class _ShellText:
                 position, is_at_start = position + 1, True
             elif text.startswith("${", position) and not self.quote:
                 self._open.append("${")
+            elif text.startswith("((", position) and inner in _CODE:
+                self._open.append(_DOUBLED)
             elif sign == "`" or (sign in "'\"(" and inner not in ('"', _DOCUMENT)):
                 self._open.append("((" if (sign, inner) == ("(", "((") else sign)
                 # After other characters a parenthesis belongs to a pattern, as in `^(#|$)`.
                 is_at_start = sign == "`" or (sign == "(" and (begins_word or text.endswith(tuple("=<>"), 0, position)))
-            elif (document := _HERE_DOCUMENT.match(text, position)) and self._may_begin_document(text, position):
+            elif (document := _HERE_DOCUMENT.match(text, position)) and self._may_begin_document():
                 self._documents.append(document)
                 position = document.end() - 1
             elif sign == "#" and begins_word and inner in _CODE:
@@ -392,10 +402,9 @@ class _ShellText:
             position += 1
         return text
 
-    def _may_begin_document(self, text: str, position: int) -> bool:
-        """Returns whether the `<<` at `position` announces a here-document, and is neither quoted nor a bit shift."""
-        is_bit_shift = text.rfind("((", 0, position) > text.rfind(")", 0, position)
-        return self._open[-1] in _CODE and not is_bit_shift
+    def _may_begin_document(self) -> bool:
+        """Returns whether a `<<` here announces a here-document, and is neither quoted nor a bit shift."""
+        return self._open[-1] in _CODE and _DOUBLED not in self._open
 
     def _may_begin_or_end_document(self) -> bool:
         """Returns whether a line break counts for a here-document, which one in a `$(…)` inside it does not."""

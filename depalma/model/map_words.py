@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 
 from depalma.model.jobs import JOB_SLOT
-from depalma.model.map_template import ASSIGN
+from depalma.model.map_preambles import ASSIGN
 
 _START = f"{ASSIGN}exec "
 _PIECE = re.compile(

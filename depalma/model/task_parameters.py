@@ -14,7 +14,8 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from depalma.model.jobs import SCRIPT_START
-from depalma.model.map_template import ASSIGN, HEADING, VARIABLE, Row
+from depalma.model.map_preambles import ASSIGN, preamble_of, without_preamble
+from depalma.model.map_template import HEADING, VARIABLE, Row
 
 #: The name of a task's only value, if nothing else names it. Several such values are `_1`, `_2` and so on.
 UNNAMED = "argument"
@@ -261,8 +262,8 @@ def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
     line, further = argv[2], argv[4:]
     if len(line) > _MAX_LINE_CHARACTERS:
         return [], True
-    if has_assignments(argv):
-        line = re.sub(VARIABLE, lambda match: f"\0{match[1]}\0", line.removeprefix(ASSIGN))
+    if preamble_of(line):
+        line = re.sub(VARIABLE, lambda match: f"\0{match[1]}\0", without_preamble(line))
     elif further == ("{}",):
         line = line.replace("$1", _FIRST_COLUMN)
     line = _QUOTED_OR_COMMENT.sub(lambda match: match["quoted"] or "", line)

@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from depalma.model.jobs import SCRIPT_START, JobSpec, shown_argv
-from depalma.model.map_template import ASSIGN, REPLACEMENT, VARIABLE, original_line
+from depalma.model.map_preambles import ASSIGN, KEEP, preamble_of, without_preamble
+from depalma.model.map_template import REPLACEMENT, VARIABLE, original_line
 from depalma.model.shell_lines import (
     begins_with_argument,
     has_operators,
@@ -22,7 +23,6 @@ from depalma.model.shell_lines import (
     shell_syntax,
     split_words,
 )
-from depalma.model.task_parameters import has_assignments
 
 #: A shell line, or the words of a program or script. Its replacement strings are still in it.
 TypedCommand = str | tuple[str, ...]
@@ -35,7 +35,7 @@ ALSO_SUBCOMMANDS = ("eval", "export", "help", "set", "test")
 _MAP_ARGUMENTS = ("sh", "{}")
 _EXEC_SCRIPT = shlex.join(["exec", *SCRIPT_START]) + " "
 _WRITE_THE_LINE = (
-    f"write only the line, without {ASSIGN.strip()} or a shell around it, "
+    f"write only the line, without {ASSIGN.strip()} or {KEEP.strip()} or a shell around it, "
     'and with {}, {1}, {2} and so on in place of "$1", "${_1}" and "${_2}"'
 )
 #: Whatever may be a replacement string, also one that names a column. Blocks of a shell or of awk have `$` or `;`.
@@ -88,7 +88,7 @@ def _maps_program(argv: tuple[str, ...]) -> bool:
 
 def mapped_line(argv: tuple[str, ...]) -> str:
     """Returns the shell line of a map, with variables for its values; empty for any other command."""
-    return argv[2].removeprefix(ASSIGN) if argv[3:] == _MAP_ARGUMENTS else ""
+    return without_preamble(argv[2]) if argv[3:] == _MAP_ARGUMENTS else ""
 
 
 def has_script(spec: JobSpec) -> bool:
@@ -137,9 +137,10 @@ def check_shell_of_map(earlier: JobSpec, command: TypedCommand) -> None:
     text = command if isinstance(command, str) else " ".join(command)
     shell_and_line = text.rpartition(" " + " ".join(_MAP_ARGUMENTS))[0]
     has_shell = bool(re.match(r"[^\n]*sh(?: -\w+)* -\w*c ", shell_and_line))
-    has_variables = has_assignments(earlier.argv) and bool(ASSIGN.rstrip("; ") in text or re.search(VARIABLE, text))
+    preamble = preamble_of(earlier.argv[2]) if len(earlier.argv) > 2 else ""
+    has_variables = bool(preamble) and bool(preamble.partition(";")[0] in text or re.search(VARIABLE, text))
     if has_variables:
-        is_whole = not isinstance(command, str) and has_assignments(command) and command[3:] == _MAP_ARGUMENTS
+        is_whole = not isinstance(command, str) and command[3:] == _MAP_ARGUMENTS and command[2].startswith(preamble)
         if not (has_shell and is_whole) or _derived_values(text) - _derived_values(earlier.argv[2]):
             raise ValueError(_WRITE_THE_LINE)
     # Any new braces count, because the names of the columns are in the arguments, which may be in a blob.

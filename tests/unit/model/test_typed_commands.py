@@ -21,6 +21,7 @@ from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_copies import mapped_again
 from depalma.model.map_template import Template, TemplateError
 from depalma.model.shell_lines import is_argument, is_several_arguments
+from depalma.model.task_parameters import parameters_of
 from depalma.model.typed_commands import argv_of, check_shell_of_map, command_line, edited_command
 from tests.support.seeds import SEED
 
@@ -363,6 +364,8 @@ def test_the_shown_shell_of_a_map_may_be_exchanged(shell: str) -> None:
         "cat <<E >/dev/null\n\tE\nE{} it's\nE\necho {}",
         'echo "$(echo "$(cat <<E\n{}\nE\n)")"',
         "(( 1 << 2 ))\necho {}",
+        "(( n = (1 + 2) << 3 ))\necho {}",
+        "echo '((' >/dev/null; cat <<E\n{}\nE",
         'a=(# don\'t\n{}); echo "${a[@]}"',
         "cat <<< {}",
         ": $((1 << n))\necho {}",
@@ -374,22 +377,61 @@ def test_a_value_is_filled_in_and_after_here_documents_and_what_resembles_them(l
     assert subprocess.check_output([*map_job([line]).argv[:-1], "a  b"]) == b"a  b\n"
 
 
+@pytest.mark.parametrize("columns", [1, 2])
 @pytest.mark.parametrize(
-    ("line", "is_plain"),
+    "line",
     [
-        ("run() { echo {}; }; run 7", False),
-        ("function run {\n { true; }\n echo {}\n}\nrun", False),
-        ("run() (echo {}); run", False),
-        ("set -- 7; echo {}", False),
-        ("set -eu; shift; echo {}", False),
-        ('run() { echo "$1"; }; run {}', True),
-        ("set -eu; echo {}", True),
+        "run() { echo {}; }; run 7",
+        "function run {\n { true; }\n echo {}\n}\nrun",
+        "log() { :; }; run() ( echo {} ); run 7",
+        "run() # says it\n{ echo {}; }; run 7",
+        "run() { echo {}; }; export -f run; bash -c 'run 7'",
+        "set -- 7; echo {}",
+        "set +e 7; echo {}",
+        "eval 'set -- 7'; echo {}",
+        "echo $'it\\'s' >/dev/null; run() { echo {}; }; run 7",
+        "printf 'sh\\151ft' | { if \\. /dev/stdin; then echo {}; fi; }",
+        "set -eu; shift; echo {}",
+        'for i in 1 2; do value={}; set -- 7; done; echo "$value"',
+        'run() { echo "$1"; }; run {}',
     ],
 )
-def test_a_value_is_filled_in_where_the_shell_has_other_arguments(line: str, is_plain: bool) -> None:
-    template = Template([line])
-    assert subprocess.check_output([*template.argv()[:-1], template.argument(("a  b",), 1)]) == b"a  b\n"
-    assert template.is_plain == is_plain
+def test_a_value_is_filled_in_where_the_shell_has_other_arguments(line: str, columns: int) -> None:
+    line = line if columns == 1 else line.replace("{}", "{2}")
+    template = Template([line], columns, columns)
+    argument = template.argument(("first", "a  b")[-columns:], 1)
+
+    assert subprocess.check_output([*template.argv()[:-1], argument]) == b"a  b\n"
+    assert template.is_plain == (columns == 1), "an open map takes only plain arguments"
+    assert "\n" in line or command_line(map_job([line], columns)) == line
+
+
+@pytest.mark.parametrize("line", ["set -euo pipefail -o errexit; fit {}", "./fit --shift {} | python -c 'print(f())'"])
+def test_a_line_that_keeps_its_arguments_gets_no_preamble(line: str) -> None:
+    assert Template([line]).argv()[2] == line.replace("{}", '"$1"')
+
+
+@pytest.mark.parametrize(
+    ("stored", "typed"),
+    [
+        ('. ./env.sh; fit "$1"', ". ./env.sh; fit {}"),
+        ('eval "$1"; f() { fit "${_1_noext}"; }; f', "f() { fit {.}; }; f"),
+    ],
+)
+def test_the_line_of_an_older_map_without_exports_is_shown_as_typed(stored: str, typed: str) -> None:
+    assert command_line(replace(map_job(["fit {}"]), argv=("/bin/sh", "-c", stored, "sh", "{}"))) == typed
+
+
+@pytest.mark.parametrize(("line", "columns"), [("shift; fit --lr {}", 1), ("shift; fit --lr {1}", 2)])
+def test_exported_values_keep_their_names_and_their_shell(line: str, columns: int) -> None:
+    job = map_job([f"{line}\ntrue"], columns)
+    argument = items.read(job.arguments.inline, 0).decode()
+
+    assert parameters_of("command", job.argv, argument).items() - {("unused._2", "a")} == {("lr", "a")}
+    check_edit(job, command_line(job).replace("fit", "tune"))
+    for broken in ('shift; fit "${_1}"', command_line(job).replace("export", "true")):
+        with pytest.raises(ValueError, match="write only the line"):
+            check_edit(job, broken)
 
 
 def test_a_value_is_not_appended_to_the_end_of_a_here_document() -> None:

@@ -1,0 +1,55 @@
+"""What `map` puts before a shell line, so that each place of the line can see the values of its task. [pure]
+
+A task's argument reaches the shell as `$1`, and most lines need nothing more. But inside a function, or after `set` or
+`shift`, `$1` is something else, and a function may even run in a child shell. Such a line gets exported variables.
+
+Those are right for any line, and only make it longer. So the search for such places is broad on purpose, and includes
+quoted text. Parsing the line instead would miss some, and a miss gives the task a wrong value in silence.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from depalma.model.shell_lines import has_operators
+
+#: How a line begins whose argument is a list of assignments.
+ASSIGN = 'eval "$1"; '
+#: How a line begins whose argument is a single value, if `$1` may not be that value throughout.
+KEEP = 'export _1="$1"; '
+_PREAMBLE = rf"{re.escape(KEEP)}|{re.escape(ASSIGN)}(?:export(?: _(?:seq|last|[0-9])\w*)+; )?"
+_WORD_START = r"(?<![\w./-])"
+#: Letters as in `-eu`. After a last `o` follows a name, as in `-o pipefail`.
+_OPTION_OF_SET = r"[-+][a-zA-Z]*(?:o[ \t]+\w+|[a-np-zA-Z])"
+_SET_WITH_ARGUMENTS = rf"set(?:[ \t]+{_OPTION_OF_SET})*[ \t]+(?![-+][a-zA-Z])[^\s;&|)]"
+_FUNCTION_WITHOUT_KEYWORD = r"\([ \t]*\)(?:\s*[{(]|\s+[\w\[#\\])"
+
+
+def may_change_arguments(line: str) -> bool:
+    """Returns whether a shell line has anything like a function, a `shift`, or a `set` with arguments."""
+    pattern = rf"{_WORD_START}(?:shift\b|function[ \t]|{_SET_WITH_ARGUMENTS})|{_FUNCTION_WITHOUT_KEYWORD}"
+    return bool(re.search(pattern, line))
+
+
+def needs_exports(line: str) -> bool:
+    """Returns whether a shell line, or code that it runs by `source` or `eval`, may change its arguments."""
+    if line.lstrip().startswith("exec ") and not has_operators(line):
+        return False  # This is one program with its words, and `map_words.py` has to recognise it.
+    return may_change_arguments(line) or bool(re.search(rf"{_WORD_START}(?:\.|source|eval)[ \t]", line))
+
+
+def assigning(exported: Iterable[str]) -> str:
+    """Returns the preamble that evaluates a list of assignments, and exports the variables of these names."""
+    names = " ".join(sorted(set(exported)))
+    return f"{ASSIGN}export {names}; " if names else ASSIGN
+
+
+def preamble_of(line: str) -> str:
+    """Returns what `map` has put at the start of a shell line; empty if the line has no preamble."""
+    found = re.match(_PREAMBLE, line)
+    return found[0] if found else ""
+
+
+def without_preamble(line: str) -> str:
+    return line.removeprefix(preamble_of(line))
