@@ -36,7 +36,7 @@ def needs_exports(line: str) -> bool:
     """Returns whether a shell line, or code that it runs by `source` or `eval`, may change its arguments."""
     if line.lstrip().startswith("exec ") and not has_operators(line):
         return False  # This is one program with its words, and `map_words.py` has to recognise it.
-    return may_change_arguments(line) or bool(re.search(rf"{_WORD_START}(?:\.|source|eval)[ \t]", line))
+    return may_change_arguments(line) or bool(re.search(rf"{_WORD_START}(?:\.|source|eval)[ \t\\]", line))
 
 
 def assigning(exported: Iterable[str]) -> str:

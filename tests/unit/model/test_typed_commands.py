@@ -391,6 +391,7 @@ def test_a_value_is_filled_in_and_after_here_documents_and_what_resembles_them(l
         "eval 'set -- 7'; echo {}",
         "echo $'it\\'s' >/dev/null; run() { echo {}; }; run 7",
         "printf 'sh\\151ft' | { if \\. /dev/stdin; then echo {}; fi; }",
+        "printf 'sh\\151ft' | { .\\\n /dev/stdin; echo {}; }",
         "set -eu; shift; echo {}",
         'for i in 1 2; do value={}; set -- 7; done; echo "$value"',
         'run() { echo "$1"; }; run {}',
@@ -420,6 +421,19 @@ def test_a_line_that_keeps_its_arguments_gets_no_preamble(line: str) -> None:
 )
 def test_the_line_of_an_older_map_without_exports_is_shown_as_typed(stored: str, typed: str) -> None:
     assert command_line(replace(map_job(["fit {}"]), argv=("/bin/sh", "-c", stored, "sh", "{}"))) == typed
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ('train() { fit --lr "$1"; }; train {}', "lr"),
+        ("function train { fit --lr $1; }; train {}", "lr"),
+        ("train() { fit --seed $1 --lr {}; }; train 7", "lr"),
+        ("train() { fit --seed $1; }; train 7 {}", "argument"),
+    ],
+)
+def test_the_first_argument_of_a_function_names_the_value_only_if_it_is_the_value(line: str, name: str) -> None:
+    assert parameters_of("command", map_job([line]).argv, "0.1") == {name: "0.1"}
 
 
 @pytest.mark.parametrize(("line", "columns"), [("shift; fit --lr {}", 1), ("shift; fit --lr {1}", 2)])
