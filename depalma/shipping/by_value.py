@@ -241,11 +241,10 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 def _reduce_member(member: enum.Enum) -> Reduction | None:
     """Returns a reduction that finds a member of the script's enum by its name; None for the usual one, by its value.
 
-    A worker may have the enum already, with a copy of the value that is not equal to this one. But an enum with its own
-    `_missing_` may make members of texts and numbers at any time, and their names mean nothing to another process.
+    A worker may have the enum already, with a copy of the value that is not equal to this one. But only the names in
+    the class statement mean the same to another process. A member that `_missing_` has made may have any name.
     """
     kind, name = type(member), getattr(member, "_name_", "")
-    makes_members = any("_missing_" in vars(base) for base in kind.__mro__ if base is not enum.Enum)
-    if (makes_members and isinstance(member._value_, str | bytes | int)) or kind.__members__.get(name) is not member:
-        return None
-    return operator.getitem, (kind, name)
+    is_declared = name in kind._member_names_ and kind.__members__[name] is member
+    # The script's metaclass may have given `kind[name]` and `kind.name` other meanings.
+    return (enum.EnumType.__getitem__, (kind, name)) if is_declared else None

@@ -382,6 +382,16 @@ def test_a_member_that_an_enum_makes_for_an_unknown_value_keeps_that_value(clien
         assert [int(executor.submit(main["following"], main["Status"](code)).result(60)) for code in (0, 7)] == [1, 8]
 
 
+def test_a_member_arrives_whatever_its_enum_does_to_lookups(client: Client) -> None:
+    main = script(
+        "import enum\nclass Lenient(enum.EnumType):\n def __getitem__(cls, name): return cls.OTHER\n"
+        "class Pet(enum.Enum, metaclass=Lenient):\n OTHER = 0, 'other'\n DOG = 1, 'dog'\n"
+        " def __init__(self, number, label): self._value_ = number\n"
+        " @classmethod\n def _missing_(cls, value): return cls.OTHER\ndef named(pet): return pet, pet.name"
+    )
+    assert client.submit(main["named"], main["Pet"].DOG).result(60) == (main["Pet"].DOG, "DOG")
+
+
 def test_the_end_of_an_executor_with_other_options_leaves_the_workers_alone(client: Client) -> None:
     with client.executor(initializer=int, max_workers=1, on_host=client.hosts()[0].name) as executor:
         pid = executor.submit(os.getpid).result(60)
