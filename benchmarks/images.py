@@ -1,6 +1,7 @@
 """Starts in a container image, beside Charliecloud, skopeo and umoci: `python benchmarks/images.py [--gigabytes 5]`.
 
 It needs the programs that the tests of images need, and `ch-run`. With --gigabytes it measures only memory.
+The targets: a cold start takes 1.3 times as long as the peers, a warm one adds 0.2 s, and no process needs 300 MB.
 Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
@@ -19,6 +20,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import psutil
+from rows import print_row
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -51,24 +53,25 @@ def cold_starts(top: Path, image: str) -> None:
         copy = f"{top}/copy{number}:image"
         copy_s = seconds("skopeo", "copy", "--src-tls-verify=false", f"docker://{image}", f"oci:{copy}")
         theirs.append(copy_s + seconds("umoci", "unpack", "--rootless", "--image", copy, top / f"bundle{number}"))
-    ours_s, theirs_s = statistics.median(ours), statistics.median(theirs)
-    print(f"cold: {ours_s:.2f} s; skopeo and umoci {theirs_s:.2f} s; {ours_s / theirs_s:.2f} times (target: 1.3)")
+    peers = {"`skopeo copy` and `umoci unpack`": statistics.median(theirs)}
+    print_row("a cold start in a Debian image, from a registry on loopback", "s", statistics.median(ours), peers)
 
 
 def warm_starts(root: Path, image: str) -> None:
     """The peers are started by a plain `run`, on the directory that umoci has unpacked."""
-    ways: dict[str, list[object]] = {"plain": ["--"], "--image": ["--image", image, "--"]}
-    for peer in (["ch-run", root, "--"], ["apptainer", "exec", "--userns", root]):
+    ways: dict[str, list[object]] = {"without an image": ["--"], "--image": ["--image", image, "--"]}
+    peers = {"Charliecloud": ["ch-run", root, "--"], "Apptainer": ["apptainer", "exec", "--userns", root]}
+    for name, peer in peers.items():
         if shutil.which(str(peer[0])):
-            ways[str(peer[0])] = ["--env", "USER=root", "--", *peer]
+            ways[name] = ["--env", "USER=root", "--", *peer]
     times = defaultdict(list)
     with cluster_of(1):
         for _ in range(WARM_RUNS):
             for name, words in ways.items():
                 times[name].append(seconds(*CTL, "run", *words, "/bin/true"))
-    plain_s = statistics.median(times.pop("plain"))
-    added = ", ".join(f"{name} adds {statistics.median(each) - plain_s:.3f} s" for name, each in times.items())
-    print(f"warm: a plain run takes {plain_s:.3f} s; {added} (target: 0.2 s, and no more than the peers)")
+    medians = {name: statistics.median(each) for name, each in times.items()}
+    ours_s = medians.pop("--image")
+    print_row("a warm start in that image, by `depalmactl run`", "s", ours_s, medians)
 
 
 def spreading(registry: RunningRegistry, image: str) -> None:
@@ -76,7 +79,8 @@ def spreading(registry: RunningRegistry, image: str) -> None:
     with cluster_of(8):
         took_s = seconds(*CTL, "submit", "--wait", "--array", "0-31", "--gang=32", "--image", image, "--", "true")
     counts = [(registry.downloads() - before)[layer] for layer in registry.inspect(image)["Layers"]]
-    print(f"32 tasks on 8 hosts: {took_s:.1f} s; downloads of each layer: {counts} (target: 1)")
+    work = "32 tasks of a new image on 8 hosts: downloads of each layer"
+    print_row(work, "times", max(counts), note=f"all had ended after {took_s:.1f} s")
 
 
 def add_large_image(layout: Layout, top: Path, gigabytes: float) -> None:
@@ -103,7 +107,8 @@ def memory(label: str, image: object) -> None:
                     peaks[name] = max(peaks[name], peak_kib * 1024 // 10**6)
             time.sleep(0.2)
     assert client.returncode == 0
-    print(f"peak memory in MB, {label}: {dict(peaks)} (target: 300)")
+    largest = max(peaks, key=lambda name: peaks[name])
+    print_row(f"{label}: peak memory of the largest process", "MB", peaks[largest], note=f"that is `{largest}`")
 
 
 def main() -> None:
@@ -118,10 +123,10 @@ def main() -> None:
         with running_registry(top / "registry") as registry:
             if gigabytes:
                 add_large_image(layout, top, gigabytes)
-                memory("from a registry", registry.push(layout, "large"))
+                memory(f"an image of {gigabytes:g} GB from a registry", registry.push(layout, "large"))
                 shutil.rmtree(registry.directory / "docker")
                 run("umoci", "remove", "--image", f"{layout.path}:debian")
-                memory("through the client", layout.path)
+                memory(f"an image of {gigabytes:g} GB through the client", layout.path)
             else:
                 image = registry.push(layout, "debian")
                 cold_starts(top, image)

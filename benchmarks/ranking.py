@@ -3,7 +3,7 @@
     python benchmarks/ranking.py [--tasks 100000]
 
 The tasks are made up, and put into the archive of a stopped master: as one job, as sweeps of 100, and as single jobs.
-Prints one JSON line a measure. `master_cpu_s` is the figure to read on a busy machine.
+Prints two JSON lines a measure. `master_cpu_s` is the figure to read on a busy machine.
 
 Run it with the Python of the `.venv` that bin/quickstart makes.
 """
@@ -24,6 +24,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from rows import print_row
+
 from depalma import LocalCluster, items
 from depalma.backup import master_directories
 from depalma.consensus import recovery
@@ -42,6 +44,7 @@ from depalma.state.task_states import SUCCEEDED
 
 TEMPLATE = Template(["python train.py --lr {1} --seed {2}"], 2, 2)
 ARGV = tuple(TEMPLATE.argv())
+WORKS = {"show": "`show --sort`", "jobs": "`jobs --sort`", "all_rows": "`client.compare`, all rows with parameters"}
 
 
 def finished_sweep(job_id: int, tasks: int, rng: random.Random) -> Job:
@@ -96,7 +99,7 @@ def master_cpu_s(cluster: LocalCluster) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def measure(cluster: LocalCluster, name: str, jobs: int, rank: Callable[[], int]) -> None:
+def measure(cluster: LocalCluster, name: str, jobs: int, total: int, rank: Callable[[], int]) -> None:
     """Ranks once, while another caller lists the newest archived job ten times a second."""
     begin_s, begin_cpu_s, waits_s, waits_cpu_s = time.monotonic(), master_cpu_s(cluster), [0.0], [0.0]
     with ThreadPoolExecutor(1) as pool:
@@ -115,6 +118,8 @@ def measure(cluster: LocalCluster, name: str, jobs: int, rank: Callable[[], int]
         "other_call_cpu_ms": round(max(waits_cpu_s) * 1e3),
     }
     print(json.dumps({"measure": name, "jobs": jobs, "ranked": ranked, **figures}), flush=True)
+    work = f"{WORKS[name]}: {total:,} archived tasks in {'one job' if jobs == 1 else f'{jobs:,} jobs'}"
+    print_row(work, "s", end_s - begin_s, note=f"the slowest other call took {max(waits_s):.2f} s")
 
 
 def measure_shape(jobs: int, tasks: int) -> None:
@@ -125,10 +130,14 @@ def measure_shape(jobs: int, tasks: int) -> None:
             # A master that has just started looks for gaps in its archive, and then counts it.
             while not get(cluster, "/v1/archive")["jobs"]:
                 time.sleep(0.1)
-            measure(cluster, "show", jobs, lambda: get(cluster, f"/v1/ranking?jobs=1-{jobs}&sort=loss")["total"])
-            measure(cluster, "jobs", jobs, lambda: get(cluster, "/v1/search/jobs?archive=1&sort=loss")["total"])
+            ranks = {
+                "show": lambda: get(cluster, f"/v1/ranking?jobs=1-{jobs}&sort=loss")["total"],
+                "jobs": lambda: get(cluster, "/v1/search/jobs?archive=1&sort=loss")["total"],
+            }
             if jobs == 1:
-                measure(cluster, "all_rows", jobs, lambda: len(client.compare(1, sort="loss")))
+                ranks["all_rows"] = lambda: len(client.compare(1, sort="loss"))
+            for name, rank in ranks.items():
+                measure(cluster, name, jobs, jobs * tasks, rank)
 
 
 def main() -> None:

@@ -261,7 +261,7 @@ def print_work(name: str, hosts: int, ours: Measured, dask: Measured | None) -> 
     if work.wire_bytes:
         others["the wire"] = work.wire_bytes / LINK_BYTES_PER_S
     words = f"{hosts} hosts at {LINK_BYTES_PER_S // MB} MB/s: {work.words}"
-    print_row(f"{words} ({traffic(ours)})", "s", ours.seconds, others)
+    print_row(words, "s", ours.seconds, others, note=traffic(ours))
     if name not in NOT_DURABLE:
         print_row(f"{words}: from then until the masters have all", "s", ours.to_masters_s)
 

@@ -360,7 +360,7 @@ class Simulated:
             tasks_per_s=round(tasks), agents_core_percent=round(100 * (cpu_s(self.process.pid) - own) / passed),
         )  # fmt: skip
         if name == "busy":
-            print_row(f"the leader's core with {AGENTS:,} agents and {tasks:.0f} tasks a second", "%", share)
+            print_row(f"the leader's core with {AGENTS:,} agents", "%", share, note=f"at {tasks:.0f} tasks a second")
         answered = [each for each in seen if "worst_ms" in each]
         say(
             f"heartbeat_answer_{name}", statistics.median(each["p50_ms"] for each in answered), "ms",
