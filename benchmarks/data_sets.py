@@ -102,13 +102,13 @@ def measure(label: str, size_bytes: int, write: Callable[..., None]) -> None:
         write(source, changing=True)
         added_again, fetched_again = cost_of(add), cost_of(run_task)
         peaks += [peak_bytes(process.pid) for process in cluster.processes if process.pid]
-    # The data makes two hops, from the client to the master and from there to the host.
-    percent = 100 * (added_again.moved_bytes + fetched_again.moved_bytes) / (2 * size_bytes)
+    # Large files may go straight to the host. Others make two hops, to the master and from there to the host.
+    percent = 100 * (added_again.moved_bytes + fetched_again.moved_bytes) / size_bytes
     print_row(f"{label}: add it", "s", added.seconds)
     print_row(f"{label}: the first task on a host", "s", first_task.seconds)
     print_row(f"{label}: a task on a host that has it", "s", next_task.seconds)
     print_row(f"{label}: add it after a change of 1 %", "s", added_again.seconds)
-    print_row(f"{label}: what travels after that change, on each hop", "%", percent)
+    print_row(f"{label}: what travels after that change, until the host has it", "%", percent)
     print_row(f"{label}: peak memory of the largest process", "MB", max(peaks) / MB)
 
 

@@ -5,8 +5,8 @@
     benchmarks/table.py data_flow.py ports.py        measures only these, and keeps the other figures
 
 It takes about 80 minutes, and 50 GB in the temporary directory. Each JSON line of a benchmark that has the key `work`
-becomes a row (see `print_row` in rows.py). The rows are saved in results.json after each benchmark, so a failure loses
-only its own. The page is written once all rows are from the same kind of machine and the same release.
+becomes a row (see `print_row` in rows.py). The rows are saved in results.json after each benchmark, so after a failure only
+the remaining ones have to run. The page is written once all rows are from the same kind of machine and release.
 """
 
 from __future__ import annotations
@@ -80,7 +80,10 @@ def measure(command: str) -> dict[str, Any]:
     script, *arguments = shlex.split(command)
     output = subprocess.check_output([sys.executable, BENCHMARKS / script, *arguments], text=True)
     lines = [json.loads(text) for text in output.splitlines() if text.startswith("{")]
-    return {"machine": facts, "rows": [line for line in lines if "work" in line]}
+    rows = [line for line in lines if "work" in line]
+    if not rows:
+        sys.exit(f"{command} has printed no rows.")
+    return {"machine": facts, "rows": rows}
 
 
 def figure(value: float, unit: str) -> str:
