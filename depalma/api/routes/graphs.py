@@ -59,9 +59,6 @@ async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
     """Returns the specs as they go into the log. Errors: Problem, NoMajority."""
     if wrong := size_problem(wanted.jobs):
         raise Problem(wrong.code, wrong.message)
-    tasks = sum(spec.count for spec in wanted.jobs)
-    if tasks > MAX_GRAPH_TASKS:
-        raise bad_field("jobs", f"{tasks} tasks", f"up to {MAX_GRAPH_TASKS} in one graph")
     specs, slices = [], Slices()
     for place, spec in enumerate(wanted.jobs):
         try:
@@ -74,6 +71,9 @@ async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
     wrong = await in_slices(graph_problem(specs)) or await api.in_thread(lambda: check_acyclic(specs))
     if wrong is not None:
         raise Problem(wrong.code, wrong.message)
+    tasks = sum(spec.count for spec in specs)
+    if tasks > MAX_GRAPH_TASKS:
+        raise bad_field("jobs", f"{tasks} tasks", f"up to {MAX_GRAPH_TASKS} in one graph")
     return tuple(specs)
 
 
