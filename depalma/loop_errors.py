@@ -23,11 +23,12 @@ def _is_left_over(error: BaseException, future: object) -> bool:
     """Returns whether an error is the unread outcome of a future that nobody needs any more.
 
     A cancelled `gather` reports its cancellation so. Some releases of aiohttp report a lost connection so, if a write
-    to it was cancelled. A task that ends by a lost connection is an error, because its work stays undone.
+    to it was cancelled; they use the bare ConnectionError, which no system call raises. A task that ends by a lost
+    connection is an error, because its work stays undone.
     """
     if future is None:
         return False
-    is_lost_connection = isinstance(error, ConnectionError) and not isinstance(future, asyncio.Task)
+    is_lost_connection = type(error) is ConnectionError and not isinstance(future, asyncio.Task)
     return is_lost_connection or isinstance(error, asyncio.CancelledError)
 
 

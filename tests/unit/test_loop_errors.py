@@ -79,8 +79,9 @@ async def test_a_lost_connection_that_nobody_waits_for_is_no_error_unless_it_end
 
     errors = errors_of_the_loop()
     asyncio.get_running_loop().create_future().set_exception(ConnectionError("of a future"))
+    asyncio.get_running_loop().create_future().set_exception(BrokenPipeError("of a thread"))
     await asyncio.wait([asyncio.create_task(fail())])
     await asyncio.sleep(0)  # The loop lets go of the task in its next round.
     gc.collect()
 
-    assert list(map(str, errors)) == ["of a task"]
+    assert sorted(map(str, errors)) == ["of a task", "of a thread"]
