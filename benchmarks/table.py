@@ -5,8 +5,8 @@
     benchmarks/table.py data_flow.py ports.py        measures only these, and keeps the other figures
 
 It takes about 80 minutes, and 50 GB in the temporary directory. Each JSON line of a benchmark that has the key `work`
-becomes a row (see `print_row` in rows.py). The rows are saved in results.json after each benchmark, so after a failure only
-the remaining ones have to run. The page is written once all rows are from the same kind of machine and release.
+becomes a row (see `print_row` in rows.py). The rows are saved in results.json after each benchmark, so after a failure
+only the others have to run. The page is written once all rows are from the same kind of machine and release.
 """
 
 from __future__ import annotations
