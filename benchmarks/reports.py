@@ -64,7 +64,7 @@ def main(seconds: float) -> None:
         rounds = [{way: measure(cluster, client, way, steps, size) for way in WAYS} for _ in range(ROUNDS)]
     medians = {way: Cost(*map(statistics.median, zip(*(each[way] for each in rounds), strict=True))) for way in WAYS}
     for field, work, unit in (
-        ("task_s", f"a loop of {steps:,} steps that reports {RATE:,} times a second", "s"),
+        ("task_s", f"a loop of {steps:,} steps that reports in each", "s"),
         ("agent_percent", "its agent and monitor meanwhile", "% of a CPU"),
         ("leader_percent", "its leader meanwhile", "% of a CPU"),
     ):

@@ -191,7 +191,7 @@ def queue(directory: Path) -> None:
             rate, job = rate_of(caller, MILLION + WARM + MEASURED)
             full.append(rate)
             if turn == 2:
-                print_row("a master's memory with a million queued tasks", "MiB", memory(cluster)[0])
+                print_row("a master's memory with a million queued tasks of one job", "MiB", memory(cluster)[0])
                 looker = Looker(cluster, job)
                 time.sleep(3)
                 looker.stop("with_a_million")
