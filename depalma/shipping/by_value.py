@@ -238,13 +238,14 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return make, arguments, attributes, None, None, fill
 
 
-def _reduce_member(member: enum.Enum) -> Reduction | None:
-    """Returns a reduction that finds a member of the script's enum by its name; None for the usual one, by its value.
+def _reduce_member(member: enum.Enum) -> Reduction:
+    """Returns a reduction that finds a member of the script's enum by its name, or else by its value.
 
     A worker may have the enum already, with a copy of the value that is not equal to this one. But only the names in
     the class statement mean the same to another process. A member that `_missing_` has made may have any name.
+    Pickle's own choice will not do, since it is the name in some releases of Python 3.11 and the value in others.
     """
     kind, name = type(member), getattr(member, "_name_", "")
     is_declared = name in kind._member_names_ and kind.__members__[name] is member
     # The script's metaclass may have given `kind[name]` and `kind.name` other meanings.
-    return (enum.EnumType.__getitem__, (kind, name)) if is_declared else None
+    return (enum.EnumType.__getitem__, (kind, name)) if is_declared else (kind, (member._value_,))
