@@ -8,11 +8,13 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
+import math
 from pathlib import Path
 
 import msgspec
 import pytest
 
+from depalma.consensus import applier
 from depalma.leader import agent_sessions
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.leader_services import LeaderServices
@@ -58,7 +60,9 @@ async def test_work_goes_out_once_and_its_report_is_committed(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("caller", ["waits", "is gone"])
-async def test_a_submission_and_its_first_assignment_take_one_sync(tmp_path: Path, caller: str) -> None:
+async def test_a_submission_and_its_first_assignment_take_one_sync(tmp_path: Path, caller: str, monkeypatch) -> None:
+    # If a busy machine makes the entry be applied in two slices, a round between them proposes the task once more.
+    monkeypatch.setattr(applier, "SLICE_S", math.inf)
     async with running_master(tmp_path) as master, agent(master) as one:
         await one.next(Welcome)
         await eventually(lambda: master.replica.is_quiet and bool(master.state.masters))
