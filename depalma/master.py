@@ -195,7 +195,13 @@ class Master:
             on_fatal=self.fail,
         )
         self.blobs = BlobService.for_master(
-            config, secrets, master_id, BlobStore(directory / "blobs"), self.trust, lambda: self.machine.state
+            config,
+            secrets,
+            master_id,
+            BlobStore(directory / "blobs"),
+            self.trust,
+            lambda: self.machine.state,
+            lambda: self.replica.leader_id,
         )
         grace_s = max(config.settings.blob_grace_s, 3 * config.settings.lease_s * (1 + config.settings.lease_margin))
         self._blob_upkeep = BlobUpkeep(self.blobs, lambda: self.machine.state, self._newest_version, grace_s)

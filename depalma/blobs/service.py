@@ -99,10 +99,12 @@ class BlobService:
         copies: int = 2,
         grace_s: float = 600.0,
         state: Callable[[], ClusterState] = ClusterState,
+        leader_id: Callable[[], str | None] = lambda: None,
     ) -> None:
         self.store = store
         self.state = state
         self._master_id = master_id
+        self._leader_id = leader_id
         self.budget_bytes = budget_of(store.directory, budget_bytes)  #: for all chunked blobs
         self.referenced = ReferencedBlobs(state, self)
         self.readers = Readers(self)
@@ -142,6 +144,7 @@ class BlobService:
         store: BlobStore,
         trust: Trust | None = None,
         state: Callable[[], ClusterState] = ClusterState,
+        leader_id: Callable[[], str | None] = lambda: None,
     ) -> BlobService:
         """Returns the blob service of one master of a cluster."""
         peers = {master.id: config.url(master) for master in config.masters if master.id != master_id}
@@ -156,6 +159,7 @@ class BlobService:
             copies=config.settings.copies,
             grace_s=config.settings.blob_grace_s,
             state=state,
+            leader_id=leader_id,
         )
 
     def set_leadership(self, leads: bool, locations: DataLocations) -> None:
@@ -514,8 +518,12 @@ class BlobService:
         elif source in self._peers:
             await self._pull(digest, {source: self._peer_blobs(source)})
         else:
-            with contextlib.suppress(UnknownBlob):  # Masters come first, to spare the hosts and their connections.
-                await self._pull(digest, {peer: self._peer_blobs(peer) for peer in self._fresh(digest)})
+            # Masters come first, to spare the hosts and their connections. Among them the leader comes last, since
+            # every request and heartbeat of the cluster shares its link.
+            masters = self._fresh(digest)
+            followers = masters - {self._leader_id()}
+            with contextlib.suppress(UnknownBlob):
+                await self._pull(digest, {peer: self._peer_blobs(peer) for peer in followers or masters})
             if not self.has(digest):
                 self._peer_copies.pop(digest, None)
                 await self._pull(digest, await self.holders(digest))

@@ -17,6 +17,7 @@ from chaos.network import Network
 from chaos.waiting import wait_until
 from depalma import Client
 from depalma.local import processes
+from depalma.model.manifests import BATCH_BYTES
 from tests.chaos.test_power_cut import ctl
 
 pytestmark = pytest.mark.timeout(600)
@@ -107,6 +108,22 @@ def test_results_pass_the_leader_by_and_reach_the_masters_later(lab: LabWithDisk
     assert network.sent_bytes(leader) - sent_bytes < SIZE_BYTES
     lab.cut_power(leader, *HOSTS)
     assert [len(read(lab, job.id)) for job in jobs] == [SIZE_BYTES] * len(HOSTS)
+
+
+def test_a_follower_that_missed_a_result_asks_the_leader_last(lab: LabWithDisks, client: Client) -> None:
+    leader, (late, other), network = lab.leader(), lab.followers(), lab.network
+    network.cut(late, HOSTS)
+    sent_bytes = network.sent_bytes(leader)
+
+    # With several batches, each master that is asked sends some.
+    client.map(os.urandom, [3 * BATCH_BYTES]).wait(120)
+
+    soon("all masters have it", lambda: having(lab, MASTERS, "") == list(MASTERS))
+    assert network.sent_bytes(leader) - sent_bytes < BATCH_BYTES / 2
+
+    network.cut(late, [other])
+    produce(client, "h1").wait(120)
+    soon("the leader has stepped in", lambda: len(list(lab.folder(late).glob("blobs/c*/" + "?" * 64))) == 2)
 
 
 @pytest.mark.parametrize("victim", ["producer", "peer", "leader"])
