@@ -264,8 +264,6 @@ def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
         return [], True
     if preamble_of(line):
         line = re.sub(VARIABLE, lambda match: f"\0{match[1]}\0", without_preamble(line))
-        if not has_assignments(argv) and _passes_value_to_function(line):
-            line = line.replace("$1", _FIRST_COLUMN)
     elif further == ("{}",):
         line = line.replace("$1", _FIRST_COLUMN)
     line = _QUOTED_OR_COMMENT.sub(lambda match: match["quoted"] or "", line)
@@ -276,12 +274,6 @@ def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
         return [word.replace("{}", _FIRST_COLUMN) for word in (*lexer, ";", *further)], True
     except ValueError:  # The shell has forms of quoting that `shlex` lacks. The task's values then have no names.
         return [], True
-
-
-def _passes_value_to_function(line: str) -> bool:
-    """Returns whether a shell line calls a function of its own with the task's value, which is `$1` there."""
-    functions = re.findall(r"\b(\w+) ?(?:\(\)|\{\s)", line)
-    return not set(functions).isdisjoint(re.findall(rf'\b(\w+) "?{_FIRST_COLUMN}', line))
 
 
 def _without_printed_values(words: Iterable[str]) -> Iterator[str]:

@@ -426,13 +426,13 @@ def test_the_line_of_an_older_map_without_exports_is_shown_as_typed(stored: str,
 @pytest.mark.parametrize(
     ("line", "name"),
     [
-        ('train() { fit --lr "$1"; }; train {}', "lr"),
-        ("function train { fit --lr $1; }; train {}", "lr"),
+        ("train() { fit --lr $1; }; train {}e-3", "argument"),
+        ("log() { echo $1; }; train() { fit --seed $1 --lr $2; }; log {}; train 7 {}", "argument"),
         ("train() { fit --seed $1 --lr {}; }; train 7", "lr"),
         ("train() { fit --seed $1; }; train 7 {}", "argument"),
     ],
 )
-def test_the_first_argument_of_a_function_names_the_value_only_if_it_is_the_value(line: str, name: str) -> None:
+def test_the_first_argument_of_a_function_is_not_taken_for_the_value(line: str, name: str) -> None:
     assert parameters_of("command", map_job([line]).argv, "0.1") == {name: "0.1"}
 
 
