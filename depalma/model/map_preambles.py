@@ -5,6 +5,9 @@ A task's argument reaches the shell as `$1`, and most lines need nothing more. B
 
 Those are right for any line, and only make it longer. So the search for such places is broad on purpose, and includes
 quoted text. Parsing the line instead would miss some, and a miss gives the task a wrong value in silence.
+
+A sourced file inherits the shell's arguments, and conda's `activate` would take the task's value for the name of an
+environment. So a line that sources a file loses its arguments, unless it reads them itself.
 """
 
 from __future__ import annotations
@@ -12,18 +15,25 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from depalma.model.shell_lines import has_operators
+from depalma.model.shell_lines import expanded_part, has_operators
 
 #: How a line begins whose argument is a list of assignments.
 ASSIGN = 'eval "$1"; '
 #: How a line begins whose argument is a single value, if `$1` may not be that value throughout.
 KEEP = 'export _1="$1"; '
-_PREAMBLE = rf"{re.escape(KEEP)}|{re.escape(ASSIGN)}(?:export(?: _(?:seq|last|[0-9])\w*)+; )?"
+#: May follow either beginning, and leaves the shell without arguments.
+CLEAR = "set --; "
+_PREAMBLE = rf"(?:{re.escape(KEEP)}|{re.escape(ASSIGN)}(?:export(?: _(?:seq|last|[0-9])\w*)+; )?)(?:{CLEAR})?"
 _WORD_START = r"(?<![\w./-])"
 #: Letters as in `-eu`. After a last `o` follows a name, as in `-o pipefail`.
 _OPTION_OF_SET = r"[-+][a-zA-Z]*(?:o[ \t]+\w+|[a-np-zA-Z])"
 _SET_WITH_ARGUMENTS = rf"set(?:[ \t]+{_OPTION_OF_SET})*[ \t]+(?![-+][a-zA-Z])[^\s;&|)]"
 _FUNCTION_WITHOUT_KEYWORD = r"\([ \t]*\)(?:\s*[{(]|\s+[\w\[#\\])"
+_SOURCE_OR_EVAL = rf"{_WORD_START}(?:\.|source|eval)[ \t\\]"
+_BEFORE_FUNCTION_BODY = r"(?:\([ \t]*\)|\bfunction[ \t]+[\w.:-]+)[\s#]*(?=\{|\((?![ \t]*\)))"
+_ARGUMENT = r"\$(?:\{[#!]?)?[1@*]|\$#|\$\{#\}"
+#: The commands that read the shell's arguments without naming them.
+_READER = r"(?:^|[;&|({\n]|\b(?:if|then|else|while|do))[ \t]*(?:(?:shift|getopts)\b(?!=)|for \w+[\s;]+do\b)"
 
 
 def may_change_arguments(line: str) -> bool:
@@ -36,7 +46,43 @@ def needs_exports(line: str) -> bool:
     """Returns whether a shell line, or code that it runs by `source` or `eval`, may change its arguments."""
     if line.lstrip().startswith("exec ") and not has_operators(line):
         return False  # This is one program with its words, and `map_words.py` has to recognise it.
-    return may_change_arguments(line) or bool(re.search(rf"{_WORD_START}(?:\.|source|eval)[ \t\\]", line))
+    return may_change_arguments(line) or bool(re.search(_SOURCE_OR_EVAL, line))
+
+
+def needs_clearing(line: str) -> bool:
+    """Returns whether a shell line may pass its arguments to `source` or `eval`, and has no use for them itself."""
+    return bool(re.search(_SOURCE_OR_EVAL, line)) and not _reads_arguments(line)
+
+
+def _reads_arguments(line: str) -> bool:
+    """Returns whether a shell line reads the arguments with which it was started, as by `$1` outside of a function."""
+    if re.search(rf"\b(?:eval|trap)[ \t]+'[^']*(?:{_ARGUMENT})", line):
+        return True  # These two expand their quoted text later.
+    code = _without_function_bodies(expanded_part(line))
+    if replacing := re.search(r"(?:^|[;\n]|&&)[ \t]*set -- [^;&\n]*", code):
+        code = code[: replacing.end()]
+    return bool(re.search(f"{_ARGUMENT}|{_READER}", code))
+
+
+def _without_function_bodies(code: str) -> str:
+    """Returns shell code without the bodies of its functions, which have arguments of their own."""
+    outside = ""
+    while head := re.search(_BEFORE_FUNCTION_BODY, code):
+        body_length = _end_of_brackets(code[head.end() :])
+        if not body_length:
+            break
+        outside, code = outside + code[: head.start()], code[head.end() + body_length :]
+    return outside + code
+
+
+def _end_of_brackets(code: str) -> int:
+    """Returns the position after the bracket that closes the leading `{` or `(`; 0 if none does."""
+    depth = 0
+    for bracket in re.finditer("[{}]" if code.startswith("{") else "[()]", code):
+        depth += 1 if bracket[0] in "{(" else -1
+        if depth == 0:
+            return bracket.end()
+    return 0
 
 
 def assigning(exported: Iterable[str]) -> str:

@@ -21,9 +21,11 @@ from depalma.model.amounts import counted
 from depalma.model.jobs import JOB_SLOT
 from depalma.model.map_preambles import (
     ASSIGN,
+    CLEAR,
     KEEP,
     assigning,
     may_change_arguments,
+    needs_clearing,
     needs_exports,
     preamble_of,
     without_preamble,
@@ -122,10 +124,11 @@ class Template:
 
     def _preamble(self) -> str:
         """Returns the shell code that turns the task's argument into the variables that the line refers to."""
-        if self.is_plain:
-            return KEEP if self.needs_exports else ""
+        if not self.needs_exports:
+            return "" if self.is_plain else ASSIGN
         used = (name for match in self._used for name in _values(match, ("",) * self._most, 0))
-        return assigning(used if self.needs_exports else ())
+        exporting = KEEP if self.is_plain else assigning(used)
+        return exporting + CLEAR if needs_clearing(self._words[0]) else exporting
 
     def argument(self, row: Row, number: int) -> str:
         """Returns the argument of the task for a row: its only value, or else shell assignments such as `_1=a _2=b`.

@@ -27,10 +27,13 @@ _BEFORE_COMMAND = rf"^\s*(?:(?:{_ASSIGNMENT}|\d?[<>]+\s*)\S*\s*)*"
 _ARGUMENT_START = r"""['"]?(?:[-+]|[\w@{][\w.@/:?{}-]*=|~[\w.]+(?![^\s'"=]))"""
 _COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
 _ARGUMENTS = r"[ \t](?:[^;&|\n(]{0,200}[ \t])?"
+#: A word without quotes. It may have blanks inside a substitution, as in `$(dirname $(which conda))/activate`.
+_WORD = r"(?:\$\((?:[^()]|\([^()]*\))*\)|`[^`]*`|[^\s;&|<>()`]){1,500}"
 #: What only bash has at the place of a command.
 _COMMANDS = (
     r"(?:\[\[|source|declare|typeset|let|shopt|pushd|popd|mapfile|readarray|function|select|coproc|disown|builtin"
     r"|compgen)(?![^\s;&|)])",
+    rf"\.[ \t]+(?!-){_WORD}[ \t]+(?![0-9]+[<>])[^\s;&|<>)#`]",  # dash drops the arguments of a sourced file
     r"(?:for[ \t]*)?\(\(",
     r"\w+(?:=\(|\+=|\[[^\]\s]+\]\+?=)",
     r"time[ \t]+[^-\s]",  # with options it is the program of that name

@@ -38,6 +38,8 @@ test ${#RANDOM} != 0
 echo $[1+1]
 false | true; echo ${PIPESTATUS[0]}
 cd . && source /dev/null
+echo 'echo $1' > f; . ./f a
+echo 'echo $1' > f; . "$(echo $(pwd -P))/f" "a"
 function f { echo a; }; f
 set -Eeuo pipefail
 echo -e a
@@ -59,6 +61,8 @@ echo $((1 + 2)) "$(((1 + 2) * 3))" $((1 << 2))
 f() { echo {}; }; f; (echo a; (echo b))
 echo "$(echo "a &> b")" "<<end" '&>'
 case a in a) echo a;; esac
+. /dev/null 2>&1; . $(echo /dev)/null && (. `echo /dev`/null ); . "/dev/null" # a
+find $(pwd) . -name a
 """.strip().splitlines()
 OF_SH.append("cat <<'END'\nsource it's &> $RANDOM\nEND\necho '&>'")
 OF_BASH += ["cat <<END\nit's\nEND\nfalse &> log", "a=x; cat <<END\n${a^}\nEND"]

@@ -390,8 +390,8 @@ def test_a_value_is_filled_in_and_after_here_documents_and_what_resembles_them(l
         "set +e 7; echo {}",
         "eval 'set -- 7'; echo {}",
         "echo $'it\\'s' >/dev/null; run() { echo {}; }; run 7",
-        "printf 'sh\\151ft' | { if \\. /dev/stdin; then echo {}; fi; }",
-        "printf 'sh\\151ft' | { .\\\n /dev/stdin; echo {}; }",
+        "printf 's\\145t -- 7' | { if \\. /dev/stdin; then echo {}; fi; }",
+        "printf 's\\145t -- 7' | { .\\\n /dev/stdin; echo {}; }",
         "set -eu; shift; echo {}",
         'for i in 1 2; do value={}; set -- 7; done; echo "$value"',
         'run() { echo "$1"; }; run {}',
@@ -405,6 +405,48 @@ def test_a_value_is_filled_in_where_the_shell_has_other_arguments(line: str, col
     assert subprocess.check_output([*template.argv()[:-1], argument]) == b"a  b\n"
     assert template.is_plain == (columns == 1), "an open map takes only plain arguments"
     assert "\n" in line or command_line(map_job([line], columns)) == line
+
+
+@pytest.mark.parametrize("place", ["{}", "{.}"])
+@pytest.mark.parametrize(
+    "line",
+    [
+        "source ./activate; echo {}",
+        ". ./activate && echo {}",
+        ". ./activate other; echo {}",
+        ". ./activate {}",
+        'eval "$(cat activate)"; echo {}',
+        "source ./activate; echo {} shift | awk '{ print $1 }'",
+        'source ./activate; run() { { echo "${1}"; }; shift; echo "$@"; }; run {} 7',
+        'function run { echo "$1"; }; log() ( echo "$(echo a)" $# ); source ./activate; run {}; log',
+        'source ./activate; set -- {} 7; echo "$1"',
+    ],
+)
+def test_a_sourced_file_gets_the_arguments_that_it_gets_in_a_terminal(line: str, place: str, tmp_path) -> None:
+    (tmp_path / "activate").write_text('echo "${1:-base}"')
+    line = line.replace("{}", place)
+    template = Template([line])
+
+    printed = subprocess.check_output([*template.argv()[:-1], template.argument(("a",), 1)], cwd=tmp_path)
+
+    assert printed == subprocess.check_output(["bash", "-c", line.replace(place, "a")], cwd=tmp_path)
+    assert command_line(map_job([line])) == line
+
+
+@pytest.mark.parametrize(
+    "reader",
+    [
+        "echo $1",
+        'echo "${1%.txt}"',
+        'run() { echo "$1"; }; run "$@"',
+        'set -- "$1" 7; echo "$1"',
+        'for value; do echo "$value"; done',
+        "trap 'echo $1' EXIT",
+        "shift; echo {}",
+    ],
+)
+def test_a_line_that_reads_its_own_argument_keeps_it(reader: str) -> None:
+    assert subprocess.check_output([*Template([f". /dev/null; : {{}}; {reader}"]).argv()[:-1], "a"]) == b"a\n"
 
 
 @pytest.mark.parametrize("line", ["set -euo pipefail -o errexit; fit {}", "./fit --shift {} | python -c 'print(f())'"])
