@@ -15,7 +15,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from depalma.model.shell_lines import expanded_part, has_operators
+from depalma.model.shell_lines import expanded_part, has_command, has_dot_with_arguments, has_operators, shell_for
 
 #: How a line begins whose argument is a list of assignments.
 ASSIGN = 'eval "$1"; '
@@ -33,7 +33,7 @@ _SOURCE_OR_EVAL = rf"{_WORD_START}(?:\.|source|eval)[ \t\\]"
 _BEFORE_FUNCTION_BODY = r"(?:\([ \t]*\)|\bfunction[ \t]+[\w.:-]+)[\s#]*(?=\{|\((?![ \t]*\)))"
 _ARGUMENT = r"\$(?:\{[#!]?)?[1@*]|\$#|\$\{#\}"
 #: The commands that read the shell's arguments without naming them.
-_READER = r"(?:^|[;&|({\n]|\b(?:if|then|else|while|do))[ \t]*(?:(?:shift|getopts)\b(?!=)|for \w+[\s;]+do\b)"
+_READER = r"(?:shift|getopts)(?![^\s;&|)])|for \w+[\s;]+do\b"
 
 
 def may_change_arguments(line: str) -> bool:
@@ -51,6 +51,8 @@ def needs_exports(line: str) -> bool:
 
 def needs_clearing(line: str) -> bool:
     """Returns whether a shell line may pass its arguments to `source` or `eval`, and has no use for them itself."""
+    if has_dot_with_arguments(line) and shell_for(line) != "bash":
+        return False  # In dash, `. FILE {}` works only because the file inherits the value.
     return bool(re.search(_SOURCE_OR_EVAL, line)) and not _reads_arguments(line)
 
 
@@ -59,9 +61,10 @@ def _reads_arguments(line: str) -> bool:
     if re.search(rf"\b(?:eval|trap)[ \t]+'[^']*(?:{_ARGUMENT})", line):
         return True  # These two expand their quoted text later.
     code = _without_function_bodies(expanded_part(line))
-    if replacing := re.search(r"(?:^|[;\n]|&&)[ \t]*set -- [^;&\n]*", code):
+    if replacing := re.search(r"(?:^|[;\n]|&&|\b(?:do|eval) )[ \t]*set (?:-- |\$)[^;&\n]*", code):
         code = code[: replacing.end()]
-    return bool(re.search(f"{_ARGUMENT}|{_READER}", code))
+    # Of a text in single quotes, `expanded_part` has left only the opening quote.
+    return bool(re.search(_ARGUMENT, code)) or has_command(code.replace("'", "''"), _READER)
 
 
 def _without_function_bodies(code: str) -> str:

@@ -33,7 +33,6 @@ _WORD = r"(?:\$\((?:[^()]|\([^()]*\))*\)|`[^`]*`|[^\s;&|<>()`]){1,500}"
 _COMMANDS = (
     r"(?:\[\[|source|declare|typeset|let|shopt|pushd|popd|mapfile|readarray|function|select|coproc|disown|builtin"
     r"|compgen)(?![^\s;&|)])",
-    rf"\.[ \t]+(?!-){_WORD}[ \t]+(?![0-9]+[<>])[^\s;&|<>)#`]",  # dash drops the arguments of a sourced file
     r"(?:for[ \t]*)?\(\(",
     r"\w+(?:=\(|\+=|\[[^\]\s]+\]\+?=)",
     r"time[ \t]+[^-\s]",  # with options it is the program of that name
@@ -87,8 +86,8 @@ def names_no_program(line: str) -> bool:
         return True
     code, expanded = _without_literal_text(line)
     commands = (re.sub(_BEFORE_COMMAND, "", part) for part in re.split(r"[|&;\n]", code))
-    has_command = any(command[:1] not in ("", "#") and not begins_with_argument(command) for command in commands)
-    return not (has_command or "$(" in expanded or "`" in expanded)
+    has_program = any(command[:1] not in ("", "#") and not begins_with_argument(command) for command in commands)
+    return not (has_program or "$(" in expanded or "`" in expanded)
 
 
 def split_words(line: str) -> tuple[str, ...]:
@@ -134,6 +133,22 @@ def expanded_part(line: str) -> str:
     """Returns the part of a line in which a shell expands variables: all but comments and single quotes."""
     _, expanded = _without_literal_text(line)
     return expanded
+
+
+def has_command(line: str, pattern: str) -> bool:
+    """Returns whether a regular expression matches at the start of any command of a line, outside of quotes."""
+    code, _ = _without_literal_text(line)
+    return bool(re.search(f"{_COMMAND_START}(?:{pattern})", code, re.MULTILINE))
+
+
+def has_dot_with_arguments(text: str) -> bool:
+    """Returns whether a line or script has `. FILE ARGUMENT`. Dash gives such a file the shell's arguments instead.
+
+    That is no reason to choose bash: the sh of BusyBox passes the arguments, and its images have no bash.
+    """
+    redirections = rf"(?:[ \t]+[0-9]*[<>]+&?[ \t]*{_WORD})*"
+    argument = r"(?![0-9]+[<>])[^\s;&|<>)#]"
+    return has_command(text.replace("\\. ", ". "), rf"\.[ \t]+(?!-){_WORD}{redirections}[ \t]+{argument}")
 
 
 def shell_syntax(line: str) -> str:

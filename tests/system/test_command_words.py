@@ -79,6 +79,19 @@ def test_a_line_of_bash_does_not_start_on_a_host_without_bash(call):
     assert not Path("log").exists()
 
 
+@pytest.mark.parametrize("command", ["run --cwd . '%s'", "map --print --cwd . '%s; : {}' ::: 0.1"])
+def test_a_sourced_file_gets_its_arguments_or_the_command_warns(call, command):
+    Path("activate").write_text('echo "${1:-base}"\n')
+    Path("setup.sh").write_bytes("# für alle\n. ./activate torch\n".encode("latin-1"))
+
+    assert "the command has `. FILE" in call(command % ". ./activate torch").stderr
+    assert "./setup.sh has `. FILE" in call(command % ". ./setup.sh").stderr
+    for line, environment in (("source ./setup.sh", "torch\n"), (". ./activate", "base\n")):
+        done = call(command % line)
+        assert done.stdout == environment
+        assert "warning" not in done.stderr
+
+
 def test_wait_tells_of_processes_that_were_killed_at_the_end(call):
     call("submit --array 1-4 'sleep 600 &'")
     said = call("wait last").stderr

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from depalma.model.shell_lines import shell_for
+from depalma.model.shell_lines import has_dot_with_arguments, shell_for
 
 OF_BASH = r"""
 false &> log
@@ -38,8 +38,6 @@ test ${#RANDOM} != 0
 echo $[1+1]
 false | true; echo ${PIPESTATUS[0]}
 cd . && source /dev/null
-echo 'echo $1' > f; . ./f a
-echo 'echo $1' > f; . "$(echo $(pwd -P))/f" "a"
 function f { echo a; }; f
 set -Eeuo pipefail
 echo -e a
@@ -61,8 +59,6 @@ echo $((1 + 2)) "$(((1 + 2) * 3))" $((1 << 2))
 f() { echo {}; }; f; (echo a; (echo b))
 echo "$(echo "a &> b")" "<<end" '&>'
 case a in a) echo a;; esac
-. /dev/null 2>&1; . $(echo /dev)/null && (. `echo /dev`/null ); . "/dev/null" # a
-find $(pwd) . -name a
 """.strip().splitlines()
 OF_SH.append("cat <<'END'\nsource it's &> $RANDOM\nEND\necho '&>'")
 OF_BASH += ["cat <<END\nit's\nEND\nfalse &> log", "a=x; cat <<END\n${a^}\nEND"]
@@ -86,3 +82,21 @@ def test_quoted_text_neither_asks_for_bash_nor_hides_what_follows():
         assert shell_for(text) in ("bash", "/bin/sh")
         assert shell_for(f"ls {shlex.quote(text)}") == "/bin/sh", text
         assert shell_for(f"ls {shlex.quote(text)} &> log") == "bash", text
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        ". ./f a",
+        r"cd . && \. ./f 2>/dev/null `echo a`",
+        '. "$(echo $(pwd -P))/f" "a"',
+        '. ./f 2>&1; . $(echo .)/f && (. `echo .`/f ); . "./f" 2> /dev/null # a',
+        "find $(pwd) . -name a; echo '; . ./f a'",
+    ],
+)
+def test_the_arguments_that_dash_keeps_from_a_sourced_file_are_found(line, tmp_path):
+    (tmp_path / "f").write_text("echo $1")
+    of_dash, of_bash = (subprocess.check_output([shell, "-c", line], cwd=tmp_path) for shell in ("dash", "bash"))
+
+    assert has_dot_with_arguments(line) == (of_dash != of_bash)
+    assert shell_for(line) == "/bin/sh", "an image with BusyBox has no bash"

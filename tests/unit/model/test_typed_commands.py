@@ -413,12 +413,14 @@ def test_a_value_is_filled_in_where_the_shell_has_other_arguments(line: str, col
     [
         "source ./activate; echo {}",
         ". ./activate && echo {}",
-        ". ./activate other; echo {}",
-        ". ./activate {}",
+        "source ./activate other; echo {}",
+        "source ./activate {}",
         'eval "$(cat activate)"; echo {}',
         "source ./activate; echo {} shift | awk '{ print $1 }'",
         'source ./activate; run() { { echo "${1}"; }; shift; echo "$@"; }; run {} 7',
         'function run { echo "$1"; }; log() ( echo "$(echo a)" $# ); source ./activate; run {}; log',
+        'source ./activate; for pair in "1 2"; do set -- $pair; echo $1 {}; done',
+        '. ./activate; echo "lr {} | shift 3"',
         'source ./activate; set -- {} 7; echo "$1"',
     ],
 )
@@ -442,7 +444,8 @@ def test_a_sourced_file_gets_the_arguments_that_it_gets_in_a_terminal(line: str,
         'set -- "$1" 7; echo "$1"',
         'for value; do echo "$value"; done',
         "trap 'echo $1' EXIT",
-        "shift; echo {}",
+        ": 'a'; shift; echo {}",
+        "echo 'echo $1' | . /dev/stdin {}",
     ],
 )
 def test_a_line_that_reads_its_own_argument_keeps_it(reader: str) -> None:
