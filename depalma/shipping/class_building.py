@@ -51,6 +51,15 @@ class Member(NamedTuple):
     data: tuple[Any, ...]  #: the arguments of that type's `__new__`
 
 
+class Beginning(NamedTuple):
+    """What a member of an enum gets at once, since it may be hashed or combined before its class is filled."""
+
+    name: str
+    constants: dict[str, object]  #: the attributes that cannot refer to the enum
+    add_items: Any = None  #: such as `list.extend`, for a mutable container, which its `__new__` leaves empty
+    items: object = None
+
+
 def make(outline: Outline) -> Any:
     """Returns a class without its body. Errors: UnpicklingError."""
     try:
@@ -125,6 +134,15 @@ def add_members(cls: Any, members: list[Member]) -> None:
         type.__setattr__(cls, key, member)
 
 
+def begin_members(cls: Any, beginnings: list[Beginning]) -> None:
+    """Gives the new members of an enum their items and their constant attributes."""
+    for name, constants, add_items, items in beginnings:
+        member = cls._member_map_[name]
+        vars(member).update(constants)
+        if add_items is not None:
+            add_items(member, items)
+
+
 def set_attributes(cls: type, attributes: dict[str, Any]) -> None:
     """Sets attributes of a class, bypassing the `__setattr__` of a metaclass that the script defines."""
     metaclass = _imported_metaclass(type(cls))
@@ -139,6 +157,9 @@ def fill(cls: Any, body: Body) -> None:
     """Sets the attributes of a class that `make` has created, and restores its registrations with abstract base
     classes.
     """
+    if isinstance(cls, enum.EnumType):
+        # Flags compare by identity, so the combinations that were made while the class was loaded have to stay.
+        body.attributes["_value2member_map_"] = vars(cls)["_value2member_map_"] | body.attributes["_value2member_map_"]
     set_attributes(cls, body.attributes)
     for name, attributes in body.member_attributes.items():
         if name in cls.__members__:  # The sender's `_missing_` may have added members since this copy was made.

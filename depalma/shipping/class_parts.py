@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from depalma.shipping import installed
-from depalma.shipping.class_building import Body, Member, Outline
+from depalma.shipping.class_building import Beginning, Body, Member, Outline
 from depalma.shipping.rebuilding import Applied, step
 
 #: The interpreter, `abc`, `copyreg` and `class_building` make these anew for the copy.
@@ -22,6 +22,11 @@ _NOT_SENT = frozenset({"__dict__", "__weakref__", "__slotnames__", "_abc_impl", 
 _USED_BY_PICKLE = ("__setstate__", "__hash__", "__eq__", "__dataclass_fields__")
 _METHOD_TYPES = (types.FunctionType, classmethod, staticmethod, property)
 _CONSTANT_TYPES = (str, bytes, int, float, bool, types.NoneType)
+#: The methods that add items to the built-in mutable containers. A subclass stands before its base.
+_ADD_ITEMS: dict[type, object] = {
+    collections.OrderedDict: collections.OrderedDict.update, dict: dict.update, set: set.update,
+    list: list.extend, collections.deque: collections.deque.extend, bytearray: bytearray.extend,
+}  # fmt: skip
 #: The abstract classes of the standard library that do not recognise a class by its methods.
 _REGISTRIES = (
     collections.abc.Sequence, collections.abc.MutableSequence, collections.abc.Set, collections.abc.MutableSet,
@@ -127,12 +132,16 @@ def _early_steps(cls: type, attributes: dict[str, Any], companions: list[object]
     steps: list[object] = []
     if isinstance(cls, enum.EnumType):
         members = [tuple(_member(key, member)) for key, member in _members(cls).items()]
-        steps.append(Applied(step("add_members", id, members), cls))
+        beginnings = [tuple(_beginning(member)) for key, member in _members(cls).items() if key == member._name_]
+        order = {name: value for name, value in attributes.items() if name == "_iter_member_"}
+        steps.append(Applied(step("begin_members", step("add_members", id, members), beginnings, order), cls))
         steps += set_early(("_member_names_", "_member_type_", "_boundary_", "_unhashable_values_map_"))
     # Any other `__new__` waits until the end: that of a singleton reads the attribute which holds the instance.
     if issubclass(cls, enum.Enum | tuple):
         steps += set_early(["__new__"])
     steps += set_early(_USED_BY_PICKLE)
+    if isinstance(cls, enum.EnumType):
+        steps += set_early(["_missing_"])
     steps += companions
     steps += set_early(name for name, value in attributes.items() if type(value) in _METHOD_TYPES and name != "__new__")
     return steps
@@ -156,3 +165,15 @@ def _member(key: str, member: Any) -> Member:
     else:
         _, data, *_ = data_type.__reduce__(member)
     return Member(key, member._name_, member._value_, data_type, data)
+
+
+def _beginning(member: Any) -> Beginning:
+    constants = {name: value for name, value in vars(member).items() if _is_constant(value)}
+    for container, add_items in _ADD_ITEMS.items():
+        if issubclass(type(member), container):
+            return Beginning(member._name_, constants, add_items, container(member))
+    return Beginning(member._name_, constants)
+
+
+def _is_constant(value: object) -> bool:
+    return all(map(_is_constant, value)) if type(value) is tuple else type(value) in _CONSTANT_TYPES

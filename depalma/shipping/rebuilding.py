@@ -278,6 +278,17 @@ def _add_members(default: Default, members: list[tuple[Any, ...]], cls: Any) -> 
         class_building.add_members(cls, [class_building.Member(*member) for member in members])
 
 
+def _begin_members(default: Default, beginnings: list[tuple[Any, ...]], order: dict[str, Any], cls: Any) -> None:
+    """Runs `_add_members`, which is the default and all that 0.5 knows, and then makes the new members usable.
+
+    `order` has the method by which a flag lists its members. It needs their attributes, so 0.5 must not get it early.
+    """
+    if id(cls) in _unfilled() and not cls.__members__:
+        default(cls)
+        class_building.begin_members(cls, [class_building.Beginning(*beginning) for beginning in beginnings])
+        class_building.set_attributes(cls, order)
+
+
 def _set_early(default: Default, attributes: dict[str, Any], cls: type) -> None:
     """Sets attributes before the class is filled, because instances within its other attributes need them."""
     if id(cls) in _unfilled():
@@ -339,6 +350,7 @@ _STEPS: dict[str, Callable[..., Any]] = {
     "fill_function": _fill_function,
     "make_class": _make_class,
     "add_members": _add_members,
+    "begin_members": _begin_members,
     "set_early": _set_early,
     "fill_class": _fill_class,
 }

@@ -146,6 +146,60 @@ class Access(enum.IntFlag, boundary=enum.STRICT):
 USUAL = Access.READ | Access.RUN
 
 
+class Permission(enum.Flag):
+    READ = 4
+    WRITE = 2
+    RUN = 1
+
+    def is_default(self):
+        return self == DEFAULT_PERMISSION
+
+
+DEFAULT_PERMISSION = Permission.READ | Permission.WRITE
+UNREADABLE = ~Permission.READ
+
+
+class Preset(dict, enum.Enum):
+    FAST = {"lr": 0.5}
+    QUICK = FAST
+
+
+Columns = enum.Enum("Columns", {"KEYS": ["id", "day"]}, type=list)
+Tags = enum.Enum("Tags", {"LARGE": {"gpu"}}, type=set)
+
+
+class Size(enum.Enum):
+    SMALL = 1, (2, 3)
+
+    def __init__(self, layers, shape):
+        self.layers, self.shape = layers, shape
+
+    def __hash__(self):
+        return hash((self.layers, self.shape))
+
+    def cost(self):
+        return COSTS[self]
+
+
+COSTS = {Size.SMALL: 5}
+
+
+class Status(enum.IntEnum):
+    GOOD = 0
+
+    @classmethod
+    def _missing_(cls, value):
+        member = int.__new__(cls, value)
+        member._name_, member._value_ = f"CODE_{value}", value
+        return member
+
+    def is_transient(self):
+        return self in TRANSIENT
+
+
+TRANSIENT = {Status(7)}
+
+
 class Planet(enum.Enum):
     EARTH = (6.0, 6.4)
     LISTED = ([1], 2)
@@ -178,6 +232,18 @@ def check_enum():
 
 def check_flags():
     return Access.EDIT.name, Access["NONE"], ~Access.READ, raised_by(Access, 64), Access(5).is_usual(), list(Access)
+
+
+def check_combined_flags_exist_once():
+    return UNREADABLE is ~Permission.READ, Permission(6).is_default(), Permission(6).name, UNREADABLE.name
+
+
+def check_enums_of_containers():
+    return {**Preset.QUICK}, [*Columns.KEYS], {*Tags.LARGE}
+
+
+def check_members_in_the_globals_of_their_methods():
+    return Size.SMALL.cost(), Status(7).is_transient()
 
 
 def check_enum_with_constructors():
