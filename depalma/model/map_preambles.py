@@ -58,7 +58,7 @@ def needs_clearing(line: str) -> bool:
 
 def _reads_arguments(line: str) -> bool:
     """Returns whether a shell line reads the arguments with which it was started, as by `$1` outside of a function."""
-    if re.search(rf"\b(?:eval|trap)[ \t]+'[^']*(?:{_ARGUMENT})", line):
+    if re.search(rf"""\b(?:eval|trap)[ \t]+(?:'[^']*|"[^"]*\\)(?:{_ARGUMENT})""", line):
         return True  # These two expand their quoted text later.
     code = _without_function_bodies(expanded_part(line))
     if replacing := re.search(r"(?:^|[;\n]|&&|\b(?:do|eval) )[ \t]*set (?:-- |\$)[^;&\n]*", code):

@@ -106,6 +106,8 @@ class Template:
         self.is_plain = most == 1 and not headings and all(match[0] == "{}" for match in self._used)
         #: Whether the values have to be in exported variables, which no part of the line changes or misses.
         self.needs_exports = self._is_shell_line and needs_exports(words[0])
+        #: Whether the values are shell lines themselves, as with `eval {}`.
+        self.evaluates_values = bool(re.search(r"\beval\s+[\"']?\{", words[0]))
         if self._is_shell_line:
             self._line(self._reference)  # It raises for a place at which no value can stand.
 
@@ -115,8 +117,7 @@ class Template:
             return [*starter, *self._words]
         line = self._line(self._reference)
         shell = shell_for(line) if self._is_shell_line else "/bin/sh"
-        # With `eval {}` the arguments are shell lines themselves.
-        if re.search(r"\beval\s+[\"']?\{", self._words[0]) and any(shell_for(" ".join(row)) == "bash" for row in rows):
+        if self.evaluates_values and any(shell_for(" ".join(row)) == "bash" for row in rows):
             shell = "bash"
         if not self._is_shell_line:
             line = f"{shlex.join(['exec', *starter])} {line}"

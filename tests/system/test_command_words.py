@@ -92,6 +92,25 @@ def test_a_sourced_file_gets_its_arguments_or_the_command_warns(call, command):
         assert "warning" not in done.stderr
 
 
+@pytest.mark.parametrize(
+    "command",
+    [
+        """run --cwd . 'cd "my project" && . ./outer.sh'""",
+        "run --cwd . job.sh",
+        "map --wait --cwd 'my project' 'eval {}' ::: true '. ./outer.sh'",
+        "map --dry-run --project 'my project' '. ./outer.sh; fit {}' ::: 1",
+    ],
+)
+def test_the_warning_of_dropped_arguments_follows_the_command_to_its_files(call, command):
+    Path("my project").mkdir()
+    Path("my project/requirements.txt").touch()
+    Path("my project/outer.sh").write_text("true || . ./outer.sh\n. ./inner.sh\n")
+    Path("my project/inner.sh").write_text(". /dev/null torch\n")
+    Path("job.sh").write_text("cd 'my project'\n. ./outer.sh\n")
+
+    assert "./inner.sh has `. FILE" in call(command).stderr
+
+
 def test_wait_tells_of_processes_that_were_killed_at_the_end(call):
     call("submit --array 1-4 'sleep 600 &'")
     said = call("wait last").stderr

@@ -31,6 +31,7 @@ from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, re
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
+from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.jobs import SCRIPT_START
 from depalma.model.map_template import REPLACEMENT, Row, Template, TemplateError, filled, with_positions
 from depalma.model.shell_lines import is_argument
@@ -178,6 +179,8 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     options["tagstring"] = with_positions(options["tagstring"] or "", headings)
     tasks = _tasks(words, headings, rows, options)
     argv = tasks.template.argv(rows, starter=SCRIPT_START if given.script else ())
+    if tasks.template.evaluates_values and argv[0] == "/bin/sh":
+        warn_of_dropped_arguments(ctx, "\n".join(map(" ".join, rows)))
     spec = job_spec(ctx, given, argv=argv, upload=bool(tasks.numbers) and not options["dry_run"])
     if not tasks.numbers:
         session.narrate(f"nothing is left to run by {options['log']}")

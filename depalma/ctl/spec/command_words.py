@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
@@ -17,15 +17,10 @@ from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import image_of, project_of
+from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model import saved_text
 from depalma.model.job_names import default_name
-from depalma.model.shell_lines import (
-    SHELL_CHARACTERS,
-    has_dot_with_arguments,
-    is_argument,
-    is_several_arguments,
-    shell_for,
-)
+from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, is_several_arguments, shell_for
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script
@@ -75,7 +70,7 @@ def read_command(ctx: click.Context, words: Sequence[str], *, sends_every_script
         )
     if len(words) == 1 and _is_shell_line(first):
         _warn_if_only_here(ctx, first.split()[0])
-        _warn_of_dropped_arguments(ctx, first)
+        warn_of_dropped_arguments(ctx, first)
         return Command(words, is_shell_line=True)
     if follows_dashes(ctx):
         _warn_if_only_here(ctx, first)
@@ -171,27 +166,6 @@ def _warn_if_only_here(ctx: click.Context, program: str) -> None:
             f"hosts will look for {program} in their PATH; for the file in this directory, "
             f"write ./{program}, or name it without -- and quotes"
         )
-
-
-def _warn_of_dropped_arguments(ctx: click.Context, line: str) -> None:
-    """Warns if /bin/sh is to run `. FILE ARGUMENT`. In dash, `. activate NAME` gives conda's base, and succeeds."""
-    for name, text in [("the command", line), *_sourced_files(line, ctx.params["cwd"] or ".")]:
-        if has_dot_with_arguments(text) and shell_for(line) != "bash":
-            ctx.obj.warn(
-                f"{name} has `. FILE ARGUMENT`, whose arguments the /bin/sh of Debian and Ubuntu drops; "
-                "write `source` instead of `.` in the command, so that bash runs it"
-            )
-            return
-
-
-def _sourced_files(line: str, directory: str) -> Iterator[tuple[str, str]]:
-    """Yields the name and the beginning of each file that a shell line reads with `.`, if this machine has it."""
-    for word in re.findall(r"(?<![^\s;&|(])\.[ \t]+([^\s;&|)]+)", line):
-        name = re.sub("['\"]", "", word)
-        path = os.path.join(directory, os.path.expanduser(os.path.expandvars(name)))
-        if os.path.isfile(path) and os.access(path, os.R_OK):
-            with open(path, encoding="utf-8", errors="replace") as file:
-                yield name, file.read(_HEAD_BYTES)
 
 
 def _read_script(ctx: click.Context, name: str) -> Script:

@@ -35,6 +35,7 @@ from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_fil
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
 from depalma.ctl.spec.project_options import EARLIER_IMAGE, image_of, project_of
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
+from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
 from depalma.model.slurm_arrays import ARRAY_TAG
@@ -47,7 +48,9 @@ def script_spec(
 ) -> dict[str, Any]:
     """Returns the job of a script with the options of `ctx`. Warns of what is not honoured. Errors: ScriptError."""
     session: CliSession = ctx.obj
-    interpreter_of(script.text)
+    is_wrapped_line = script.for_slurm and script.path is None  # It gets bash wherever there is one.
+    if not _named_interpreter(script) and not is_wrapped_line:
+        warn_of_dropped_arguments(ctx, script.text)
     lab = Lab(session)
     options = merged(ctx, script.directives(lab), defaults=defaults)
     if script.slurm and script.slurm.nodes > 1 and not _may_span(lab, options, script.slurm.nodes):
