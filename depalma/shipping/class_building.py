@@ -56,8 +56,8 @@ class Beginning(NamedTuple):
 
     name: str
     constants: dict[str, object]  #: the attributes that cannot refer to the enum
-    add_items: Any = None  #: such as `list.extend`, for a mutable container, which its `__new__` leaves empty
-    items: object = None
+    container: Any = None  #: such as `list`, if the member is a mutable container, which its `__new__` leaves empty
+    contents: tuple[object, ...] = ()  #: the arguments of that type's `__init__`
 
 
 def make(outline: Outline) -> Any:
@@ -136,11 +136,11 @@ def add_members(cls: Any, members: list[Member]) -> None:
 
 def begin_members(cls: Any, beginnings: list[Beginning]) -> None:
     """Gives the new members of an enum their items and their constant attributes."""
-    for name, constants, add_items, items in beginnings:
+    for name, constants, container, contents in beginnings:
         member = cls._member_map_[name]
         vars(member).update(constants)
-        if add_items is not None:
-            add_items(member, items)
+        if container is not None:
+            container.__init__(member, *contents)
 
 
 def set_attributes(cls: type, attributes: dict[str, Any]) -> None:
@@ -159,7 +159,11 @@ def fill(cls: Any, body: Body) -> None:
     """
     if isinstance(cls, enum.EnumType):
         # Flags compare by identity, so the combinations that were made while the class was loaded have to stay.
-        body.attributes["_value2member_map_"] = vars(cls)["_value2member_map_"] | body.attributes["_value2member_map_"]
+        by_value = vars(cls)["_value2member_map_"].items()
+        combinations = {
+            value: member for value, member in by_value if getattr(member, "_name_", None) not in cls.__members__
+        }
+        body.attributes["_value2member_map_"].update(combinations)
     set_attributes(cls, body.attributes)
     for name, attributes in body.member_attributes.items():
         if name in cls.__members__:  # The sender's `_missing_` may have added members since this copy was made.

@@ -22,11 +22,8 @@ _NOT_SENT = frozenset({"__dict__", "__weakref__", "__slotnames__", "_abc_impl", 
 _USED_BY_PICKLE = ("__setstate__", "__hash__", "__eq__", "__dataclass_fields__")
 _METHOD_TYPES = (types.FunctionType, classmethod, staticmethod, property)
 _CONSTANT_TYPES = (str, bytes, int, float, bool, types.NoneType)
-#: The methods that add items to the built-in mutable containers. A subclass stands before its base.
-_ADD_ITEMS: dict[type, object] = {
-    collections.OrderedDict: collections.OrderedDict.update, dict: dict.update, set: set.update,
-    list: list.extend, collections.deque: collections.deque.extend, bytearray: bytearray.extend,
-}  # fmt: skip
+#: A subclass stands before its base.
+_MUTABLE_CONTAINERS: tuple[type, ...] = (collections.OrderedDict, dict, list, set, bytearray)
 #: The abstract classes of the standard library that do not recognise a class by its methods.
 _REGISTRIES = (
     collections.abc.Sequence, collections.abc.MutableSequence, collections.abc.Set, collections.abc.MutableSet,
@@ -132,7 +129,7 @@ def _early_steps(cls: type, attributes: dict[str, Any], companions: list[object]
     steps: list[object] = []
     if isinstance(cls, enum.EnumType):
         members = [tuple(_member(key, member)) for key, member in _members(cls).items()]
-        beginnings = [tuple(_beginning(member)) for key, member in _members(cls).items() if key == member._name_]
+        beginnings = [tuple(_beginning(key, member)) for key, member in _members(cls).items() if key == member._name_]
         order = {name: value for name, value in attributes.items() if name == "_iter_member_"}
         steps.append(Applied(step("begin_members", step("add_members", id, members), beginnings, order), cls))
         steps += set_early(("_member_names_", "_member_type_", "_boundary_", "_unhashable_values_map_"))
@@ -141,7 +138,8 @@ def _early_steps(cls: type, attributes: dict[str, Any], companions: list[object]
         steps += set_early(["__new__"])
     steps += set_early(_USED_BY_PICKLE)
     if isinstance(cls, enum.EnumType):
-        steps += set_early(["_missing_"])
+        # `_missing_` and its helpers make the undeclared members among the globals of the other methods.
+        steps += set_early(name for name, value in attributes.items() if type(value) in (classmethod, staticmethod))
     steps += companions
     steps += set_early(name for name, value in attributes.items() if type(value) in _METHOD_TYPES and name != "__new__")
     return steps
@@ -167,12 +165,16 @@ def _member(key: str, member: Any) -> Member:
     return Member(key, member._name_, member._value_, data_type, data)
 
 
-def _beginning(member: Any) -> Beginning:
-    constants = {name: value for name, value in vars(member).items() if _is_constant(value)}
-    for container, add_items in _ADD_ITEMS.items():
-        if issubclass(type(member), container):
-            return Beginning(member._name_, constants, add_items, container(member))
-    return Beginning(member._name_, constants)
+def _beginning(name: str, member: Any) -> Beginning:
+    constants = {key: value for key, value in vars(member).items() if _is_constant(value)}
+    if isinstance(member, collections.deque):
+        return Beginning(name, constants, collections.deque, (list(member), member.maxlen))
+    if isinstance(member, collections.defaultdict):
+        return Beginning(name, constants, collections.defaultdict, (member.default_factory, dict(member)))
+    for container in _MUTABLE_CONTAINERS:
+        if isinstance(member, container):
+            return Beginning(name, constants, container, (container(member),))
+    return Beginning(name, constants)
 
 
 def _is_constant(value: object) -> bool:

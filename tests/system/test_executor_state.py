@@ -382,6 +382,16 @@ def test_a_member_that_an_enum_makes_for_an_unknown_value_keeps_that_value(clien
         assert [int(executor.submit(main["following"], main["Status"](code)).result(60)) for code in (0, 7)] == [1, 8]
 
 
+def test_a_worker_keeps_no_values_of_an_enum_from_earlier_calls(client: Client) -> None:
+    main = script(
+        "import enum, gc\nclass Model: pass\nclass Size(enum.Enum):\n SMALL = Model()\n"
+        "def count(size):\n gc.collect()\n return sum(type(one) is Model for one in gc.get_objects())"
+    )
+    with client.executor(initializer=int, max_workers=1, on_host=client.hosts()[0].name) as executor:
+        counts = [executor.submit(main["count"], main["Size"].SMALL).result(60) for _ in range(8)]
+    assert 0 < counts[-1] <= max(counts[:3]), counts
+
+
 def test_a_member_arrives_whatever_its_enum_does_to_lookups(client: Client) -> None:
     main = script(
         "import enum\nclass Lenient(enum.EnumType):\n def __getitem__(cls, name): return cls.OTHER\n"

@@ -151,6 +151,14 @@ class Permission(enum.Flag):
     WRITE = 2
     RUN = 1
 
+    @classmethod
+    def _missing_(cls, value):
+        return super()._missing_(cls.parse(value))
+
+    @staticmethod
+    def parse(value):
+        return int(value)
+
     def is_default(self):
         return self == DEFAULT_PERMISSION
 
@@ -166,6 +174,7 @@ class Preset(dict, enum.Enum):
 
 Columns = enum.Enum("Columns", {"KEYS": ["id", "day"]}, type=list)
 Tags = enum.Enum("Tags", {"LARGE": {"gpu"}}, type=set)
+Window = enum.Enum("Window", {"SHORT": ([1], 2)}, type=collections.deque)
 
 
 class Size(enum.Enum):
@@ -239,7 +248,7 @@ def check_combined_flags_exist_once():
 
 
 def check_enums_of_containers():
-    return {**Preset.QUICK}, [*Columns.KEYS], {*Tags.LARGE}
+    return {**Preset.QUICK}, [*Columns.KEYS], {*Tags.LARGE}, [*Window.SHORT], Window.SHORT.maxlen
 
 
 def check_members_in_the_globals_of_their_methods():
