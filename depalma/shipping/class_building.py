@@ -160,9 +160,8 @@ def fill(cls: Any, body: Body) -> None:
     if isinstance(cls, enum.EnumType):
         # Flags compare by identity, so the combinations that were made while the class was loaded have to stay.
         by_value = vars(cls)["_value2member_map_"].items()
-        combinations = {
-            value: member for value, member in by_value if getattr(member, "_name_", None) not in cls.__members__
-        }
+        declared = set(map(id, vars(cls)["_member_map_"].values()))
+        combinations = {value: member for value, member in by_value if id(member) not in declared}
         body.attributes["_value2member_map_"].update(combinations)
     set_attributes(cls, body.attributes)
     for name, attributes in body.member_attributes.items():

@@ -12,7 +12,7 @@ import types
 from contextlib import suppress
 from typing import Any
 
-from depalma.shipping import installed
+from depalma.shipping import code_scan, installed
 from depalma.shipping.class_building import Beginning, Body, Member, Outline
 from depalma.shipping.rebuilding import Applied, step
 
@@ -139,10 +139,22 @@ def _early_steps(cls: type, attributes: dict[str, Any], companions: list[object]
     steps += set_early(_USED_BY_PICKLE)
     if isinstance(cls, enum.EnumType):
         # `_missing_` and its helpers make the undeclared members among the globals of the other methods.
-        steps += set_early(name for name, value in attributes.items() if type(value) in (classmethod, staticmethod))
+        steps += set_early(_with_helpers("_missing_", attributes))
     steps += companions
     steps += set_early(name for name, value in attributes.items() if type(value) in _METHOD_TYPES and name != "__new__")
     return steps
+
+
+def _with_helpers(method: str, attributes: dict[str, Any]) -> list[str]:
+    """Returns the name of a method, and those of the class's methods that it names, also through each other."""
+    names = [method]
+    for name in names:  # The list grows meanwhile.
+        function = getattr(attributes.get(name), "__func__", attributes.get(name))
+        if isinstance(function, types.FunctionType):
+            for code in code_scan.nested_code(function.__code__):
+                methods = [used for used in code.co_names if type(attributes.get(used)) in _METHOD_TYPES]
+                names += [used for used in methods if used not in names]
+    return names
 
 
 def _members(cls: type) -> collections.abc.Mapping[str, Any]:

@@ -392,6 +392,17 @@ def test_a_worker_keeps_no_values_of_an_enum_from_earlier_calls(client: Client) 
     assert 0 < counts[-1] <= max(counts[:3]), counts
 
 
+def test_a_worker_keeps_an_undeclared_member_that_has_the_name_of_a_declared_one(client: Client) -> None:
+    main = script(
+        "import enum\nclass Code(enum.Enum):\n OTHER = 0\n @classmethod\n def _missing_(cls, value):\n"
+        "  made = object.__new__(cls)\n  made._name_, made._value_ = 'OTHER', value\n"
+        "  return cls._value2member_map_.setdefault(value, made)\n"
+        "def begin():\n global seen\n seen = {Code.OTHER}\ndef count(code):\n seen.add(Code(7))\n return len(seen)"
+    )
+    with client.executor(initializer=main["begin"], max_workers=1, on_host=client.hosts()[0].name) as executor:
+        assert [executor.submit(main["count"], main["Code"].OTHER).result(60) for _ in range(3)] == [2, 2, 2]
+
+
 def test_a_member_arrives_whatever_its_enum_does_to_lookups(client: Client) -> None:
     main = script(
         "import enum\nclass Lenient(enum.EnumType):\n def __getitem__(cls, name): return cls.OTHER\n"

@@ -153,7 +153,13 @@ class Permission(enum.Flag):
 
     @classmethod
     def _missing_(cls, value):
-        return super()._missing_(cls.parse(value))
+        combination = super()._missing_(cls.parse(value))
+        combination.is_mixed = True
+        return combination
+
+    @classmethod
+    def default(cls):
+        return DEFAULT_PERMISSION
 
     @staticmethod
     def parse(value):
@@ -252,7 +258,7 @@ def check_enums_of_containers():
 
 
 def check_members_in_the_globals_of_their_methods():
-    return Size.SMALL.cost(), Status(7).is_transient()
+    return Size.SMALL.cost(), Status(7).is_transient(), Permission.default().is_mixed
 
 
 def check_enum_with_constructors():
