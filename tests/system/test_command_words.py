@@ -111,6 +111,14 @@ def test_the_warning_of_dropped_arguments_follows_the_command_to_its_files(call,
     assert "./inner.sh has `. FILE" in call(command).stderr
 
 
+def test_a_line_with_cd_runs_although_the_current_directory_is_gone(call, tmp_path, monkeypatch):
+    (tmp_path / "gone").mkdir()
+    with monkeypatch.context() as meanwhile:
+        meanwhile.chdir(tmp_path / "gone")
+        (tmp_path / "gone").rmdir()
+        assert call("run 'cd . && echo here'").stdout == "here\n"
+
+
 def test_wait_tells_of_processes_that_were_killed_at_the_end(call):
     call("submit --array 1-4 'sleep 600 &'")
     said = call("wait last").stderr

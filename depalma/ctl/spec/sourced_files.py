@@ -9,6 +9,7 @@ import os
 import re
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 
 import click
 
@@ -21,13 +22,14 @@ _READ_CHARACTERS = 64 * 1024
 def warn_of_dropped_arguments(ctx: click.Context, text: str) -> None:
     """Checks a shell line, or a script that names no interpreter."""
     starts = [ctx.params.get("cwd") or ".", ctx.params.get("project") or "."]
-    for name, code in _with_sourced_files(text, starts):
-        if ". " in code and has_dot_with_arguments(code) and shell_for(text) != "bash":
-            ctx.obj.warn(
-                f"{name} has `. FILE ARGUMENT`, whose arguments the /bin/sh of Debian and Ubuntu drops; "
-                "write `source` instead of `.` in the command, so that bash runs it"
-            )
-            return
+    with suppress(OSError):  # A directory that is gone here need not keep the command from running on a host.
+        for name, code in _with_sourced_files(text, starts):
+            if ". " in code and has_dot_with_arguments(code) and shell_for(text) != "bash":
+                ctx.obj.warn(
+                    f"{name} has `. FILE ARGUMENT`, whose arguments the /bin/sh of Debian and Ubuntu drops; "
+                    "write `source` instead of `.` in the command, so that bash runs it"
+                )
+                return
 
 
 def _with_sourced_files(text: str, starts: list[str]) -> Iterator[tuple[str, str]]:
