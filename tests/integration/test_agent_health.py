@@ -39,6 +39,16 @@ def fill(disk: Path) -> None:
         (disk / "filler").write_bytes(bytes(5 << 20))
 
 
+def stays_full(disk: Path) -> bool:
+    """Takes all free space. That is not enough while the agent's probe has a block, which it is about to free."""
+    with pytest.raises(OSError, match="No space"), (disk / "filler").open("ab") as filler:
+        filler.write(bytes(5 << 20))
+    with contextlib.suppress(FileNotFoundError):
+        if (disk / "probe").stat().st_blocks:
+            return False
+    return os.statvfs(disk).f_bavail == 0
+
+
 def test_reports_take_the_reserve_then_wait_in_the_monitor_for_space(disk: Path) -> None:
     first, second = (Report(1, task, 1, "failed", error="x" * 9000) for task in (0, 1))
     reserve, told = Ballast(disk), list[int]()
@@ -59,7 +69,7 @@ async def test_a_report_outlives_its_agent_without_any_space(
 ) -> None:
     await wait_until((disk / "reserve/15").exists, "the reserve")
     (disk / "reserve").rename(disk / "taken by others")
-    fill(disk)
+    await wait_until(lambda: stays_full(disk), "a full disk")
     leader.commits = False
     leader.job(1, JobSpec(kind="command", argv=("true",)))
     await leader.assign(Assignment(1, 0, 1, 1))
