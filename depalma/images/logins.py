@@ -47,8 +47,8 @@ class _Entry(Struct):
 
 class _LoginFile(Struct, rename="camel"):
     auths: dict[str, _Entry] | None = None
-    cred_helpers: dict[str, str] = {}
-    creds_store: str = ""
+    cred_helpers: dict[str, str] | None = None
+    creds_store: str | None = None
 
 
 class _HelperAnswer(Struct, rename="pascal"):
@@ -95,13 +95,14 @@ def _scope_of(key: str) -> str:
 
     Docker's keys may be URLs, which stand for their registry. Podman's may name a part of a registry.
     """
-    return canonical_registry(key.split("/")[2] if "://" in key else key)
+    return canonical_registry(key.split("/")[2] if "://" in key else key.rstrip("/"))
 
 
 def _from_helper(file: _LoginFile, registry: str) -> Login | None:
     """Returns the login from the credential helper that a login file names for a registry; None if it has none."""
     server = _docker_key(registry)
-    helper = file.cred_helpers.get(registry) or file.cred_helpers.get(server) or file.creds_store
+    helpers = file.cred_helpers or {}
+    helper = helpers.get(registry) or helpers.get(server) or file.creds_store
     if not helper:
         return None
     command = [f"docker-credential-{helper}", "get"]

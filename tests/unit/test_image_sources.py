@@ -78,12 +78,13 @@ HUB_KEY = "https://index.docker.io/v1/"
         ("debian", [f"{HUB_KEY}access-token", f"{HUB_KEY}refresh-token"], None),
         ("a.example/x", ["a.example", "https://a.example/v1/"], "a.example"),
         ("a.example/x", ["https://a.example/v2/", "b.example"], "https://a.example/v2/"),
+        ("a.example:5000/x", ["a.example:5000/", "a.example"], "a.example:5000/"),
     ],
 )
 def test_the_order_of_the_entries_does_not_choose_the_login(tmp_path, name, keys, chosen):
     for order in permutations(keys):
         entries = {key: {"username": "ann", "password": key} for key in order}
-        (tmp_path / "config.json").write_text(json.dumps({"auths": entries}))
+        (tmp_path / "config.json").write_text(json.dumps({"auths": entries, "credsStore": None, "credHelpers": None}))
         assert find_login(parse_reference(name)) == (chosen and Login("ann", chosen))
 
 
