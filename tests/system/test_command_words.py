@@ -97,6 +97,8 @@ def test_a_sourced_file_gets_its_arguments_or_the_command_warns(call, command):
     [
         """run --cwd . 'cd "my project" && . ./outer.sh'""",
         "run --cwd . job.sh",
+        "run --cwd 'my project' '(cd ..); . ./outer.sh'",
+        r"run --cwd . 'cd my\ project && . ./outer.sh'",
         "map --wait --cwd 'my project' 'eval {}' ::: true '. ./outer.sh'",
         "map --dry-run --project 'my project' '. ./outer.sh; fit {}' ::: 1",
     ],
@@ -105,7 +107,7 @@ def test_the_warning_of_dropped_arguments_follows_the_command_to_its_files(call,
     Path("my project").mkdir()
     Path("my project/requirements.txt").touch()
     Path("my project/outer.sh").write_text("true || . ./outer.sh\n. ./inner.sh\n")
-    Path("my project/inner.sh").write_text(". /dev/null torch\n")
+    Path("my project/inner.sh").write_text(".\t/dev/null torch\n")
     Path("job.sh").write_text("cd 'my project'\n. ./outer.sh\n")
 
     assert "./inner.sh has `. FILE" in call(command).stderr

@@ -15,8 +15,9 @@ import click
 
 from depalma.model.shell_lines import has_dot_with_arguments, shell_for
 
-_DOT_OR_CD = r"""(?<![^\s;&|(\\])(\.|cd)[ \t]+((?:"[^"]*"|'[^']*'|[^\s;&|)"'])+)"""
+_DOT_OR_CD = r"""(?<![^\s;&|(\\])(\.|cd)[ \t]+((?:"[^"]*"|'[^']*'|\\ |[^\s;&|)"'])+)"""
 _READ_CHARACTERS = 64 * 1024
+_MAX_DIRECTORIES = 4
 
 
 def warn_of_dropped_arguments(ctx: click.Context, text: str) -> None:
@@ -24,7 +25,7 @@ def warn_of_dropped_arguments(ctx: click.Context, text: str) -> None:
     starts = [ctx.params.get("cwd") or ".", ctx.params.get("project") or "."]
     with suppress(OSError):  # A directory that is gone here need not keep the command from running on a host.
         for name, code in _with_sourced_files(text, starts):
-            if ". " in code and has_dot_with_arguments(code) and shell_for(text) != "bash":
+            if re.search(r"\.[ \t]", code) and has_dot_with_arguments(code) and shell_for(text) != "bash":
                 ctx.obj.warn(
                     f"{name} has `. FILE ARGUMENT`, whose arguments the /bin/sh of Debian and Ubuntu drops; "
                     "write `source` instead of `.` in the command, so that bash runs it"
@@ -43,10 +44,12 @@ def _with_sourced_files(text: str, starts: list[str]) -> Iterator[tuple[str, str
         name, code, directories = pending.popleft()
         yield name, code
         for command, word in re.findall(_DOT_OR_CD, code.replace("\0", "")):
-            target = os.path.expanduser(os.path.expandvars(re.sub("['\"]", "", word)))
+            target = os.path.expanduser(os.path.expandvars(re.sub(r"""['"\\]""", "", word)))
             paths = {os.path.realpath(os.path.join(directory, target)) for directory in directories}
             if command == "cd":
-                directories = list(filter(os.path.isdir, paths)) or directories
+                if entered := list(filter(os.path.isdir, paths)):
+                    # A subshell or `cd -` may undo it, so the latest directories stay candidates too.
+                    directories = [*[*entered, *directories][:_MAX_DIRECTORIES], *starts]
                 continue
             for path in sorted(paths - seen):
                 seen.add(path)
