@@ -71,6 +71,8 @@ log = logging.getLogger(__name__)
 _INHERITED, _INHERITED_IN_SANDBOX = -1, -3
 #: Variables that the agent may have inherited and no task may see.
 _SECRET = frozenset(["DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE"])
+#: These say where the agent was started. Whatever enters a task's working directory sets its PWD.
+_AGENT_DIRECTORIES = frozenset(["PWD", "OLDPWD"])
 #: Answers that come soon after others are collected for this long.
 _COALESCE_S = 0.001
 #: A worker with so many tasks stays busy for longer, and each reading costs the agent as much as a dozen answers.
@@ -176,7 +178,7 @@ class Runner:
         number = _INHERITED_IN_SANDBOX if user else _INHERITED
         if number not in self._known_environments:
             passed_on = inherited_variables() if user else os.environ
-            whole = {name: value for name, value in passed_on.items() if name not in _SECRET}
+            whole = {name: value for name, value in passed_on.items() if name not in _SECRET | _AGENT_DIRECTORIES}
             whole |= host_variables(self.root, self.host)
             self.link.send(msg.Environment(number, {os.fsencode(name): os.fsencode(whole[name]) for name in whole}))
             self._known_environments.add(number)

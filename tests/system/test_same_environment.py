@@ -26,7 +26,7 @@ pytestmark = [
 PROBE = Path(__file__).with_name("environment_probe.py")
 #: These describe one process, and not its attempt.
 OF_A_PROCESS = {
-    *("_", "PWD", "OLDPWD", "SHLVL", "SHELL"),  # Shells and the SSH server set these.
+    *("_", "SHLVL", "SHELL"),  # Shells and the SSH server set these.
     MARKER,  # The monitor tells process trees apart by this.
     "DEPALMA_REPORT_FD",  # Only a command has that descriptor.
     "DEPALMA_PIP_PYTHON",  # A function's pip installs for its own interpreter.
@@ -41,6 +41,7 @@ def top(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CACHE_HOME", str(directory / "cache"))
         patch.setenv("LD_LIBRARY_PATH", str(directory / "driver"))
+        patch.setenv("OLDPWD", str(directory))
         Nvml(directory / "driver", Device("GPU-1111", "A100", 40))
         yield directory
 
@@ -104,8 +105,41 @@ def test_all_processes_see_the_same(in_sandbox, in_image, cluster, top, image, c
     assert command["files"] == ["ckpt", "probe.py"]
     assert (command["SHAPE"], command.get("COLOUR")) == ("square", "red" if in_image else None)
     assert (command["DEPALMA_SCRATCH"], command["DEPALMA_GPU_UUIDS"]) == (command["cwd"], "GPU-1111")
+    assert command["PWD"] == command["cwd"]
+    assert "OLDPWD" not in command
     # Python puts the directory of a script on its path. For a function, the worker's copy of the project stands for it.
     for name in ("PATH", "PYTHONPATH", "DEPALMA_PIP_SHARED"):
         if name in function:
             function[name] = ":".join(entry for entry in function[name].split(":") if "SLOT.project" not in entry)
     assert command == function
+
+
+@pytest.mark.parametrize("in_image", [False, True], ids=["host", "image"])
+def test_pwd_names_the_working_directory_unless_the_job_sets_it(in_image, cluster, image):
+    place = {"image": image} if in_image else {}
+    with cluster.client() as client:
+        for options, expected in [({"cwd": "/usr"}, "/usr"), ({"cwd": "/etc"}, "/etc"), ({"env": {"PWD": "x"}}, "x")]:
+            command = client.command(["printenv", "PWD"], **options, **place)
+            assert list(client.map("os:getenv", ["PWD"], **options, **place).results()) == [expected]
+            command.wait()
+            assert command.logs() == f"{expected}\n"
+
+
+@pytest.mark.parametrize("in_image", [False, True], ids=["host", "image"])
+def test_a_function_obeys_variables_that_are_read_when_a_process_starts(in_image, cluster, image):
+    env = {"LD_PRELOAD": "libanl.so.1", "PYTHONNOUSERSITE": "1", "PYTHONSAFEPATH": "1", "LC_ALL": "C"}
+    questions = [
+        "'libanl' in open('/proc/self/maps').read()",
+        "__import__('sys').flags.no_user_site",
+        "__import__('locale').setlocale(0)",
+    ]
+    with cluster.client() as client:
+        job = client.map("builtins:eval", questions, env=env, **({"image": image} if in_image else {}))
+        assert list(job.results()) == [True, 1, "C"]
+
+
+def test_a_command_in_an_image_keeps_the_c_locale(cluster, image):
+    with cluster.client() as client:
+        job = client.command(["printenv", "LC_CTYPE"], env={"LC_CTYPE": "C"}, image=image)
+        job.wait()
+        assert job.logs() == "C\n"

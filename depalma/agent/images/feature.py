@@ -64,8 +64,9 @@ class ImageFeature(Feature):
         """Returns a process that runs the launcher, which enters the image and then starts the original `process`."""
         spec = plan.spec
         # The launcher is a program of the host, and looks for the GPU driver on the agent's own library path.
-        of_loader = {name: value for name, value in process.variables.items() if name.startswith("LD_")}
-        variables = {name: value for name, value in process.variables.items() if name not in of_loader}
+        # Its Python would also replace an LC_CTYPE of `C`.
+        only_inside = {name: value for name, value in process.variables.items() if name.startswith(("LD_", "LC_"))}
+        variables = {name: value for name, value in process.variables.items() if name not in only_inside}
         passed_on = [*variables, *(["TERM"] if spec.terminal else [])]
         has_files = plan.has_staged_files or spec.outputs or SUBMIT_DIR_ID in spec.env or plan.job.is_function
         working_directory = for_this_host(image).working_directory
@@ -73,7 +74,7 @@ class ImageFeature(Feature):
         outside = spec.env.get(OUTSIDE_DIRECTORIES, "").splitlines()
         submit_directory_id, _, submit_directory = spec.env.get(OUTSIDE_SUBMIT_DIR, "").partition(" ")
         launch = self._runtime.launch(image, plan.user, plan.scratch, passed_on)._replace(
-            variables=variables_of(image) | of_loader,
+            variables=variables_of(image) | only_inside,
             cwd=spec.cwd,
             prefers_host_cwd=bool(spec.cwd) and spec.env.get(HOST_CWD) in (spec.cwd, spec.cwd + REQUIRED_CWD),
             requires_host_cwd=spec.env.get(HOST_CWD) == spec.cwd + REQUIRED_CWD,

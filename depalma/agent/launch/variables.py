@@ -14,11 +14,14 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
-#: These take effect only when an interpreter starts, so it would be too late for a worker to set them.
-_READ_AT_START = frozenset({
-    "PYTHONUNBUFFERED", "PYTHONHASHSEED", "PYTHONWARNINGS", "PYTHONOPTIMIZE", "PYTHONUTF8", "PYTHONIOENCODING",
-    "PYTHONDONTWRITEBYTECODE", "LD_LIBRARY_PATH", "TZ",
-})  # fmt: skip
+from depalma.agent.core.worker_key import THREAD_VARIABLES
+
+#: Those of Depalma's defaults that Python, the loader or a preloaded library reads when a worker starts.
+_DEFAULTS_AT_START = ("PYTHONUNBUFFERED", "LD_LIBRARY_PATH", *THREAD_VARIABLES)
+#: A job's values of these would give its worker another Python, or other packages in `~/.local`.
+_SET_AFTER_START = ("PATH", "HOME")
+#: Linux starts no program with a variable of 128 KiB, and a character may take four bytes.
+_MAX_START_CHARACTERS = 30_000
 #: These decide from where an interpreter imports. Python ignores them if they are empty.
 IMPORT_VARIABLES = ("PYTHONPATH", "PYTHONHOME")
 
@@ -97,7 +100,14 @@ class Variables:
         """
         activated = self._by_source[Source.ACTIVATION]
         extended = [each.name for each in self._extensions if each.source is Source.ACTIVATION]
-        wanted = {*_READ_AT_START, *activated, *extended}.difference(IMPORT_VARIABLES)
+        of_job = [name for name, value in self._by_source[Source.JOB].items() if _is_set_at_start(name, value)]
+        wanted = {*_DEFAULTS_AT_START, *of_job, *activated, *extended}.difference(IMPORT_VARIABLES)
         variables = {name: value for name, value in self.resolve(Source.JOB).items() if name in wanted}
         # A worker follows the job's PYTHONPATH only after its own imports: that path may hold another Depalma.
         return variables | {name: activated[name] for name in IMPORT_VARIABLES if name in activated}
+
+
+def _is_set_at_start(name: str, value: str) -> bool:
+    """Returns whether a worker starts with a variable of its job. For many, such as LD_PRELOAD, later is too late."""
+    fits = len(name) + len(value) <= _MAX_START_CHARACTERS
+    return fits and name not in _SET_AFTER_START and not name.startswith("DEPALMA_")

@@ -72,7 +72,8 @@ class ProgramResolver:
         if request.limited is not None:
             argv = request.limited([path, *argv[1:]], streams[1:3])
             path = argv[0]
-        return Program(path, argv, request.environment, streams)
+        environment = {b"PWD": os.fsencode(request.cwd or "/"), **request.environment}  # `make` has no other source
+        return Program(path, argv, environment, streams)
 
     def _find(self, name: bytes, path: bytes, cwd: str, messages: ChildMessages | None) -> bytes:
         """Returns the file that a shell would run for `name`. Errors: SpawnError, MayHang.

@@ -417,6 +417,7 @@ class Worker:
         if job.search_paths not in self._pip_variables:
             self._pip_variables[job.search_paths] = _pip_variables(self._start_variables | job.environment)
         job.environment.update(self._pip_variables[job.search_paths])
+        job.environment.setdefault("PWD", job.cwd or self.scratch)
         self._environment.replace(self._task_variables, {})
         self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
         if self._entered is None:  # All jobs of a worker have the same PYTHONPATH.

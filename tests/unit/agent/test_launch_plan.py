@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from depalma.agent.checkpoints.feature import CheckpointFeature
-from depalma.agent.core.worker_key import WorkerKey
+from depalma.agent.core.worker_key import THREAD_VARIABLES, WorkerKey
 from depalma.agent.gangs.feature import GangFeature
 from depalma.agent.gpus.feature import GpuFeature
 from depalma.agent.hub.feature import HubFeature
@@ -59,8 +59,10 @@ def test_a_search_path_is_extended_around_the_winner_without_an_empty_entry(name
 
 def test_an_interpreter_starts_with_nothing_that_differs_between_its_jobs():
     env = {"PYTHONPATH": "/other/depalma", "PYTHONHASHSEED": "3", "DEPALMA_PARENT": "1.0"}
+    env |= {"PATH": "/other/python", "HOME": "/other/packages", "LONG": "字" * 50_000}
     plan = plan_of(JobSpec(kind="function", function="m:f", env=env, checkpoint="ckpt"), CheckpointFeature())
-    assert plan.worker(__file__).variables == {"PYTHONUNBUFFERED": "1", "PYTHONHASHSEED": "3"}
+    threads = dict.fromkeys(THREAD_VARIABLES, "1")
+    assert plan.worker(__file__).variables == {"PYTHONUNBUFFERED": "1", "PYTHONHASHSEED": "3", **threads}
 
 
 def test_facts_of_the_task_that_has_submitted_a_job_do_not_reach_that_job():
@@ -68,6 +70,7 @@ def test_facts_of_the_task_that_has_submitted_a_job_do_not_reach_that_job():
     plan = plan_of(spec, CheckpointFeature())
     expected = plan.command(attempt_of(plan), {}).variables
     stale = {name: "stale" for name in (*expected, "DEPALMA_TASK_ID") if name.startswith("DEPALMA_")}
+    stale["PWD"] = "/stale"
     plan = plan_of(JobSpec(kind="command", argv=("true",), checkpoint="ckpt", env=stale), CheckpointFeature())
     assert plan.command(attempt_of(plan), {}).variables == expected
 
