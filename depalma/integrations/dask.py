@@ -54,8 +54,8 @@ _LOOK_S = 2.0
 _STARTS = 3
 #: The pause before a worker starts again doubles up to this.
 _LONGEST_PAUSE_S = 60.0
-#: How long closing waits for the scheduler's last warnings, and for what a worker has printed last.
-_LAST_NEWS_S, _LAST_OUTPUT_S = 5.0, 60.0
+#: How long closing waits for the scheduler's last warnings, and for the end of a worker's job.
+_LAST_NEWS_S, _WORKER_END_S = 5.0, 60.0
 
 
 class DepalmaCluster(SpecCluster):  # type: ignore[misc]
@@ -314,7 +314,6 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
         self._job: JobHandle | None = None
         self._watch: asyncio.Task[None] | None = None
         self._submitting = asyncio.Lock()  #: A job that is being submitted has to be cancelled too.
-        self._is_echoed = False
         self.failed_starts = 0  #: in a row
         self.has_joined = False  #: since its job was submitted
         self.is_retired = False  #: It has left because the program or its `lifetime` said so.
@@ -335,8 +334,7 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
         self.has_joined = False
         # A copy has the same snapshot of the project, however that has been edited since.
         self._job = await asyncio.to_thread(scheduler.client.submit_like, scheduler.job, **options)
-        self._is_echoed = core_of(scheduler.client).stream.notices.expect(self._job.id, common.get("echo"))
-        if self._is_echoed:
+        if core_of(scheduler.client).stream.notices.expect(self._job.id, common.get("echo")):
             self._job._watched()
 
     async def _replace_after_failures(self) -> None:
@@ -383,7 +381,7 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
                 return view
 
     async def close(self) -> None:
-        """Cancels the worker's job, and waits for its last output if that is echoed.
+        """Cancels the worker's job, and waits until the worker has run its teardown and printed its last output.
 
         If the cluster still wants this worker, a replacement is requested.
         """
@@ -392,9 +390,12 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
                 self._watch.cancel()
         if (job := self._job) is not None:
             await _in_thread(job.cancel)
-            if self._is_echoed and self.has_joined:  # Its last output comes with its end.
-                with contextlib.suppress(TimeoutError):
-                    await _in_thread(lambda: job.wait(_LAST_OUTPUT_S))
+            if self.has_joined:
+                await asyncio.sleep(0)  # At the program's end the wait blocks, so the other jobs are cancelled first.
+                try:
+                    await _in_thread(lambda: job.wait(_WORKER_END_S))
+                except TimeoutError:
+                    log.warning("Dask's worker %s has not ended yet; see: depalmactl show %d", self._name, job.id)
         await super().close()
         if self._name in self._owner.plan and self._owner.status == Status.running and not self.is_retired:
             # Dask gives up a worker that has been away for 15 s, and would not replace it before the next `scale`.

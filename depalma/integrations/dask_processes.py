@@ -44,6 +44,8 @@ _IS_EVICTED = "depalma_is_evicted"
 _FOR_NANNY = ("nthreads", "memory_limit", "local_directory", "death_timeout", "host", "interface", "silence_logs")
 _HOLD_WITHIN_S = 300.0
 _CONNECT_S = 15.0
+#: How long a worker may take to close, unless the job's grace time is shorter.
+_TEARDOWN_S = 40.0
 
 
 def security_of(certificate: str, key: str) -> Security:
@@ -179,7 +181,7 @@ async def _work(
 ) -> None:
     """Runs a worker under a nanny until it is closed.
 
-    On SIGTERM, which means eviction, the worker first hands its results to the others.
+    On SIGTERM, which means eviction or closing, the worker first hands its results to the others.
     """
     address = await _find_scheduler(security, addresses, name)
     dask.config.set({"distributed.worker.daemon": False})  # or tasks could not use `multiprocessing`
@@ -204,7 +206,11 @@ async def _work(
         if evicted.is_set():
             nanny.close_gracefully()  # It starts no further process.
             leaving = {"workers": [nanny.worker_address], "stimulus_id": f"depalma-evicted-{name}"}
-            await nanny.scheduler.retire_workers(close_workers=False, **leaving)  # hands its results to the others
+            with contextlib.suppress(OSError):  # The scheduler may have ended first.
+                await nanny.scheduler.retire_workers(close_workers=False, **leaving)  # hands its results to the others
+            # A worker calls its nanny before its teardown, so the nanny must not close until the worker has ended.
+            await nanny.kill(timeout=_TEARDOWN_S, reason="depalma-job-ends")
+    await nanny.finished()  # It may be closing itself, and would log the interruption as an error.
 
 
 class _Nanny(Nanny):  # type: ignore[misc]
@@ -246,6 +252,8 @@ def _make_worker(pickled_options: bytes, has_cwd: bool, /, **from_nanny: Any) ->
         with contextlib.suppress(OSError):
             if await getattr(worker.rpc(worker.nanny), _IS_EVICTED)():
                 return
+        if worker.status in (Status.closing, Status.closed):  # It can ask nobody now, and is about to exit.
+            return
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         signal.raise_signal(signal.SIGTERM)
 
