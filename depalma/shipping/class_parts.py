@@ -140,6 +140,8 @@ def _early_steps(cls: type, attributes: dict[str, Any], companions: list[object]
     if isinstance(cls, enum.EnumType):
         # `_missing_` and its helpers make the undeclared members among the globals of the other methods.
         steps += set_early(_with_helpers("_missing_", attributes))
+        # An inherited or wrapped `_missing_` may call any of these.
+        steps += set_early(name for name, value in attributes.items() if type(value) in (classmethod, staticmethod))
     steps += companions
     steps += set_early(name for name, value in attributes.items() if type(value) in _METHOD_TYPES and name != "__new__")
     return steps

@@ -403,6 +403,19 @@ def test_a_worker_keeps_an_undeclared_member_that_has_the_name_of_a_declared_one
         assert [executor.submit(main["count"], main["Code"].OTHER).result(60) for _ in range(3)] == [2, 2, 2]
 
 
+def test_an_inherited_missing_finds_the_helpers_of_its_enum(client: Client) -> None:
+    main = script(
+        "import enum\nclass Open(enum.Enum):\n @classmethod\n def _missing_(cls, value):\n"
+        "  made = object.__new__(cls)\n  made._name_, made._value_ = cls.name_of(value), value\n"
+        "  return cls._value2member_map_.setdefault(value, made)\n"
+        "class Code(Open):\n OK = 0\n @classmethod\n def name_of(cls, value): return f'HTTP_{value}'\n"
+        " def is_transient(self): return self in TRANSIENT\n"
+        "TRANSIENT = {Code(7)}\ndef name(): return Code(7).name"
+    )
+    with client.executor() as executor:
+        assert executor.submit(main["name"]).result(60) == "HTTP_7"
+
+
 def test_a_member_arrives_whatever_its_enum_does_to_lookups(client: Client) -> None:
     main = script(
         "import enum\nclass Lenient(enum.EnumType):\n def __getitem__(cls, name): return cls.OTHER\n"
