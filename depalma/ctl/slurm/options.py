@@ -109,7 +109,7 @@ class OptionTable:
 def export_entries(text: str) -> list[str]:
     """Returns the parts of the value of --export. A comma in quotes belongs to a variable's value."""
     entries = re.findall(r"""(?:"[^"]*"|'[^']*'|[^,])+""", text)
-    return [re.sub(r"""(?s)^(\w+=)(["'])(.*)\2$""", r"\1\3", entry) for entry in entries]
+    return [re.sub(r"""(?s)^(\w+=)?(["'])(.*)\2$""", r"\1\3", entry) for entry in entries]
 
 
 #: Options without a counterpart, by what happens instead.
@@ -130,7 +130,7 @@ _INSTEAD = {
     "peak memory and processor time are measured, nothing else": "acctg-freq= profile=",
     "the job runs under the account that the host uses for you": "uid= gid= mcs-label=",
     "no login files are read; begin the script with #!/bin/bash -l": "get-user-env?",
-    "the host's own ulimits apply": "propagate?",
+    "it cannot choose which ulimits are passed on": "propagate?",
     "the job has its slots to itself": "s:oversubscribe",
     "the job gets the whole of --time": "time-min=",
     "the job waits its turn like any other": "reservation=",

@@ -142,6 +142,8 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
         yield from submit_directory_lines(slurm.values, start_of(spec))
     if os.name == "posix":
         yield f"adopt_umask {quote(login_name())} {_umask():03o}"
+        if slurm.values.get("propagate", "").upper() != "NONE":
+            yield from _raised_limits()
     yield f"begin_job {limit_s} {slurm.nodes}"
     directory = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
     streams = {"input": "stdin", "output": "stdout", "error": "stderr"}
@@ -167,6 +169,18 @@ def _umask() -> int:
     mask = os.umask(0o077)  # It cannot be read without setting it.
     os.umask(mask)
     return mask
+
+
+def _raised_limits() -> Iterator[str]:
+    """Yields the lines that pass on the submitter's limits of the stack and of open files.
+
+    Unlike Slurm, they lower none: the submitter may be a laptop that allows 256 files.
+    """
+    import resource  # Windows has no such module.
+
+    for option, number, unit in (("-s", resource.RLIMIT_STACK, 1024), ("-n", resource.RLIMIT_NOFILE, 1)):
+        soft, _ = resource.getrlimit(number)
+        yield f"raise_limit {option} {'unlimited' if soft == resource.RLIM_INFINITY else soft // unit}"
 
 
 def _is_shared(pattern: str) -> bool:

@@ -203,6 +203,8 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
     `query` find are considered.
     """
     wanted = {name: options[name].split(",") for name in FILTERS if name in options}
+    if "account" in wanted:  # `-A "$UNSET"` must not choose the jobs that have no account.
+        wanted["account"] = list(filter(None, wanted["account"]))
     if "me" in options:
         wanted["user"] = [lab.user]
     hosts = parse_hosts(options["nodelist"]) if "nodelist" in options else None

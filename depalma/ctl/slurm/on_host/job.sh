@@ -11,6 +11,14 @@ adopt_umask() {
     [ "$(id -un 2>/dev/null)" != "$1" ] || umask "$2"
 }
 
+# raise_limit OPTION VALUE: gives the job a soft limit of its submitter, if that is higher, up to the hard limit.
+raise_limit() {
+    _d_limit=$(ulimit -S "$1")
+    if [ "$_d_limit" != unlimited ] && { [ "$2" = unlimited ] || [ "$2" -gt "$_d_limit" ]; }; then
+        ulimit -S "$1" "$2" || ulimit -S "$1" "$(ulimit -H "$1")"
+    fi 2>/dev/null
+}
+
 # begin_job LIMIT_S NODES: sets the variables that only the host knows.
 begin_job() {
     _d_bin=$DEPALMA_SCRATCH/.depalma/slurm _d_machine=$(uname -n)

@@ -6,23 +6,17 @@ import asyncio
 import contextlib
 import ctypes
 import os
-import resource
 import signal
 from collections.abc import Mapping, Sequence
 from errno import ENOEXEC
 from typing import NoReturn
 
+from depalma.ctl.slurm.steps.limits import adopt
+
 _PR_SET_PDEATHSIG = 1
 _NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as in a shell
-_FILE_LIMITS = resource.getrlimit(resource.RLIMIT_NOFILE)
 #: All signals that a process can handle.
 SIGNALS = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
-
-
-def raise_file_limit() -> None:
-    """Makes room for several descriptors for each task. The tasks themselves get the former limit."""
-    with contextlib.suppress(ValueError):  # a hard limit above what the kernel allows
-        resource.setrlimit(resource.RLIMIT_NOFILE, (_FILE_LIMITS[1], _FILE_LIMITS[1]))
 
 
 class Children:
@@ -34,7 +28,12 @@ class Children:
         asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, self._reap)
 
     def start(
-        self, argv: Sequence[str], environ: Mapping[str, str], directory: str, streams: Sequence[int]
+        self,
+        argv: Sequence[str],
+        environ: Mapping[str, str],
+        directory: str,
+        streams: Sequence[int],
+        limits: Mapping[str, int],
     ) -> tuple[int, asyncio.Future[int]]:
         """Starts a task, and returns its pid and a future of its exit code.
 
@@ -45,7 +44,7 @@ class Children:
         try:
             pid = os.fork()
             if pid == 0:
-                self._become(argv, environ, directory, streams)
+                self._become(argv, environ, directory, streams, limits)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         self._running[pid] = asyncio.get_running_loop().create_future()
@@ -65,7 +64,12 @@ class Children:
                 future.set_result(os.waitstatus_to_exitcode(status))
 
     def _become(
-        self, argv: Sequence[str], environ: Mapping[str, str], directory: str, streams: Sequence[int]
+        self,
+        argv: Sequence[str],
+        environ: Mapping[str, str],
+        directory: str,
+        streams: Sequence[int],
+        limits: Mapping[str, int],
     ) -> NoReturn:
         """Runs in the forked child: resets what the task must not inherit from this process, and executes its program.
 
@@ -80,8 +84,7 @@ class Children:
                 os.dup2(descriptor, target)
             for descriptor in streams[3:]:
                 os.set_inheritable(descriptor, True)
-            with contextlib.suppress(ValueError):  # a hard limit above what the kernel allows
-                resource.setrlimit(resource.RLIMIT_NOFILE, _FILE_LIMITS)
+            adopt(limits)
             for number in SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())

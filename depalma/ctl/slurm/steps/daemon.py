@@ -13,7 +13,8 @@ from typing import Any
 
 from depalma.ctl.slurm.steps import channel, naming, nodes, variables
 from depalma.ctl.slurm.steps.channel import Channel
-from depalma.ctl.slurm.steps.children import SIGNALS, Children, raise_file_limit
+from depalma.ctl.slurm.steps.children import SIGNALS, Children
+from depalma.ctl.slurm.steps.limits import raise_file_limit
 from depalma.ctl.slurm.steps.node_tasks import Launch, NodeTasks
 from depalma.ctl.slurm.steps.nodes import Node
 

@@ -34,6 +34,7 @@ class Launch(NamedTuple):
     gpus_per_task: int
     tasks_per_gpu: int
     serves_pmi: bool
+    limits: Mapping[str, int]  #: as srun has them (limits.py)
 
 
 class NodeTasks:
@@ -103,7 +104,7 @@ class NodeTasks:
                 streams.append(far_ends.enter_context(theirs).fileno())
                 environ |= {"PMI_FD": str(theirs.fileno()), "PMI_RANK": str(rank)}
                 self._spawn(self._copy_pmi(rank, ours))
-            pid, exit_code = self._children.start(launch.argv, environ, launch.directory, streams)
+            pid, exit_code = self._children.start(launch.argv, environ, launch.directory, streams, launch.limits)
         self._pids.append(pid)
         self._spawn(self._report_exit(rank, exit_code, copiers, is_over))
 

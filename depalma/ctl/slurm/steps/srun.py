@@ -13,8 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from depalma.ctl.slurm.options import SLURM_RELEASE, STEP
-from depalma.ctl.slurm.steps import allocation, nodes, unhonoured, variables
-from depalma.ctl.slurm.steps.children import raise_file_limit
+from depalma.ctl.slurm.steps import allocation, limits, nodes, unhonoured, variables
 from depalma.ctl.slurm.steps.node_tasks import Launch
 from depalma.ctl.slurm.steps.request import Request
 from depalma.ctl.slurm.steps.step import Step
@@ -69,7 +68,8 @@ def _answer(options: Mapping[str, str]) -> str:
 
 def _step(request: Request, environ: dict[str, str], job_nodes: Sequence[nodes.Node], own: int) -> Step:
     """Waits until the job has free CPUs and GPUs for a step, and returns the step, ready to run."""
-    raise_file_limit()
+    limits_of_tasks = limits.of_this_process()
+    limits.raise_file_limit()
     step_id = allocation.next_step_id(environ, own)
     shares = allocation.allocate(request, environ, own)
     if turn := environ.pop("_d_turn", ""):  # see on_host/srun
@@ -87,8 +87,10 @@ def _step(request: Request, environ: dict[str, str], job_nodes: Sequence[nodes.N
             gpus_per_task=request.gpus_per_task,
             tasks_per_gpu=request.tasks_per_gpu,
             serves_pmi=request.serves_pmi,
+            limits=limits_of_tasks,
         )
         for position, share in enumerate(shares)
     }
-    streams = Streams(request.options, environ | shared, shares, job_nodes)
+    job_name = {"SLURM_JOB_NAME": environ.get("SLURM_JOB_NAME", "")}  # `%x` ignores the name of the step.
+    streams = Streams(request.options, environ | shared | job_name, shares, job_nodes)
     return Step(request, launches, job_nodes, streams)

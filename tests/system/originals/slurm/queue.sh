@@ -301,3 +301,19 @@ sacct_states_without_a_time() {
         echo "$times:" $(sacct -nXP --name=early,runs --state=FAILED,RUNNING $times -o JobName)
     done
 }
+
+scancel_empty_account() {
+    submit --hold --wrap true
+    scancel --me --account=
+    squeue -h -o %T
+}
+
+squeue_name_in_capitals() {
+    submit --hold --job-name=train --wrap true
+    squeue -h --name=TRAIN -o %j
+}
+
+squeue_empty_account() {
+    submit --hold --wrap true
+    squeue -h --account= -o %T
+}

@@ -349,3 +349,27 @@ sbatch_killed_script() {
 sbatch_whole_nodes_with_tasks_per_core() {
     batch --nodes=2 --exclusive --ntasks-per-core=1 <<<'variables NTASKS TASKS_PER_NODE'
 }
+
+sbatch_raised_limits() {
+    ulimit -Ss 65536
+    batch <<<'ulimit -s'
+    ulimit -Ss unlimited
+    batch <<<'ulimit -s'
+}
+
+sbatch_lowered_limits() {
+    ulimit -Sn 333
+    batch <<<'[ $(ulimit -n) = 333 ] && echo lowered || echo kept'
+}
+
+sbatch_export_in_quotes() {
+    batch --export=ALL,'"L=a,b"' <<<'echo "$L"; srun --export=ALL,\"M=c,d\" printenv M'
+}
+
+sbatch_export_of_a_quoted_value() {
+    batch --export=ALL,'A="x,y"' <<<'echo "$A"'
+}
+
+sbatch_export_before_all() {
+    A=old batch --export=A=new,ALL <<<'echo "$A"'
+}

@@ -339,3 +339,18 @@ END
 step_gpus_in_a_job_with_gpus_per_node() {
     batch --nodes=2 --ntasks-per-node=1 --gpus-per-node=2 <<<'srun --gpus=2 printenv CUDA_VISIBLE_DEVICES'
 }
+
+step_limits_and_umask_of_the_script() {
+    batch --nodes=2 <<'END'
+ulimit -Ss unlimited; ulimit -Sn 333; umask 027
+srun bash -c 'echo $(ulimit -s) $(ulimit -n) $(umask)'
+END
+}
+
+step_name_in_the_name_of_a_file() {
+    batch --job-name=outer <<<'srun --job-name=inner --output=log-%x-%t true; ls log-*'
+}
+
+step_name_in_the_name_of_a_common_file() {
+    batch --job-name=outer <<<'srun --job-name=inner --output=log-%x true; ls log-*'
+}
