@@ -116,9 +116,10 @@ def test_all_processes_see_the_same(in_sandbox, in_image, cluster, top, image, c
 
 @pytest.mark.parametrize("in_image", [False, True], ids=["host", "image"])
 def test_pwd_names_the_working_directory_unless_the_job_sets_it(in_image, cluster, image):
+    through_link = {"cwd": "/proc/self/root/etc"}, "/etc"
     place = {"image": image} if in_image else {}
     with cluster.client() as client:
-        for options, expected in [({"cwd": "/usr"}, "/usr"), ({"cwd": "/etc"}, "/etc"), ({"env": {"PWD": "x"}}, "x")]:
+        for options, expected in [({"cwd": "/usr"}, "/usr"), through_link, ({"env": {"PWD": "x"}}, "x")]:
             command = client.command(["printenv", "PWD"], **options, **place)
             assert list(client.map("os:getenv", ["PWD"], **options, **place).results()) == [expected]
             command.wait()
@@ -136,6 +137,16 @@ def test_a_function_obeys_variables_that_are_read_when_a_process_starts(in_image
     with cluster.client() as client:
         job = client.map("builtins:eval", questions, env=env, **({"image": image} if in_image else {}))
         assert list(job.results()) == [True, 1, "C"]
+
+
+def test_a_module_that_reads_pwd_is_imported_anew_only_for_another_directory(cluster, tmp_path):
+    (tmp_path / "rooted.py").write_text("import os\nROOT = os.getenv('PWD')\ndef root(_): return ROOT, os.getpid()")
+    with cluster.client() as client:
+        for directory in ("/usr", "/etc"):
+            job = client.map("rooted:root", range(20), cwd=directory, env={"PYTHONPATH": str(tmp_path)})
+            roots, pids = map(set, zip(*job.results(), strict=True))
+            assert roots == {directory}
+            assert len(pids) < 10
 
 
 def test_a_command_in_an_image_keeps_the_c_locale(cluster, image):

@@ -29,7 +29,7 @@ def own_variables(spec: JobSpec) -> Mapping[str, str]:
     if "DEPALMA_SCRATCH" not in env:  # Whoever passes on single variables means them.
         return env
     stale = {name for name in env if name in _FACTS or name.startswith(_FACT_PREFIXES)}
-    if env.get("PWD", "").startswith("/"):
+    if env.get("PWD", "").startswith(env["DEPALMA_SCRATCH"]):
         stale.add("PWD")
     if env.get("HF_HUB_CACHE") == (hub_cache := f"{env['DEPALMA_SCRATCH']}/{HUB_CACHE}"):
         stale.update(name for name in env if env[name] == hub_cache)

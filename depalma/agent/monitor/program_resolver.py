@@ -72,7 +72,7 @@ class ProgramResolver:
         if request.limited is not None:
             argv = request.limited([path, *argv[1:]], streams[1:3])
             path = argv[0]
-        environment = {b"PWD": os.fsencode(request.cwd or "/"), **request.environment}  # `make` has no other source
+        environment = {b"PWD": os.getcwdb(), **request.environment}  # A Makefile's `$(PWD)` relies on it.
         return Program(path, argv, environment, streams)
 
     def _find(self, name: bytes, path: bytes, cwd: str, messages: ChildMessages | None) -> bytes:

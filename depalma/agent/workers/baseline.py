@@ -60,6 +60,7 @@ class Baseline:
         process_tree.become_subreaper()  # so that it sees a daemon that a task has started
         ImportHook(self._importing)
         self.unshareable: list[str] = []  #: the user's modules whose import depended on its task
+        self.knows_directory = False  #: a module has read PWD at its import
         self._environment = environment
         self._on_import = on_import
         self._libraries = libraries
@@ -204,6 +205,8 @@ class Baseline:
         `variables` are the environment variables that the import has used.
         """
         user_modules = self._libraries.accept(without=failed_module)
+
+        self.knows_directory |= "PWD" in variables
 
         # A module that read the state of this task at import would leak it into the next task.
         task_inputs = variables.intersection(self._environment.set_by_task(before.variables))

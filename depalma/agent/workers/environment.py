@@ -14,7 +14,7 @@ from os import environ, environb, unsetenv  # by name, because a task may patch 
 PER_TASK_VARIABLES = frozenset({
     "DEPALMA_JOB_ID", "DEPALMA_TASK_INDEX", "DEPALMA_ATTEMPT", "DEPALMA_FENCE", "DEPALMA_SCRATCH", "DEPALMA_CPUS",
     "DEPALMA_PARENT", "DEPALMA_ALTERNATIVE", "DEPALMA_GANG_RANK", "DEPALMA_GANG_SIZE", "DEPALMA_GANG_HOSTS",
-    "DEPALMA_JOB_USER", "DEPALMA_AGENT_SOCKET", "DEPALMA_CHECKPOINT", "PWD",
+    "DEPALMA_JOB_USER", "DEPALMA_AGENT_SOCKET", "DEPALMA_CHECKPOINT",
 })  # fmt: skip
 #: These differ only between tasks with GPUs, each of which has a process of its own.
 GPU_VARIABLES = frozenset({

@@ -78,7 +78,7 @@ class Preloader:
         if package not in sys.modules:
             # The import has failed. If submodules are left, the next import would not bind them to their package.
             return not any(each.startswith(f"{package}.") for each in sys.modules)
-        if variables & (PER_TASK_VARIABLES | GPU_VARIABLES):
+        if variables & (PER_TASK_VARIABLES | GPU_VARIABLES | {"PWD"}):
             return False
         if variables & RANK_VARIABLES and "DEPALMA_GANG_SIZE" in os.environ:
             return False

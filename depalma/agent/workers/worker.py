@@ -156,6 +156,7 @@ class Worker:
         os.makedirs(self.scratch, mode=0o700, exist_ok=True)
         os.environ["DEPALMA_SCRATCH"] = self.scratch
         attempt_packages.renew(self.scratch, f"{root}/trash")
+        self._real_scratch = os.path.realpath(self.scratch)
         self._start_variables = dict(os.environ)
         self._environment = Environment()
 
@@ -188,7 +189,7 @@ class Worker:
         """Runs a task and answers. Returns whether this process is fit for another one."""
         job = self.jobs[task.job_key]
         is_new_job = job is not self._entered
-        if is_new_job and self._entered is not None and not self._is_clean(self._end_job(self._entered)):
+        if is_new_job and self._entered is not None and not self._is_clean(self._end_job(self._entered, job)):
             self._say("declined")
             return False
         self._drop_late_files()
@@ -210,10 +211,12 @@ class Worker:
             return self._run_isolated(task, job, started_at)
         return self._run_here(task, started_at)
 
-    def _end_job(self, last: WorkerJob) -> str | None:
+    def _end_job(self, last: WorkerJob, following: WorkerJob) -> str | None:
         """Runs the checks that are due between two jobs. Returns why this worker cannot run another job, or None."""
         if self._dropped is not None and self._dropped.are_too_many() and not last.environment.get(KEEP_STATE):
             return "many files in its image"
+        if self._baseline is not None and self._baseline.knows_directory and following.cwd != last.cwd:
+            return "a module that has read PWD"
         return self._baseline.end_job() if self._baseline is not None else None
 
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:
@@ -417,7 +420,7 @@ class Worker:
         if job.search_paths not in self._pip_variables:
             self._pip_variables[job.search_paths] = _pip_variables(self._start_variables | job.environment)
         job.environment.update(self._pip_variables[job.search_paths])
-        job.environment.setdefault("PWD", job.cwd or self.scratch)
+        job.environment.setdefault("PWD", os.path.realpath(job.cwd) if job.cwd else self._real_scratch)
         self._environment.replace(self._task_variables, {})
         self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
         if self._entered is None:  # All jobs of a worker have the same PYTHONPATH.

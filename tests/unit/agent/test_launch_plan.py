@@ -70,7 +70,7 @@ def test_facts_of_the_task_that_has_submitted_a_job_do_not_reach_that_job():
     plan = plan_of(spec, CheckpointFeature())
     expected = plan.command(attempt_of(plan), {}).variables
     stale = {name: "stale" for name in (*expected, "DEPALMA_TASK_ID") if name.startswith("DEPALMA_")}
-    stale["PWD"] = "/stale"
+    stale["PWD"] = "stale/project"
     plan = plan_of(JobSpec(kind="command", argv=("true",), checkpoint="ckpt", env=stale), CheckpointFeature())
     assert plan.command(attempt_of(plan), {}).variables == expected
 
