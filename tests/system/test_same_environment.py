@@ -59,7 +59,11 @@ def cluster(start_cluster, top):
 def image(top):
     layout = Layout(top / "layout")
     layout.add_debian("debian")
-    layout.add("debian", base="debian", config=("env=COLOUR=red", "env=SHAPE=round", "env=PYTHONPATH=/opt/lib"))
+    layout.add(
+        "debian",
+        base="debian",
+        config=("env=PWD=/build", "env=COLOUR=red", "env=SHAPE=round", "env=PYTHONPATH=/opt/lib"),
+    )
     return str(layout.path)
 
 
@@ -115,11 +119,12 @@ def test_all_processes_see_the_same(in_sandbox, in_image, cluster, top, image, c
 
 
 @pytest.mark.parametrize("in_image", [False, True], ids=["host", "image"])
-def test_pwd_names_the_working_directory_unless_the_job_sets_it(in_image, cluster, image):
-    through_link = {"cwd": "/proc/self/root/etc"}, "/etc"
+def test_pwd_names_the_working_directory_unless_the_job_sets_it(in_image, cluster, image, tmp_path):
+    (tmp_path / "link").symlink_to("/etc")
+    elsewhere = {"cwd": "/etc" if in_image else str(tmp_path / "link")}, "/etc"
     place = {"image": image} if in_image else {}
     with cluster.client() as client:
-        for options, expected in [({"cwd": "/usr"}, "/usr"), through_link, ({"env": {"PWD": "x"}}, "x")]:
+        for options, expected in [({"cwd": "/usr"}, "/usr"), elsewhere, ({"env": {"PWD": "x"}}, "x")]:
             command = client.command(["printenv", "PWD"], **options, **place)
             assert list(client.map("os:getenv", ["PWD"], **options, **place).results()) == [expected]
             command.wait()

@@ -340,7 +340,8 @@ def main(command: list[str]) -> NoReturn:
             command = _with_entry_point(launch, command, variables)
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))
             _note(launch, PID_NOTE, str(os.getpid()))
-        variables.setdefault("PWD", os.getcwd())
+        if "PWD" not in launch.passed_on:
+            variables["PWD"] = os.getcwd()
         namespaces.drop_root_capabilities()
     except OSError as error:
         _fail(CANNOT_ENTER, f"the image cannot be entered: {error.filename}: {error.strerror}")

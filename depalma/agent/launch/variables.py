@@ -19,7 +19,7 @@ from depalma.agent.core.worker_key import THREAD_VARIABLES
 #: Those of Depalma's defaults that Python, the loader or a preloaded library reads when a worker starts.
 _DEFAULTS_AT_START = ("PYTHONUNBUFFERED", "LD_LIBRARY_PATH", *THREAD_VARIABLES)
 #: A job's values of these would give its worker another Python, or take installed packages from it.
-_SET_AFTER_START = ("PATH", "HOME", "PYTHONPLATLIBDIR")
+_SET_AFTER_START = ("PATH", "HOME", "PYTHONEXECUTABLE", "PYTHONPLATLIBDIR")
 #: Linux starts no program with a variable of 128 KiB, and a character may take four bytes.
 _MAX_START_CHARACTERS = 30_000
 #: These decide from where an interpreter imports. Python ignores them if they are empty.
