@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from depalma.api.problems import Problem
 from depalma.model import JobSpec
 from depalma.model.arrays import indices_of
+from depalma.model.images import variables_left_to
 from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG, TAGGED_OPTIONS
 from depalma.model.typed_commands import has_script
 from depalma.state.jobs import Job
@@ -69,6 +70,34 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
     if is_one_of_array and (index := job.array_index(copy.first_index)) is not None:
         tags = (*(tag for tag in tags if not tag.startswith(ARRAY_TAG)), f"{ARRAY_TAG}{index}")
     return replace(copy, tags=tags), _warning(earlier, copy)
+
+
+def fitted_to_image(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> tuple[JobSpec, str]:
+    """Applies the rules of Pyxis to the copy of a Slurm job that gets another image. Returns it, and any warning.
+
+    The image's variables win over inherited ones, and its entry point runs only if that of the earlier job did.
+    """
+    if _SIGN_OF_SLURM not in earlier.env or "image" not in asked:
+        return copy, ""
+    image, warnings = copy.image, []
+    keeps_script = "argv" not in asked and has_script(copy)
+    if keeps_script and (image is None) != (earlier.image is None):
+        warnings.append(
+            f"the Slurm script was stored for a job {'without' if image else 'with'} an image, so its PATH may lead "
+            "to other programs, and its output files may be lost, unless you name the script again"
+        )
+    if image is not None:
+        if keeps_script:
+            image = replace(image, skips_entry_point=earlier.image is None or earlier.image.skips_entry_point)
+        # A variable that has overruled the earlier image was named on purpose.
+        named = {*asked.get("env", ()), *(variables_left_to(earlier.image) if earlier.image else ())}
+        dropped = (variables_left_to(image) & copy.env.keys()) - named
+        if dropped:
+            warnings.append(f"in this image the copy does not inherit {', '.join(sorted(dropped))}; --env sets them")
+        if not image.platforms:
+            warnings.append("the image has not been read yet, so inherited variables may overrule its own")
+        copy = replace(copy, image=image, env={name: value for name, value in copy.env.items() if name not in dropped})
+    return copy, "; ".join(warnings)
 
 
 def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:

@@ -101,6 +101,12 @@ class ImageAnswer(Struct, frozen=True):
     is_throttled: bool = False  #: hosts reach the registry, but it limits their requests
 
 
+def variables_left_to(image: Image) -> set[str]:
+    """Returns the names of the variables that a Slurm job in an image does not take from its submitter's shell."""
+    # An image has a PATH even if it names none, and seldom has the submitter's locale.
+    return {"PATH", "LANG", "LANGUAGE", "LC_ALL"}.union(*(platform.env for platform in image.platforms))
+
+
 def outside_prefix(directory: str) -> str:
     """Returns the directory in the image below which one of the host's `OUTSIDE_DIRECTORIES` is mounted.
 

@@ -621,6 +621,29 @@ def test_the_last_attempt_names_the_files_that_an_earlier_one_has_left_in_the_im
     assert "in an earlier attempt: files in the image are not kept: /data/best" in job.tasks()[0].warnings[0]
 
 
+def test_the_copy_of_a_slurm_job_treats_a_new_image_as_sbatch_would(ctl, image, tmp_path):
+    first, second = (image(env=[f"A={name}", f"B={name}"], entrypoint=["false"]) for name in ("first", "second"))
+    (tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --output=out --error=err\necho $A $B $C\n")
+    job = ctl("sbatch", "--parsable", "--wait", "job.sh", env=dict.fromkeys("ABC", "mine")).stdout.strip()
+
+    for script in ([], ["job.sh"]):
+        said = ctl("submit", "--wait", "--like", job, "--image", first, "--env", "B=named", *script).stderr
+        assert (tmp_path / "out").read_text() == "first named mine\n"
+        assert "does not inherit A" in said
+        assert ("name the script again" in said) == (not script)
+    ctl("submit", "--wait", "--like", "last", "--image", second)
+    assert (tmp_path / "out").read_text() == "second named mine\n"
+
+
+def test_a_copy_without_its_image_needs_a_command(ctl, image):
+    ctl("submit", "--hold", "--image", image(cmd=["true"]))
+    assert "needs a command" in ctl("submit", "--like", "last", "--image", "", code=5).stderr
+
+
+def test_a_forecast_says_that_it_has_not_read_the_image(ctl, image):
+    assert "which GPU driver" in ctl("submit", "--dry-run", "--gpus", "1", "--image", image(), "true").stdout
+
+
 def test_a_copy_with_edits_keeps_an_image_whose_archive_is_gone(ctl, value, image, tmp_path):
     archive = image()
     (tmp_path / "step").write_text("exit 1")

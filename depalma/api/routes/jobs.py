@@ -35,6 +35,7 @@ from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
 from depalma.model.advice import advice_for
 from depalma.model.job_names import is_job_name
+from depalma.model.jobs import may_get_gpus
 from depalma.model.kept_state import private_name
 from depalma.model.policy_views import TrialView
 from depalma.model.wire import SESSION_HEADER
@@ -137,7 +138,10 @@ async def try_spec(api: Api, request: web.Request, spec: JobSpec, warning: str =
         raise Problem(wrong.code, wrong.message)
     work = trial_in_steps(api.state, services.free_capacity(), services.rates.mean_s, spec, now())
     trial = await services.compute(work)
-    return api.reply(request, replace(trial, lines=(*trial.lines, warning)) if warning else trial)
+    lines = [*trial.lines, warning] if warning else [*trial.lines]
+    if spec.image is not None and not spec.image.platforms and may_get_gpus(spec):
+        lines.append("The image has not been read, so this forecast does not know which GPU driver it needs.")
+    return api.reply(request, replace(trial, lines=tuple(lines)))
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:

@@ -22,7 +22,7 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob
 from depalma.api.routes.jobs import find_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
-from depalma.api.slurm_copies import fitted_to_prologue
+from depalma.api.slurm_copies import fitted_to_image, fitted_to_prologue
 from depalma.api.submission import check_spec, prepare_payload
 from depalma.api.task_copies import chosen_arguments, spec_of_task, with_mapped_command
 from depalma.blob_files.errors import UnknownBlob
@@ -123,6 +123,9 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     if "inputs" in changes and "argv" not in changes and has_script(spec):
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
     spec, of_slurm = fitted_to_prologue(job, with_normalised_names(spec), changes)
+    spec, of_image = fitted_to_image(earlier, spec, changes)
+    if earlier.image is not None and spec.image is None and spec.argv == (IMAGE_COMMAND,):
+        raise Problem("bad_field", f"job {job.id} ran the command of its image, so a copy without it needs a command")
     if not api.caller.claims_names and "user" not in changes:
         spec = replace(spec, user=api.caller.name)
     if wanted.task is not None or not job.reruns().in_this_job:
@@ -135,6 +138,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     warnings = (
         of_command,
         of_slurm,
+        of_image,
         of_partners,
         _warning_of_directory(job, spec),
         warning_of_newer_code(api.state, job, spec),

@@ -20,15 +20,13 @@ from depalma.ctl.slurm.steps.layout import counts_text, spread
 from depalma.ctl.slurm.translation import Translation
 from depalma.files import whole_files
 from depalma.model import saved_text
-from depalma.model.images import Image
+from depalma.model.images import Image, variables_left_to
 
 #: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
     r"(DEPALMA_|SLURMD_|SSH_|XDG_|DBUS_|BASH_FUNC_).*|HOME|USER|LOGNAME|HOSTNAME|TMPDIR|PWD|OLDPWD|SHLVL|_"
     r"|DISPLAY|XAUTHORITY|KRB5CCNAME|SLURM_(CONF|JWT|CPUS_PER_TASK)|(CUDA|ROCR|HIP)_VISIBLE_DEVICES"
 )
-#: An image has a PATH even if it names none, and seldom has the submitter's locale.
-_NOT_FOR_IMAGES = frozenset({"PATH", "LANG", "LANGUAGE", "LC_ALL"})
 #: What `--hosts` tells each member. Programs would believe these rather than Slurm's ranks.
 _OF_MEMBERS = (
     "RANK", "WORLD_SIZE", "NODE_RANK", "LOCAL_RANK", "LOCAL_WORLD_SIZE", "PET_NNODES", "PET_NODE_RANK",
@@ -64,7 +62,7 @@ def exported(values: Mapping[str, str], environ: Mapping[str, str], image: Image
     if image is not None:
         if image.digest and not image.platforms:  # Only the masters know the variables of a copied job's image.
             found = {}
-        of_image = _NOT_FOR_IMAGES.union(*(platform.env for platform in image.platforms))
+        of_image = variables_left_to(image)
         found = {name: value for name, value in found.items() if name not in of_image}
         entries = [*values.get("container-env", "").split(","), *entries]
     for entry in entries:
