@@ -13,6 +13,7 @@ from packaging.utils import canonicalize_name
 from depalma.client.project.request import table_at
 
 _CONSTRAINT = re.compile(r"([<>=!~^]*)\s*v?([0-9][\w.*+!-]*)")
+_PLATFORM = re.compile(r"(!=|==?)?\s*(\w+)")
 _REFERENCES = ("rev", "tag", "branch")
 _KNOWN_KEYS = {
     "version", "extras", "markers", "python", "platform", "git", *_REFERENCES, "subdirectory", "path", "develop", "url",
@@ -74,11 +75,23 @@ def _requirement(name: str, given: object, directory: Path) -> str:
     else:
         wanted = ",".join(operator + version for operator, version in _comparisons(table.get("version", "*")))
     markers = [f"({table['markers']})"] if "markers" in table else []
-    markers += [f"sys_platform == '{table['platform']}'"] if "platform" in table else []
+    markers += [_platform_marker(table["platform"])] if table.get("platform", "") not in ("", "*") else []
     for operator, version in _comparisons(table.get("python", "*")):
         markers.append(f"python{'_full' if version.count('.') > 1 else ''}_version {operator} '{version}'")
     text = f"{name}{extras}{wanted}" + (f" ; {' and '.join(markers)}" if markers else "")
     return str(Requirement(text))
+
+
+def _platform_marker(constraint: str) -> str:
+    """Translates a constraint such as `linux || darwin` or `!=win32, !=darwin`. Errors: ValueError, TypeError."""
+    alternatives = []
+    for alternative in re.split(r"\|\|?", constraint):
+        if _PLATFORM.sub("", alternative).strip(", "):
+            raise ValueError(constraint)
+        found = _PLATFORM.findall(alternative)
+        conditions = [f"sys_platform {'!=' if operator == '!=' else '=='} '{name}'" for operator, name in found]
+        alternatives.append(" and ".join(conditions))
+    return f"({' or '.join(alternatives)})"
 
 
 def _url(table: dict[str, Any], directory: Path) -> str:

@@ -452,6 +452,8 @@ def test_only_a_computed_version_is_found_anew_after_a_commit_or_a_tag(root, ver
         ("[tool.poetry.group.dev.dependencies]\npie = '*'\napple = '^1.0'", OLD_APPLE),
         ("[tool.poetry.dev-dependencies]\npie = {version = '1.0'}\napple = '~1'", OLD_APPLE),
         ("[tool.poetry.group.test.dependencies]\nwindow = {version = '*', platform = 'win32'}", {}),
+        ("[tool.poetry.dev-dependencies]\npie = {platform = 'darwin || linux'}\napple = '~1'", OLD_APPLE),
+        ("[tool.poetry.dev-dependencies]\npie = {platform = '!=win32, != darwin'}\napple = '~1'", OLD_APPLE),
         ("[tool.poetry.group.docs]\noptional = true\ndependencies.pie = '*'", {}),
         (
             "[dependency-groups]\ntest = ['apple<2']\ndocs = ['pie']\n[tool.poetry.group.docs]\noptional = true",
