@@ -216,7 +216,7 @@ class Translation:
                 self._add(name, _RENAMED[name], value)
             elif name in _FLAGS:
                 self._add(name, _FLAGS[name])
-            elif name in INSTEAD:
+            elif name in INSTEAD and (name, value.upper()) != ("propagate", "NONE"):  # The prologue obeys that.
                 self._note(name, INSTEAD[name])
             elif name == "qos":
                 self._note(name, f"the job is tagged qos:{value}; its priority stays as it is")
