@@ -44,7 +44,7 @@ _IS_EVICTED = "depalma_is_evicted"
 _FOR_NANNY = ("nthreads", "memory_limit", "local_directory", "death_timeout", "host", "interface", "silence_logs")
 _HOLD_WITHIN_S = 300.0
 _CONNECT_S = 15.0
-#: How long a worker may take to close, unless the job's grace time is shorter.
+#: The nanny kills a closing worker after four fifths of this, unless the job's grace time is shorter.
 _TEARDOWN_S = 40.0
 
 
