@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections.abc
 import copyreg
 import enum
+import inspect
 import numbers
 import pickle
 import sys
@@ -137,25 +138,26 @@ def _early_steps(cls: type, attributes: dict[str, Any], companions: list[object]
     if issubclass(cls, enum.Enum | tuple):
         steps += set_early(["__new__"])
     steps += set_early(_USED_BY_PICKLE)
+    steps += companions  # Before the globals of methods, which would create subclasses in another order.
     if isinstance(cls, enum.EnumType):
         # `_missing_` and its helpers make the undeclared members among the globals of the other methods.
-        steps += set_early(_with_helpers("_missing_", attributes))
-        # An inherited or wrapped `_missing_` may call any of these.
+        steps += set_early(_with_helpers(cls, "_missing_"))
+        # It may also reach any of these through a global function.
         steps += set_early(name for name, value in attributes.items() if type(value) in (classmethod, staticmethod))
-    steps += companions
     steps += set_early(name for name, value in attributes.items() if type(value) in _METHOD_TYPES and name != "__new__")
     return steps
 
 
-def _with_helpers(method: str, attributes: dict[str, Any]) -> list[str]:
-    """Returns the name of a method, and those of the class's methods that it names, also through each other."""
+def _with_helpers(cls: type, method: str) -> list[str]:
+    """Returns the name of an enum's method, and those of the methods that it names, also through each other."""
+    namespaces = [vars(base) for base in cls.__mro__ if base.__module__ != "enum"]
+    methods = {name for namespace in namespaces for name, value in namespace.items() if type(value) in _METHOD_TYPES}
     names = [method]
     for name in names:  # The list grows meanwhile.
-        function = getattr(attributes.get(name), "__func__", attributes.get(name))
-        if isinstance(function, types.FunctionType):
-            for code in code_scan.nested_code(function.__code__):
-                methods = [used for used in code.co_names if type(attributes.get(used)) in _METHOD_TYPES]
-                names += [used for used in methods if used not in names]
+        for function in (inspect.unwrap(namespace[name]) for namespace in namespaces if name in namespace):
+            if isinstance(function, types.FunctionType):
+                for code in code_scan.nested_code(function.__code__):
+                    names += [used for used in code.co_names if used in methods and used not in names]
     return names
 
 

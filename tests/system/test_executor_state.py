@@ -409,11 +409,22 @@ def test_an_inherited_missing_finds_the_helpers_of_its_enum(client: Client) -> N
         "  made = object.__new__(cls)\n  made._name_, made._value_ = cls.name_of(value), value\n"
         "  return cls._value2member_map_.setdefault(value, made)\n"
         "class Code(Open):\n OK = 0\n @classmethod\n def name_of(cls, value): return f'HTTP_{value}'\n"
-        " def is_transient(self): return self in TRANSIENT\n"
+        " @classmethod\n def transient(cls): return TRANSIENT\n"
         "TRANSIENT = {Code(7)}\ndef name(): return Code(7).name"
     )
     with client.executor() as executor:
         assert executor.submit(main["name"]).result(60) == "HTTP_7"
+
+
+@pytest.mark.parametrize("method", ["default", "_missing_"])
+def test_the_subclasses_of_an_enum_keep_their_order(client: Client, method: str) -> None:
+    main = script(
+        f"import enum\nclass Label(enum.Enum):\n @classmethod\n def {method}(cls, value): return Plant.TREE\n"
+        "class Animal(Label): CAT = 1\nclass Plant(Label): TREE = 1\n"
+        "def kinds(): return [kind.__name__ for kind in Label.__subclasses__()]"
+    )
+    with client.executor() as executor:
+        assert executor.submit(main["kinds"]).result(60) == ["Animal", "Plant"]
 
 
 def test_a_member_arrives_whatever_its_enum_does_to_lookups(client: Client) -> None:
