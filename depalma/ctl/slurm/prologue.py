@@ -118,9 +118,9 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
 def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     """Yields the lines for /bin/sh that run on the host before a Slurm script, with the functions of on_host/job.sh.
 
-    They set the job id and the array's variables, adopt the submitter's umask, open the files of --input, --output and
-    --error, and schedule --signal if the agent does not send it. `spec` has one task for each index of an array: it is
-    not yet multiplied by the number of nodes.
+    They set the job id and the array's variables, adopt the submitter's umask and limits, open the files of --input,
+    --output and --error, and schedule --signal if the agent does not send it. `spec` has one task for each index of an
+    array: it is not yet multiplied by the number of nodes.
     """
     yield LOAD_FUNCTIONS
     if "count" in spec:

@@ -13,6 +13,8 @@ adopt_umask() {
 
 # raise_limit OPTION VALUE: gives the job a soft limit of its submitter, if that is higher, up to the hard limit.
 raise_limit() {
+    # Each thread reserves a stack of a finite limit's size, which would use up a memory limit that is a `ulimit -d`.
+    if [ "$1" = -s ] && [ "$2" != unlimited ] && [ "$(ulimit -d)" != unlimited ]; then return; fi
     _d_limit=$(ulimit -S "$1")
     if [ "$_d_limit" != unlimited ] && { [ "$2" = unlimited ] || [ "$2" -gt "$_d_limit" ]; }; then
         ulimit -S "$1" "$2" || ulimit -S "$1" "$(ulimit -H "$1")"
