@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from difflib import get_close_matches
 
 #: The release whose manual the commands follow; tools read it from --version.
 SLURM_RELEASE = "22.05.8"
+_EXPORT_ENTRY = re.compile(r"""(?:"[^"]*"|'[^']*'|[^,])+""")
+#: An entry that is in quotes, or whose value is.
+_QUOTED_ENTRY = re.compile(r"""(?s)^(?P<start>\w+=)?(?P<quote>["'])(?P<text>.*)(?P=quote)$""")
 
 
 class UnknownOption(ValueError):
@@ -108,8 +111,22 @@ class OptionTable:
 
 def export_entries(text: str) -> list[str]:
     """Returns the parts of the value of --export. A comma in quotes belongs to a variable's value."""
-    entries = re.findall(r"""(?:"[^"]*"|'[^']*'|[^,])+""", text)
-    return [re.sub(r"""(?s)^(\w+=)?(["'])(.*)\2$""", r"\1\3", entry) for entry in entries]
+    return [_QUOTED_ENTRY.sub(r"\g<start>\g<text>", entry) for entry in _EXPORT_ENTRY.findall(text)]
+
+
+def export_differences(text: str, environ: Mapping[str, str], *, of_step: bool) -> Iterator[str]:
+    """Yields a sentence for each way in which Slurm would give the variables of --export other values."""
+    in_quotes = filter(None, map(_QUOTED_ENTRY.match, _EXPORT_ENTRY.findall(text)))
+    if unquoted := [entry["start"].removesuffix("=") for entry in in_quotes if entry["start"]]:
+        yield f"--export drops the quotes around the value of {', '.join(unquoted)}, whereas Slurm keeps them"
+    entries = export_entries(text)
+    in_capitals = [entry.upper() for entry in entries]
+    if "ALL" in in_capitals:
+        # Slurm's ALL overrules every entry for a step, and those that precede it for a job.
+        overruled = entries if of_step else entries[: in_capitals.index("ALL")]
+        values = dict(entry.split("=", 1) for entry in overruled if "=" in entry)
+        if replaced := [name for name, value in values.items() if environ.get(name, value) != value]:
+            yield f"--export replaces {', '.join(replaced)}, whereas Slurm keeps a variable that is set"
 
 
 #: Options without a counterpart, by what happens instead.

@@ -140,7 +140,7 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
         yield from submit_directory_lines(slurm.values, start_of(spec))
     if os.name == "posix":
         yield f"adopt_umask {quote(login_name())} {_umask():03o}"
-        if slurm.values.get("propagate", "").upper() != "NONE":
+        if slurm.passes_on_limits:
             yield from _raised_limits()
     yield f"begin_job {limit_s} {slurm.nodes}"
     directory = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'

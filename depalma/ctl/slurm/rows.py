@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
@@ -186,6 +187,8 @@ FIELDS: dict[str, Field] = {
     "exit": lambda row: f"{row.task['exit_code'] or 0}:{row.task['signal'] or 0}",
 }
 FILTERS = ("name", "user", "partition", "account", "qos")
+#: The pattern for so much of a name stays within the 500 characters that the masters take.
+_SIGNS_IN_PATTERN = 80
 
 
 def parse_states(text: str) -> frozenset[str]:
@@ -196,11 +199,19 @@ def parse_states(text: str) -> frozenset[str]:
     return frozenset(name for name, code in CODES.items() if words & {"ALL", name, code})
 
 
-def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, str], **query: object) -> list[Row]:
+def select(
+    lab: Lab,
+    ids: str,
+    states: Collection[str],
+    options: Mapping[str, str],
+    *,
+    exact_name: bool = False,
+    **query: object,
+) -> list[Row]:
     """Returns the rows in these `states` that pass the filters among `options`, sorted by job.
 
     `ids` is Slurm's list of job ids, of which unknown ones are skipped. If it is empty, all jobs that the filters in
-    `query` find are considered.
+    `query` find are considered. Capitals in a job's name only matter with `exact_name`, as for Slurm's `scancel`.
     """
     wanted = {name: options[name].split(",") for name in FILTERS if name in options}
     if "account" in wanted:  # `-A "$UNSET"` must not choose the jobs that have no account.
@@ -213,12 +224,18 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
     for number, indices, _ in map(lab.parse_job_id, entries(ids)):
         named.setdefault(number, []).append(indices)
     query |= {name: wanted[name][0] for name in ("name", "user") if len(wanted.get(name, ())) == 1}
+    fields = FIELDS
+    if "name" in wanted and not exact_name:
+        wanted["name"] = [name.lower() for name in wanted["name"]]
+        fields = FIELDS | {"name": lambda row: str(FIELDS["name"](row)).lower()}
+        if "name" in query:
+            query["name"] = _pattern_for_any_case(options["name"])
     views = lab.existing(named) if ids else lab.jobs(state=UNFINISHED if unfinished else None, **query)
     rows = []
     for view in sorted(views, key=lambda view: view["id"]):
         job = Job(lab, view)
         whole = Row(job, None, None)
-        if all({*str(FIELDS[name](whole)).split(",")} & {*values} for name, values in wanted.items()):
+        if all({*str(fields[name](whole)).split(",")} & {*values} for name, values in wanted.items()):
             rows += [
                 row
                 for row in job.rows(unfinished=unfinished)
@@ -227,6 +244,13 @@ def select(lab: Lab, ids: str, states: Collection[str], options: Mapping[str, st
                 and (hosts is None or not set(hosts).isdisjoint(row.hosts.split(",")))
             ]
     return rows
+
+
+def _pattern_for_any_case(name: str) -> str:
+    """Returns the pattern by which the masters find a name however it is capitalised: `[aA]1` for `a1`."""
+    start = name[:_SIGNS_IN_PATTERN]
+    pattern = "".join(f"[{sign}{sign.swapcase()}]" if sign.isalpha() else glob.escape(sign) for sign in start)
+    return pattern if start == name else f"{pattern}*"
 
 
 def collapsed(rows: Iterable[Row]) -> list[Row]:

@@ -35,7 +35,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         raise ValueError("No job identification provided")
     if not ids and "user" not in options:  # the shared token may cancel everybody's jobs
         options["me"] = ""
-    rows = select(lab, ",".join(ids), ACTIVE & parse_states(options.get("state", "all")), options)
+    rows = select(lab, ",".join(ids), ACTIVE & parse_states(options.get("state", "all")), options, exact_name=True)
     partly = {job for job, indices, _ in ids.values() if indices is not None}
     partly -= {job for job, indices, _ in ids.values() if indices is None}
     if options.keys() & {"state", "nodelist"}:

@@ -132,6 +132,11 @@ class Translation:
             start_at, name = max(self._earliest_starts)
             self._add(name, "--at", f"@{int(start_at)}")
 
+    @property
+    def passes_on_limits(self) -> bool:
+        """Whether the script gets ulimits of its submitter."""
+        return self.values.get("propagate", "").upper() != "NONE"
+
     def remembered_tags(self) -> list[str]:
         """Returns the tags from which Slurm's commands learn what the job asked for."""
         return [f"slurm-{name}:{self.values[name]}"[:200] for name in _REMEMBERED if self.values.get(name)]
@@ -216,7 +221,9 @@ class Translation:
                 self._add(name, _RENAMED[name], value)
             elif name in _FLAGS:
                 self._add(name, _FLAGS[name])
-            elif name in INSTEAD and (name, value.upper()) != ("propagate", "NONE"):  # The prologue obeys that.
+            elif name == "propagate" and not self.passes_on_limits:
+                continue  # The prologue obeys that.
+            elif name in INSTEAD:
                 self._note(name, INSTEAD[name])
             elif name == "qos":
                 self._note(name, f"the job is tagged qos:{value}; its priority stays as it is")

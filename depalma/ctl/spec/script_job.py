@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
+from depalma.ctl.slurm.options import export_differences
 from depalma.ctl.slurm.outside_image import mount_variables, start_of
 from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS, exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
@@ -77,6 +78,8 @@ def script_spec(
             spec["tags"] = [tag for tag in spec["tags"] if not tag.startswith(ARRAY_TAG)]
         spec = script.slurm.warning_fields(spec.get("timeout_s", 0)) | spec
         taken = exported(script.slurm.values, os.environ, image)
+        for difference in export_differences(script.slurm.values.get("export", ""), os.environ, of_step=False):
+            session.warn(difference)
         if not is_new_image and "ALL" in script.slurm.values.get("export", "").upper().split(","):
             session.warn("despite --export=ALL, a copy in an image keeps the variables of its job; use --env for more")
         if "PATH" in taken and "PATH" not in spec.get("env", {}):  # the host's own programs are still found

@@ -65,6 +65,12 @@ class Request:
         has_no_gres = re.fullmatch(r"none|gpu(:[^,]*)?:0", self.options.get("gres", ""), re.IGNORECASE)
         return bool(has_no_gres) or self.options.get("gpus") == "0"
 
+    @property
+    def usual_tasks(self) -> int:
+        """How many tasks a step without options has."""
+        asked = self._number("", "SLURM_NTASKS") or self._number("", "SLURM_DEPALMA_NTASKS")  # see prologue.py
+        return asked or total_of(self._environ.get("SLURM_TASKS_PER_NODE", "")) or 1
+
     def cpus_for(self, tasks: int, of_job: int) -> int:
         """Returns how many CPUs the step locks on a node where it has `tasks` tasks, and the job `of_job` CPUs."""
         if self.options.keys() & {"overcommit", "oversubscribe"}:
@@ -111,8 +117,6 @@ class Request:
         tasks, per_node = self._number("ntasks"), self.tasks_per_node
         # Within a step, the variables describe that step.
         usual_nodes = min(self._number("", "SLURM_NNODES") or len(self._nodes), len(self._nodes))
-        usual_tasks = self._number("", "SLURM_NTASKS") or self._number("", "SLURM_DEPALMA_NTASKS")  # see prologue.py
-        usual_tasks = usual_tasks or total_of(self._environ.get("SLURM_TASKS_PER_NODE", "")) or 1
         least, most = 1, len(self.required) or (-(-tasks // per_node) if tasks and per_node else usual_nodes)
         if "nodes" in self.options:
             counts = [_count(part, "--nodes") for part in self.options["nodes"].split("-", 1)]
@@ -120,7 +124,7 @@ class Request:
         if least > len(self.allowed) and len(self._nodes) > 1:
             raise ValueError(f"the step asks for {least} nodes, but the job has {len(self.allowed)} for it")
         nodes = min(most, len(self.allowed))
-        tasks = tasks or per_node * nodes or -(-usual_tasks * nodes // usual_nodes)
+        tasks = tasks or per_node * nodes or -(-self.usual_tasks * nodes // usual_nodes)
         return min(nodes, tasks), tasks
 
     def _spread_gpus(self) -> list[int]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from depalma.ctl.slurm.options import INSTEAD
+from depalma.ctl.slurm.options import INSTEAD, export_differences
 from depalma.ctl.slurm.steps.request import Request
 
 HONOURED = frozenset(
@@ -44,15 +44,32 @@ def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input
         yield "SLURM_HOSTFILE is ignored: choose nodes with --nodelist"
     if _keeps_chosen_gpus(request, environ):
         yield "the tasks keep the CUDA_VISIBLE_DEVICES that the script has set, whereas Slurm gives them the job's GPUs"
+    if _has_other_gpus_per_node(request, environ):
+        yield "the step gets as many GPUs as --gpus says, whereas Slurm gives it the job's --gpus-per-node"
+    if _has_other_size(request, environ):
+        yield f"the step has {request.tasks} task(s), whereas Slurm asks for {request.usual_tasks}; give --ntasks"
     if ":" in request.argv:
         yield "a step runs one program, so the colon and all after it are arguments of the first"
     exported = request.options.get("export") or environ.get("SLURM_EXPORT_ENV") or "ALL"
     if "ALL" not in exported.upper().split(","):
         yield "despite --export, the tasks get all variables of the script"
-    elif replaced := [name for name, value in request.exports().items() if environ.get(name, value) != value]:
-        yield f"--export replaces {', '.join(replaced)}, whereas Slurm keeps a variable that is set"
+    yield from export_differences(request.options.get("export", ""), environ, of_step=True)
     if has_piped_input and request.tasks > 1 and request.options.get("input", "all") == "all":
         yield "only task 0 reads piped input; with --input=FILE, or < FILE, all tasks get it"
+
+
+def _has_other_size(request: Request, environ: Mapping[str, str]) -> bool:
+    """Returns whether the step's options change its number of tasks, where Slurm would keep that of the job."""
+    deciding = {"ntasks"} if "SLURM_NTASKS" in environ else {"ntasks", "nodes", "ntasks-per-node", "tasks-per-node"}
+    return deciding.isdisjoint(request.options) and request.tasks != request.usual_tasks
+
+
+def _has_other_gpus_per_node(request: Request, environ: Mapping[str, str]) -> bool:
+    """Returns whether the step's --gpus overrules the job's --gpus-per-node, which wins in Slurm."""
+    of_job = environ.get("SLURM_GPUS_PER_NODE", "").rpartition(":")[2]  # It may begin with a model.
+    if not of_job.isdecimal() or "gpus" not in request.options or request.options.keys() & {"gres", "gpus-per-node"}:
+        return False
+    return any(request.gpus_for(position, tasks=1) != int(of_job) for position in range(request.node_count))
 
 
 def _keeps_chosen_gpus(request: Request, environ: Mapping[str, str]) -> bool:

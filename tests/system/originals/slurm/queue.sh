@@ -311,9 +311,27 @@ scancel_empty_account() {
 squeue_name_in_capitals() {
     submit --hold --job-name=train --wrap true
     squeue -h --name=TRAIN -o %j
+    long=$(printf 'x%.0s' {1..150})
+    for name in 'fit[1]' "$long" "$long-2"; do submit --hold "--job-name=$name" --wrap true; done
+    for name in 'FIT[1]' "${long^^}"; do squeue -h "--name=$name" -o %T; done
 }
 
 squeue_empty_account() {
     submit --hold --wrap true
     squeue -h --account= -o %T
+}
+
+sacct_name_in_capitals() {
+    submit '--job-name=Fit-1*' --wrap true
+    ended "$job"
+    accounted
+    sacct -nXP '--name=fIT-1*' -o JobName
+    sacct -nXP '--name=other,fIT-1*' -o JobName
+    sacct -nXP '--name=fit*' -o JobName
+}
+
+scancel_name_in_capitals() {
+    submit --hold --job-name=train --wrap true
+    scancel --name=TRAIN
+    squeue -h -o %j
 }
