@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 import msgspec
 from msgspec import Struct
@@ -83,7 +84,14 @@ class Image(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True)
     def summary(self) -> Image:
         """Returns the image as views show it: without its layers, commands and variables, which may hold secrets."""
         machines = tuple(PlatformImage(platform.machine) for platform in self.platforms)
-        return Image(self.reference, self.digest, machines, self.packages, self.interpreter)
+        return Image(
+            self.reference,
+            self.digest,
+            machines,
+            self.packages,
+            self.interpreter,
+            skips_entry_point=self.skips_entry_point,
+        )
 
 
 class ImageQuestion(Struct, frozen=True, forbid_unknown_fields=True):
@@ -105,6 +113,17 @@ def variables_left_to(image: Image) -> set[str]:
     """Returns the names of the variables that a Slurm job in an image does not take from its submitter's shell."""
     # An image has a PATH even if it names none, and seldom has the submitter's locale.
     return {"PATH", "LANG", "LANGUAGE", "LC_ALL"}.union(*(platform.env for platform in image.platforms))
+
+
+def packages_without(image: Image, others: Iterable[str]) -> list[str]:
+    """Returns those requirements on top of an image whose package none of the `others` names."""
+    named = set(map(_package_name, others))
+    return [package for package in image.packages if _package_name(package) not in named]
+
+
+def _package_name(requirement: str) -> str:
+    """Returns the normalised name of a requirement's package, without its version, extras and markers."""
+    return re.sub(r"[-_.]+", "-", re.split(r"[\s<>=!~\[;@]", requirement)[0]).lower()
 
 
 def outside_prefix(directory: str) -> str:

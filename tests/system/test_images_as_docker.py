@@ -635,6 +635,46 @@ def test_the_copy_of_a_slurm_job_treats_a_new_image_as_sbatch_would(ctl, image, 
     assert (tmp_path / "out").read_text() == "second named mine\n"
 
 
+@pytest.mark.parametrize(
+    ("first", "line", "has_new_image", "runs"),
+    [
+        ("--container-entrypoint", "#SBATCH -J copy", True, True),
+        ("--container-entrypoint", "#SBATCH --container-image={image}", False, True),
+        ("--container-entrypoint", "#SBATCH --no-container-entrypoint", False, False),
+        ("--no-container-entrypoint", "#SBATCH --container-entrypoint", False, True),
+        ("--no-container-entrypoint", "#SBATCH -J copy", False, False),
+        ("--no-container-entrypoint", "", True, False),
+    ],
+)
+def test_a_script_that_is_named_again_keeps_the_choice_of_entry_point_unless_it_states_one(
+    ctl, image, tmp_path, first, line, has_new_image, runs
+):
+    archive = image(entrypoint=["env", "STARTED=True"])
+    (tmp_path / "job.sh").write_text(f"#!/bin/sh\n{line.format(image=archive)}\necho ${{STARTED:-False}}\n")
+    ctl("sbatch", "--wait", "--output=out", "--error=err", f"--container-image={archive}", first, "job.sh")
+    assert (tmp_path / "out").read_text() == f"{first == '--container-entrypoint'}\n"
+    options = ["--image", archive] if has_new_image else []
+    assert ctl("run", "--like", "last", *options, "job.sh").stdout == f"{runs}\n"
+
+
+def test_a_copy_names_the_packages_and_the_python_that_it_loses_with_its_image(ctl, image):
+    archive, additions = image(), ["--with", "one==1", "--python", "/opt/python"]
+    job = ctl("submit", "--hold", "--image", archive, *additions, "true").stdout.strip()
+    for other in (archive, ""):
+        said = ctl("submit", "--hold", "--like", job, "--image", other).stderr
+        assert "does not inherit --with one==1 --python /opt/python" in said
+    for options in (["--image", archive, *additions], ["--image", archive, "--with", "One==2", "--python", "3.12"], []):
+        assert "does not inherit" not in ctl("submit", "--hold", "--like", job, *options).stderr
+
+
+def test_a_copy_that_gets_an_image_stays_in_the_directory_of_the_host(ctl, tmp_path):
+    layout = Layout(tmp_path / "image")
+    layout.add_busybox("only", member(f"{tmp_path}/data"[1:], b"image\n"))
+    (tmp_path / "data").write_text("host\n")
+    ctl("run", "--cwd", ".", "cat", "data")
+    assert ctl("run", "--like", "last", "--image", str(layout.path)).stdout == "host\n"
+
+
 def test_a_copy_without_its_image_needs_a_command(ctl, image):
     ctl("submit", "--hold", "--image", image(cmd=["true"]))
     assert "needs a command" in ctl("submit", "--like", "last", "--image", "", code=5).stderr

@@ -13,6 +13,7 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import asdict, replace
 
+from depalma.api import image_copies
 from depalma.api.context import Api
 from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_code, warning_of_newer_inputs
 from depalma.api.permissions import refusal
@@ -139,6 +140,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         of_command,
         of_slurm,
         of_image,
+        image_copies.warning_of_lost_additions(earlier, spec),
         of_partners,
         _warning_of_directory(job, spec),
         warning_of_newer_code(api.state, job, spec),
@@ -280,7 +282,7 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
         spec = replace(spec, first_index=0, indices=())
     changes = changes | {"after": _dependencies(earlier, changes)}
     if "image" in changes:
-        changes = _with_image(earlier, changes)
+        changes = image_copies.completed_changes(earlier, changes)
     spec = changed_spec(spec, changes | {"env": env | changes.get("env", {})})
     # A client offers its directory with each script, since it does not see what the copy inherits. The inputs do
     # not count here, because the script itself is one of them.
@@ -298,20 +300,6 @@ def _warning_of_directory(job: Job, copy: JobSpec) -> str:
     if SUBMIT_DIR_ID not in copy.env or SUBMIT_DIR_ID in job.spec.env:
         return ""
     return f"job {job.id} ran in a scratch directory, but this copy may run in your own; --in-scratch prevents that"
-
-
-def _with_image(earlier: JobSpec, changes: dict[str, Any]) -> dict[str, Any]:
-    """Completes the changes of a copy that gets another image, or none.
-
-    Removing the image also removes the entry point. The earlier digest without platforms means the same image with
-    other packages.
-    """
-    image = changes["image"]
-    if image is None:
-        return {"entrypoint": None} | changes
-    if earlier.image is not None and image.digest == earlier.image.digest and not image.platforms:
-        return changes | {"image": replace(earlier.image, packages=image.packages, interpreter=image.interpreter)}
-    return changes
 
 
 def _dependencies(earlier: JobSpec, changes: dict[str, Any]) -> tuple[Dependency, ...]:

@@ -56,7 +56,12 @@ _REMEMBERED = ("dependency", "constraint", "licenses", "reservation", "nodelist"
 _OLD_NAMES = {"workdir": "chdir", "tasks-per-node": "ntasks-per-node"}
 _MEMORY = ("mem", "mem-per-cpu", "mem-per-gpu")
 _OF_ALL_NODES = ("gpus", "licenses")
-_RIVALS = (_MEMORY, ("requeue", "no-requeue"), ("nice", "priority"))
+_RIVALS = (
+    _MEMORY,
+    ("requeue", "no-requeue"),
+    ("nice", "priority"),
+    ("container-entrypoint", "no-container-entrypoint"),
+)
 _ENDS = {"afterok": "ok", "afternotok": "fail", "afterany": "any", "aftercorr": "ok", "afterburstbuffer": "any"}
 _MOMENTS = {"elevenses": "11:00", "fika": "15:00", "teatime": "16:00", "tomorrow": "tomorrow 00:00", "today": "now"}
 _SIGNALS = "HUP|INT|QUIT|ABRT|KILL|ALRM|TERM|USR1|USR2|URG|CONT|STOP|TSTP|TTIN|TTOU|XCPU|[1-9][0-9]?"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,7 +24,7 @@ from depalma.client.project.request import (
 from depalma.ctl.failures import USAGE, Failure
 from depalma.ctl.session import CliSession
 from depalma.errors import ConfigError, Rejected
-from depalma.model.images import Image
+from depalma.model.images import Image, packages_without
 from depalma.model.jobs import Project
 
 if TYPE_CHECKING:
@@ -33,6 +32,8 @@ if TYPE_CHECKING:
 
 #: Among the options of `--like`: the `Image` of the earlier job, without its platforms, which only the masters know.
 EARLIER_IMAGE = "earlier_image"
+#: Also among them, if the earlier job ran a script in an image: whether it skipped the entry point.
+SKIPPED_ENTRY_POINT = "skipped_entry_point"
 
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -121,13 +122,8 @@ def _with_more_packages(image: Image, request: ProjectRequest) -> Image:
     """Returns the image of a copied job with the requested packages, which replace earlier ones of the same name."""
     from depalma.client.images import packages_of
 
-    def name_of(requirement: str) -> str:
-        """Returns the normalised name of a requirement's package, without its version, extras and markers."""
-        return re.sub(r"[-_.]+", "-", re.split(r"[\s<>=!~\[;@]", requirement)[0]).lower()
-
     added = packages_of(request)
-    kept = [package for package in image.packages if name_of(package) not in map(name_of, added)]
-    return replace(image, packages=(*kept, *added), interpreter=request.interpreter)
+    return replace(image, packages=(*packages_without(image, added), *added), interpreter=request.interpreter)
 
 
 @contextmanager

@@ -34,9 +34,10 @@ from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
-from depalma.ctl.spec.project_options import EARLIER_IMAGE, image_of, project_of
+from depalma.ctl.spec.project_options import EARLIER_IMAGE, SKIPPED_ENTRY_POINT, image_of, project_of
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
 from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
+from depalma.model.images import Image
 from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
 from depalma.model.slurm_arrays import ARRAY_TAG
@@ -64,8 +65,8 @@ def script_spec(
     data = pinned_data(session, options, upload=upload)
     image = image_of(session, options, python_script, upload=upload, defaults=defaults)
     is_new_image = options.get("image") is not None or EARLIER_IMAGE not in options
-    if image is not None and is_new_image and script.slurm and "container-entrypoint" not in script.slurm.values:
-        image = replace(image, skips_entry_point=True)  # That is the default of Pyxis.
+    if image is not None:
+        image = replace(image, skips_entry_point=_skips_entry_point(script, options, image, is_new_image=is_new_image))
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
     spec = build_spec(
         session, argv, options, default_name=default_name, script=True, project=project, image=image, data=data
@@ -108,6 +109,19 @@ def script_spec(
             inputs = [*options["inputs"], f"{directory}=.depalma"]
             stage_files(session, options | {"inputs": inputs}, spec)
     return spec
+
+
+def _skips_entry_point(script: Script, options: dict[str, Any], image: Image, *, is_new_image: bool) -> bool:
+    """Returns whether a script runs without its image's entry point. What it states wins over what a copy inherits."""
+    stated = script.slurm.values if script.slurm else {}
+    if "container-entrypoint" in stated:
+        return False
+    if "no-container-entrypoint" in stated:
+        return True
+    if SKIPPED_ENTRY_POINT in options:
+        return bool(options[SKIPPED_ENTRY_POINT])
+    has_default_of_pyxis = is_new_image and script.slurm is not None
+    return has_default_of_pyxis or image.skips_entry_point
 
 
 def _may_span(lab: Lab, options: dict[str, Any], nodes: int) -> bool:

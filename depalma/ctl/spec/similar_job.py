@@ -19,7 +19,7 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
 from depalma.ctl.spec.post_job import accepted
-from depalma.ctl.spec.project_options import EARLIER_IMAGE
+from depalma.ctl.spec.project_options import EARLIER_IMAGE, SKIPPED_ENTRY_POINT
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.model.images import Image
 
@@ -152,6 +152,8 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
         options[EARLIER_IMAGE] = msgspec.convert({**image, "platforms": ()}, Image)
     elif project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
+    if image and (job["asked"] or {}).get("has_script") and "lifetimes" in job:  # Masters before 0.6 do not tell.
+        options[SKIPPED_ENTRY_POINT] = image.get("skips_entry_point", False)
 
     if upload:
         from depalma.client.routes.storage import spare

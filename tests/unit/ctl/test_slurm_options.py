@@ -26,7 +26,7 @@ TABLES = {name: import_module(f"depalma.ctl.slurm.{name}").OPTIONS for name in S
 OF_ALL_COMMANDS = {"help", "usage", "version", "clusters"}
 #: Debian's Slurm lacks these, so other tests show that they work.
 NOT_IN_DEBIAN = {
-    "container-image", "container-workdir", "container-entrypoint", "container-env",  # Pyxis
+    "container-image", "container-workdir", "container-entrypoint", "no-container-entrypoint", "container-env",  # Pyxis
     "tres-per-task", "external-launcher",  # of later releases
     "workdir",  # of earlier ones
 }  # fmt: skip
