@@ -12,6 +12,7 @@ import gc
 import operator
 import sys
 from collections.abc import Callable, Iterable
+from itertools import takewhile
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -35,6 +36,12 @@ class Extras(NamedTuple):
     annotation_globals: bool = False
 
 
+class _EmptyClass(NamedTuple):
+    """Is unpickled as a class that is created now, and filled later in the same pickle."""
+
+    cls: type
+
+
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles one value, and notes what the other side needs to load it."""
 
@@ -50,6 +57,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._script = vars(sys.modules["__main__"])
         self._script_globals: Applied | None = None
         self._cells: dict[int, CellType] = {}  #: by the `id` of the cell that they stand for
+        self._empty_classes: dict[int, _EmptyClass] = {}  #: by the `id` of the class; each is pickled only once
+        self._begun_classes: set[int] = set()  #: the `id` of those whose creation has been reduced
         self._bare_objects = 0
         self._ordinary_types: set[type] = {CellType}  #: spares the checks for each of a million instances
         self._per_process: set[int] = set()  #: the `id` of locks and their like that may be made anew
@@ -61,6 +70,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return NotImplemented
         if kind is Applied:
             return value.__reduce__()
+        if kind is _EmptyClass:
+            return self._reduce_empty_class(value.cls, super().reducer_override(value.cls))
         if kind is CodeType:
             return self._reduce_code(value)
         if kind is FunctionType and value.__module__ == _CLOUDPICKLE:
@@ -161,14 +172,39 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._allow_per_process(vars(cls).values())
         companions: list[object] = []
         if self.extras.subclasses:
-            subclasses: list[type] = type.__subclasses__(cls)
-            companions += [one for one in subclasses if one.__module__ == cls.__module__]
+            companions += _subclasses_beside(cls)
         if self.extras.annotation_globals and cls.__module__ == "__main__":
             names = code_scan.names_in_annotations(getattr(cls, "__annotations__", {}).values())
             used = {name: self._script[name] for name in names if name in self._script}
             companions.append(Applied(step("globals", dict), used))
-        is_named = self._is_named(cls, cls.__qualname__)
-        return class_parts.reduce_class(cls, reduced, is_named=is_named, companions=companions)
+        return class_parts.reduce_class(cls, reduced, self._reduce_empty_class(cls, reduced), companions)
+
+    def _reduce_empty_class(self, cls: type, reduced: Reduction) -> Reduction:
+        """Returns the reduction that creates a class.
+
+        `__subclasses__()` lists classes in the order of their creation. So if subclasses are sent, its elder siblings
+        are created first, whichever of them the pickle meets first.
+        """
+        self._begun_classes.add(id(cls))
+        bases = cls.__bases__ if self.extras.subclasses else ()
+        elders = [elder for base in bases for elder in self._elder_siblings(cls, base)]
+        after = [self._empty_classes.setdefault(id(elder), _EmptyClass(elder)) for elder in elders]
+        return class_parts.reduce_empty_class(cls, reduced, is_named=self._is_named(cls, cls.__qualname__), after=after)
+
+    def _elder_siblings(self, cls: type, base: type) -> list[type]:
+        """Returns the subclasses of a base that have to be created just before `cls`, the eldest first.
+
+        The next elder one would do, since it brings its own. Naming those that are not begun spares a deep recursion.
+        """
+        if base.__module__ != cls.__module__ or not self._goes_by_value(base):
+            return []  # The subclasses of such a base are not sent.
+        elders = list(takewhile(lambda sibling: sibling is not cls, _subclasses_beside(base)))
+        needed = (elder for elder in elders if id(elder) not in self._begun_classes or elder is elders[-1])
+        return list(filter(self._goes_by_value, needed))
+
+    def _goes_by_value(self, cls: type) -> bool:
+        """Returns whether `_reduce_class` takes a class apart."""
+        return super().reducer_override(cls) is not NotImplemented and not standard_objects.reduce_type_of_ctypes(cls)
 
     def _allow_per_process(self, values: Iterable[object]) -> None:
         """Notes the locks and similar objects among these values as safe to make anew in the worker, instead of
@@ -236,6 +272,12 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if self._is_named(value, name):
             make, fill = step("make_named", make, name), step("fill_named", fill)
         return make, arguments, attributes, None, None, fill
+
+
+def _subclasses_beside(cls: type) -> list[type]:
+    """Returns the direct subclasses that the module of a class defines, the eldest first."""
+    subclasses: list[type] = type.__subclasses__(cls)
+    return [one for one in subclasses if one.__module__ == cls.__module__]
 
 
 def _reduce_member(member: enum.Enum) -> Reduction:

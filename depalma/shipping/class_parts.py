@@ -10,12 +10,14 @@ import numbers
 import pickle
 import sys
 import types
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 from depalma.shipping import code_scan, installed
 from depalma.shipping.class_building import Beginning, Body, Member, Outline
 from depalma.shipping.rebuilding import Applied, step
+from depalma.shipping.standard_objects import Reduction
 
 #: The interpreter, `abc`, `copyreg` and `class_building` make these anew for the copy.
 _NOT_SENT = frozenset({"__dict__", "__weakref__", "__slotnames__", "_abc_impl", "_member_map_", "__annotate_func__"})
@@ -33,14 +35,24 @@ _REGISTRIES = (
 )  # fmt: skip
 
 
-def reduce_class(cls: type, reduced: tuple[Any, ...], *, is_named: bool, companions: list[object]) -> tuple[Any, ...]:
+def reduce_empty_class(cls: type, reduced: Reduction, *, is_named: bool, after: Sequence[object]) -> Reduction:
+    """Returns the part of a class's reduction that creates it. A pickle may have it several times, and gets one class.
+
+    `reduced` is cloudpickle's reduction. `after` is unpickled between the bases and the class.
+    """
+    make, arguments, *_ = reduced
+    *_, class_id, _ = arguments
+    return step("make_class", make, class_id, is_named, tuple(_outline(cls, _attributes(cls))), *after), arguments
+
+
+def reduce_class(cls: type, reduced: Reduction, empty: Reduction, companions: list[object]) -> Reduction:
     """Returns cloudpickle's reduction of a class, with the steps of `rebuilding.py` in place of its own.
 
-    `companions` are sent along, though the class has no reference to them.
+    `empty` is from `reduce_empty_class`. `companions` are sent along, though the class has no reference to them.
     """
     if _has_native_fields(cls):
         raise pickle.PicklingError(f"the fields of the class {cls.__qualname__} are known only to its metaclass")
-    make, arguments, state, _, _, fill = reduced
+    _, arguments, state, _, _, fill = reduced
     *_, class_id, _ = arguments
     default_attributes, _ = state
     attributes = _attributes(cls)
@@ -54,9 +66,8 @@ def reduce_class(cls: type, reduced: tuple[Any, ...], *, is_named: bool, compani
         virtual_bases=[base for base in _REGISTRIES if issubclass(cls, base) and base not in cls.__mro__],
         reducer=copyreg.dispatch_table.get(cls),
     )
-    make = step("make_class", make, class_id, is_named, tuple(_outline(cls, attributes)))
     fill = step("fill_class", fill, class_id, _early_steps(cls, attributes, companions), tuple(body))
-    return make, arguments, state, None, None, fill
+    return *empty, state, None, None, fill
 
 
 def _has_native_fields(cls: type) -> bool:
@@ -138,12 +149,12 @@ def _early_steps(cls: type, attributes: dict[str, Any], companions: list[object]
     if issubclass(cls, enum.Enum | tuple):
         steps += set_early(["__new__"])
     steps += set_early(_USED_BY_PICKLE)
-    steps += companions  # Before the globals of methods, which would create subclasses in another order.
     if isinstance(cls, enum.EnumType):
         # `_missing_` and its helpers make the undeclared members among the globals of the other methods.
         steps += set_early(_with_helpers(cls, "_missing_"))
         # It may also reach any of these through a global function.
         steps += set_early(name for name, value in attributes.items() if type(value) in (classmethod, staticmethod))
+    steps += companions
     steps += set_early(name for name, value in attributes.items() if type(value) in _METHOD_TYPES and name != "__new__")
     return steps
 

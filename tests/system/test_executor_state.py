@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import random
 import sqlite3
 import string
 import sys
@@ -16,6 +17,7 @@ import numpy as np
 import pytest
 
 from depalma import Client, DepalmaError
+from tests.support.seeds import SEED
 from tests.system.one_master import small_cluster  # noqa: F401
 
 SCRIPT = """
@@ -425,6 +427,33 @@ def test_the_subclasses_of_an_enum_keep_their_order(client: Client, method: str)
     )
     with client.executor() as executor:
         assert executor.submit(main["kinds"]).result(60) == ["Animal", "Plant"]
+
+
+def test_subclasses_keep_their_order_whatever_they_refer_to(client: Client) -> None:
+    choices = random.Random(SEED)
+    names = [f"C{number}" for number in range(10)]
+    with client.executor() as executor:
+        for _ in range(30):
+            lines = ["class C0: pass"]
+            for number, name in enumerate(names[1:], 1):
+                bases = sorted(set(choices.choices(names[:number], k=choices.randrange(3))), reverse=True)
+                line = f"class {name}({', '.join(bases)}):\n def other(self): return {choices.choice(names)}"
+                try:
+                    script("\n".join([*lines, line]))
+                except TypeError:  # These bases have no order of resolution.
+                    line = f"class {name}: pass"
+                lines.append(line)
+            shuffled = ", ".join(choices.sample(names, len(names)))
+            lines.append(f"def tree(): return [[sub.__name__ for sub in cls.__subclasses__()] for cls in [{shuffled}]]")
+            tree = script("\n".join(lines))["tree"]
+            assert executor.submit(tree).result(60) == tree(), lines
+
+
+def test_hundreds_of_subclasses_may_name_the_last(client: Client) -> None:
+    classes = "".join(f"class C{number}(Base):\n def other(self): return C499\n" for number in range(500))
+    main = script(f"class Base: pass\n{classes}def names(): return [cls.__name__ for cls in Base.__subclasses__()]")
+    with client.executor() as executor:
+        assert executor.submit(main["names"]).result(60) == main["names"]()
 
 
 def test_a_member_arrives_whatever_its_enum_does_to_lookups(client: Client) -> None:
