@@ -41,7 +41,9 @@ class SlurmCommand(click.Command):
             else:
                 lab = Lab(ctx.obj)
                 if self.name not in _SUBMITTING:  # These have to weigh variables against a script's directives.
-                    options = module.OPTIONS.in_environment(os.environ) | options
+                    of_variables = module.OPTIONS.in_environment(os.environ).items()
+                    # The command line keeps its order, which decides between --me and --user.
+                    options = {name: value for name, value in of_variables if name not in options} | options
                     _warn_of_other_clusters(lab, options.get("clusters", "all"))
                 return int(module.main(lab, options, words))
         except BrokenPipeError:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import glob
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING
 from depalma.client.routes import job_reports
 from depalma.ctl.render.working_directories import directories_of
 from depalma.ctl.slurm import notation, task_ids
+from depalma.ctl.slurm.filters import FILTERS, Filters
 from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
@@ -186,9 +186,6 @@ FIELDS: dict[str, Field] = {
     "restarts": lambda row: max(0, row.task["attempt"] - 1),
     "exit": lambda row: f"{row.task['exit_code'] or 0}:{row.task['signal'] or 0}",
 }
-FILTERS = ("name", "user", "partition", "account", "qos")
-#: The pattern for so much of a name stays within the 500 characters that the masters take.
-_SIGNS_IN_PATTERN = 80
 
 
 def parse_states(text: str) -> frozenset[str]:
@@ -205,37 +202,27 @@ def select(
     states: Collection[str],
     options: Mapping[str, str],
     *,
-    exact_name: bool = False,
+    exact_names: list[str] | None = None,
     **query: object,
 ) -> list[Row]:
     """Returns the rows in these `states` that pass the filters among `options`, sorted by job.
 
     `ids` is Slurm's list of job ids, of which unknown ones are skipped. If it is empty, all jobs that the filters in
-    `query` find are considered. Capitals in a job's name only matter with `exact_name`, as for Slurm's `scancel`.
+    `query` find are considered. For `exact_names`, see `Filters`.
     """
-    wanted = {name: options[name].split(",") for name in FILTERS if name in options}
-    if "account" in wanted:  # `-A "$UNSET"` must not choose the jobs that have no account.
-        wanted["account"] = list(filter(None, wanted["account"]))
-    if "me" in options:
-        wanted["user"] = [lab.user]
+    filters = Filters(options, lab.user, exact_names)
     hosts = parse_hosts(options["nodelist"]) if "nodelist" in options else None
     unfinished = ACTIVE.issuperset(states)
     named: dict[int, list[Sequence[int] | None]] = {}
     for number, indices, _ in map(lab.parse_job_id, entries(ids)):
         named.setdefault(number, []).append(indices)
-    query |= {name: wanted[name][0] for name in ("name", "user") if len(wanted.get(name, ())) == 1}
-    fields = FIELDS
-    if "name" in wanted and not exact_name:
-        wanted["name"] = [name.lower() for name in wanted["name"]]
-        fields = FIELDS | {"name": lambda row: str(FIELDS["name"](row)).lower()}
-        if "name" in query:
-            query["name"] = _pattern_for_any_case(options["name"])
+    query |= filters.query()
     views = lab.existing(named) if ids else lab.jobs(state=UNFINISHED if unfinished else None, **query)
     rows = []
     for view in sorted(views, key=lambda view: view["id"]):
         job = Job(lab, view)
         whole = Row(job, None, None)
-        if all({*str(fields[name](whole)).split(",")} & {*values} for name, values in wanted.items()):
+        if filters.accept({field: str(FIELDS[field](whole)) for field in FILTERS}):
             rows += [
                 row
                 for row in job.rows(unfinished=unfinished)
@@ -244,13 +231,6 @@ def select(
                 and (hosts is None or not set(hosts).isdisjoint(row.hosts.split(",")))
             ]
     return rows
-
-
-def _pattern_for_any_case(name: str) -> str:
-    """Returns the pattern by which the masters find a name however it is capitalised: `[aA]1` for `a1`."""
-    start = name[:_SIGNS_IN_PATTERN]
-    pattern = "".join(f"[{sign}{sign.swapcase()}]" if sign.isalpha() else glob.escape(sign) for sign in start)
-    return pattern if start == name else f"{pattern}*"
 
 
 def collapsed(rows: Iterable[Row]) -> list[Row]:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import click
 
 from depalma.client.routes import job_control
+from depalma.ctl.slurm.filters import FILTERS
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import OptionTable
-from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, FILTERS, Row, parse_states, select
+from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, parse_states, select
 from depalma.model.signals import signal_named
 
 OPTIONS = OptionTable(
@@ -18,6 +19,8 @@ OPTIONS = OptionTable(
     SCANCEL_PARTITION=partition SCANCEL_STATE=state SCANCEL_USER=user SCANCEL_VERBOSE=verbose""",
 )
 _AT_ONCE = 1000
+#: A search from this time on also finds the jobs that have ended more than an hour ago.
+_LONG_AGO = 1.0
 #: The processes that get a signal, by option.
 _TARGETS = {"full": "all", "batch": "main"}
 
@@ -35,7 +38,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         raise ValueError("No job identification provided")
     if not ids and "user" not in options:  # the shared token may cancel everybody's jobs
         options["me"] = ""
-    rows = select(lab, ",".join(ids), ACTIVE & parse_states(options.get("state", "all")), options, exact_name=True)
+    rows = _chosen(lab, ",".join(ids), options)
     partly = {job for job, indices, _ in ids.values() if indices is not None}
     partly -= {job for job, indices, _ in ids.values() if indices is None}
     if options.keys() & {"state", "nodelist"}:
@@ -56,6 +59,22 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         if "quiet" not in options and job not in found and not select(lab, text, CODES, {}):
             click.echo(f"scancel: error: Kill job error on job id {text}: Invalid job id specified", err=True)
     return 0
+
+
+def _chosen(lab: Lab, ids: str, options: dict[str, str]) -> list[Row]:
+    """Returns the unfinished rows that the ids and options choose.
+
+    Unlike Slurm's scancel, ours has always taken lists. But a name such as `lr=1,seed=2` is no list if a job has it.
+    """
+    lists = [option for option in FILTERS if "," in options.get(option, "")]
+    names = options["name"].split(",") if "name" in options else None
+    if "name" in lists and select(lab, "", CODES, {}, exact_names=[options["name"]], since=_LONG_AGO):
+        lists.remove("name")
+        names = [options["name"]]
+    rows = select(lab, ids, ACTIVE & parse_states(options.get("state", "all")), options, exact_names=names)
+    for option in lists if rows else ():
+        lab.session.warn(f"--{option} was read as a list, whereas Slurm's scancel takes one value")
+    return rows
 
 
 def _cancels(row: Row, signal: str, target: str) -> bool:

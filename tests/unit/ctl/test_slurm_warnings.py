@@ -46,6 +46,8 @@ def test_the_export_of_a_job(text, expected):
         (TWO_NODES, {"nodelist": "h2", "nodes": "1"}, ""),
         (FOUR_GPUS, {"gpus": "2"}, "--gpus-per-node"),
         (FOUR_GPUS, {"gpus": "4"}, ""),
+        (FOUR_GPUS, {"gpus-per-task": "1", "ntasks": "1"}, "--gpus-per-node"),
+        (FOUR_GPUS, {"gpus-per-task": "1", "ntasks": "4"}, ""),
         (FOUR_GPUS, {"gpus": "2", "gpus-per-node": "1"}, ""),
         (TWO_NODES, {"export": 'ALL,A="x,y"'}, "quotes"),
     ],

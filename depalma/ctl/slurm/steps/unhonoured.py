@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from depalma.ctl.slurm.options import INSTEAD, export_differences
+from depalma.ctl.slurm.steps.layout import spread
 from depalma.ctl.slurm.steps.request import Request
 
 HONOURED = frozenset(
@@ -45,7 +46,7 @@ def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input
     if _keeps_chosen_gpus(request, environ):
         yield "the tasks keep the CUDA_VISIBLE_DEVICES that the script has set, whereas Slurm gives them the job's GPUs"
     if _has_other_gpus_per_node(request, environ):
-        yield "the step gets as many GPUs as --gpus says, whereas Slurm gives it the job's --gpus-per-node"
+        yield "the step gets as many GPUs as it asks for, whereas Slurm gives it the job's --gpus-per-node"
     if _has_other_size(request, environ):
         yield f"the step has {request.tasks} task(s), whereas Slurm asks for {request.usual_tasks}; give --ntasks"
     if ":" in request.argv:
@@ -65,11 +66,13 @@ def _has_other_size(request: Request, environ: Mapping[str, str]) -> bool:
 
 
 def _has_other_gpus_per_node(request: Request, environ: Mapping[str, str]) -> bool:
-    """Returns whether the step's --gpus overrules the job's --gpus-per-node, which wins in Slurm."""
+    """Returns whether the step's own number of GPUs overrules the job's --gpus-per-node, which wins in Slurm."""
     of_job = environ.get("SLURM_GPUS_PER_NODE", "").rpartition(":")[2]  # It may begin with a model.
-    if not of_job.isdecimal() or "gpus" not in request.options or request.options.keys() & {"gres", "gpus-per-node"}:
+    asks = request.options.keys() & {"gpus", "gpus-per-task", "ntasks-per-gpu"}
+    if not of_job.isdecimal() or not asks or request.options.keys() & {"gres", "gpus-per-node"}:
         return False
-    return any(request.gpus_for(position, tasks=1) != int(of_job) for position in range(request.node_count))
+    tasks_by_node = spread(request.tasks, request.node_count)
+    return any(request.gpus_for(position, tasks) != int(of_job) for position, tasks in enumerate(tasks_by_node))
 
 
 def _keeps_chosen_gpus(request: Request, environ: Mapping[str, str]) -> bool:

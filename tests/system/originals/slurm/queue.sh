@@ -335,3 +335,36 @@ scancel_name_in_capitals() {
     scancel --name=TRAIN
     squeue -h -o %j
 }
+
+scancel_name_with_a_comma() {
+    for name in lr=1,seed=1 lr=1,seed=2 lr=2,seed=1 lr=1; do submit --hold --job-name=$name --wrap true; done
+    for name in lr=1,seed=1 lr=1,seed=1 lr=1; do
+        scancel --name=$name
+        echo $(squeue -h --sort=i -o %j)
+    done
+}
+
+scancel_lists() {
+    for name in one two three; do submit --hold --job-name=$name --wrap true; done
+    scancel --name=one,two
+    squeue -h --sort=i -o %j
+}
+
+scancel_me_beside_a_user() {
+    submit --hold --wrap true
+    for options in '--me --user=nobody' '--me --user=' '--user=nobody --me'; do
+        echo "$options:" $(squeue -h -o %T) $(scancel $options) $(squeue -h -o %T)
+    done
+}
+
+scancel_account_in_capitals() {
+    submit --hold --account=physics --wrap true
+    squeue -h --account=PHYSICS --qos=NORMAL -o %T
+    scancel --account=PHYSICS --qos=NORMAL
+    squeue -h -o %T
+}
+
+squeue_name_with_a_comma() {
+    for name in a,b a,c a; do submit --hold --job-name=$name --wrap true; done
+    squeue -h --name=a,b --sort=i -o %j
+}
