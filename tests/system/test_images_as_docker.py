@@ -667,6 +667,22 @@ def test_a_copy_names_the_packages_and_the_python_that_it_loses_with_its_image(c
         assert "does not inherit" not in ctl("submit", "--hold", "--like", job, *options).stderr
 
 
+def test_a_copy_does_not_keep_the_python_of_its_stored_script_in_silence(ctl, image, tmp_path):
+    archive = image()
+    (tmp_path / "train.py").write_text("#!/usr/bin/python3\n")
+    ctl("submit", "--hold", "train.py")
+    assert "keeps the interpreter" in ctl("submit", "--hold", "--like", "last", "--image", archive).stderr
+    assert "name the script again" in ctl("submit", "--like", "last", "--python", "/bin/solver", code=5).stderr
+    done = ctl("run", "--like", "last", "--python", "/bin/solver", "train.py")
+    assert (done.stdout, "interpreter" in done.stderr) == ("system\n", False)
+
+
+def test_a_copy_without_its_image_needs_its_project_again(ctl, image, tmp_path):
+    (tmp_path / "step").write_text("true")
+    ctl("submit", "--hold", "--image", image(), "--project", ".", "true")
+    assert "send the project again" in ctl("submit", "--like", "last", "--image", "", code=5).stderr
+
+
 def test_a_copy_that_gets_an_image_stays_in_the_directory_of_the_host(ctl, tmp_path):
     layout = Layout(tmp_path / "image")
     layout.add_busybox("only", member(f"{tmp_path}/data"[1:], b"image\n"))

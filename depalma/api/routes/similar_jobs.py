@@ -109,7 +109,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         raise Problem("bad_field", "command_line: allowed only for a job of commands, and not beside changes.argv")
     _check_can_be_copied(job, wanted.task, changes)
     earlier = job.spec if wanted.task is None else await spec_of_task(api.state, api.services.blobs, job, wanted.task)
-    spec = _copy_of(earlier, changes)
+    spec = image_copies.with_python_of_function(earlier, _copy_of(earlier, changes))
     if "count" in changes and "arguments" not in changes and spec.arguments is not None:
         spec = replace(spec, arguments=await chosen_arguments(api.services.blobs, job, spec))
     of_command = ""
@@ -141,6 +141,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         of_slurm,
         of_image,
         image_copies.warning_of_lost_additions(earlier, spec),
+        image_copies.warning_of_stored_python(earlier, spec, changes),
         of_partners,
         _warning_of_directory(job, spec),
         warning_of_newer_code(api.state, job, spec),
