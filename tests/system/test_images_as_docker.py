@@ -9,6 +9,7 @@ import random
 import re
 import shlex
 import shutil
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatch
@@ -671,10 +672,38 @@ def test_a_copy_does_not_keep_the_python_of_its_stored_script_in_silence(ctl, im
     archive = image()
     (tmp_path / "train.py").write_text("#!/usr/bin/python3\n")
     ctl("submit", "--hold", "train.py")
-    assert "keeps the interpreter" in ctl("submit", "--hold", "--like", "last", "--image", archive).stderr
+    assert "its stored interpreter" in ctl("submit", "--hold", "--like", "last", "--image", archive).stderr
     assert "name the script again" in ctl("submit", "--like", "last", "--python", "/bin/solver", code=5).stderr
     done = ctl("run", "--like", "last", "--python", "/bin/solver", "train.py")
     assert (done.stdout, "interpreter" in done.stderr) == ("system\n", False)
+
+
+@pytest.mark.parametrize("has_image", [False, True])
+def test_the_script_of_a_copy_runs_within_the_project_or_says_that_it_does_not(ctl, image, tmp_path, has_image):
+    script = tmp_path / "tools/step.sh"
+    script.parent.mkdir()
+    script.write_text('#!/bin/sh\necho first $(ls "$(dirname "$0")")\n')
+    (tmp_path / "tools/data").touch()
+    software = ["--project", ".", *(["--image", image()] if has_image else ["--python", sys.executable])]
+    job = ctl("submit", "--hold", *software, "tools/step.sh").stdout.strip()
+    done = ctl("run", "--like", job, "tools/step.sh")
+    assert (done.stdout, "warning" in done.stderr) == ("first data step.sh\n", False)
+
+    script.write_text(script.read_text().replace("first", "second"))
+    said = ctl("run", "--like", job, *software).stderr
+    assert "without your edits" in said
+    assert "finds no files beside itself" in said
+    done = ctl("run", "--like", job, *software, "tools/step.sh")
+    assert (done.stdout, "warning" in done.stderr) == ("second data step.sh\n", False)
+
+
+def test_a_python_script_that_is_named_again_has_the_python_and_the_modules_of_the_project(ctl, tmp_path):
+    (tmp_path / "tools").mkdir()
+    (tmp_path / "config.py").write_text("print('top')")
+    (tmp_path / "tools/config.py").write_text("print('tools')")
+    (tmp_path / "tools/fit.py").write_text("#!/nowhere/python3\nimport config\n")
+    ctl("submit", "--hold", "--project", ".", "--python", sys.executable, "tools/fit.py")
+    assert ctl("run", "--like", "last", "tools/fit.py").stdout == "tools\n"
 
 
 def test_a_copy_without_its_image_needs_its_project_again(ctl, image, tmp_path):

@@ -24,6 +24,7 @@ from depalma.api.routes.archived_jobs import ForgottenJob
 from depalma.api.routes.jobs import find_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
 from depalma.api.slurm_copies import fitted_to_image, fitted_to_prologue
+from depalma.api.software_warnings import software_warnings
 from depalma.api.submission import check_spec, prepare_payload
 from depalma.api.task_copies import chosen_arguments, spec_of_task, with_mapped_command
 from depalma.blob_files.errors import UnknownBlob
@@ -109,7 +110,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         raise Problem("bad_field", "command_line: allowed only for a job of commands, and not beside changes.argv")
     _check_can_be_copied(job, wanted.task, changes)
     earlier = job.spec if wanted.task is None else await spec_of_task(api.state, api.services.blobs, job, wanted.task)
-    spec = image_copies.with_python_of_function(earlier, _copy_of(earlier, changes))
+    spec = _copy_of(earlier, changes)
     if "count" in changes and "arguments" not in changes and spec.arguments is not None:
         spec = replace(spec, arguments=await chosen_arguments(api.services.blobs, job, spec))
     of_command = ""
@@ -140,8 +141,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         of_command,
         of_slurm,
         of_image,
-        image_copies.warning_of_lost_additions(earlier, spec),
-        image_copies.warning_of_stored_python(earlier, spec, changes),
+        *software_warnings(earlier, spec, changes),
         of_partners,
         _warning_of_directory(job, spec),
         warning_of_newer_code(api.state, job, spec),

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 EARLIER_IMAGE = "earlier_image"
 #: Also among them, if the earlier job ran a script in an image: whether it skipped the entry point.
 SKIPPED_ENTRY_POINT = "skipped_entry_point"
+#: Also among them: the `Project` of the earlier job, which the copy keeps unless it gets another or none.
+EARLIER_PROJECT = "earlier_project"
 
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -34,7 +34,7 @@ from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
-from depalma.ctl.spec.project_options import EARLIER_IMAGE, SKIPPED_ENTRY_POINT, image_of, project_of
+from depalma.ctl.spec.project_options import EARLIER_IMAGE, EARLIER_PROJECT, SKIPPED_ENTRY_POINT, image_of, project_of
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
 from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.images import Image
@@ -43,6 +43,7 @@ from depalma.model.shell_lines import shell_for
 from depalma.model.slurm_arrays import ARRAY_TAG
 
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
+_RUNS_APART = "depalma: warning: the script is not that of the project's snapshot, so it finds no files beside itself"
 
 
 def script_spec(
@@ -100,10 +101,10 @@ def script_spec(
         session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
         with tempfile.TemporaryDirectory() as directory:
-            # The Python of an image replaces the one after #!, as that of a project does.
-            write_files(
-                Path(directory), script, lines, project or (Project(interpreter=image.interpreter) if image else None)
-            )
+            around = project or options.get(EARLIER_PROJECT)
+            if image is not None:  # Its Python replaces the one after #!, as that of a project does.
+                around = replace(around or Project(), interpreter=image.interpreter)
+            write_files(Path(directory), script, lines, around)
             if script.slurm:
                 write_bundle(Path(directory) / "slurm")
             inputs = [*options["inputs"], f"{directory}=.depalma"]
@@ -156,6 +157,8 @@ def _start_lines(script: Script, name: str, project: Project | None) -> Iterator
         # Nobody edits the original in a project snapshot. A script outside of the project is not found there.
         original = f'"$PWD"/{shlex.quote(os.path.relpath(script.path))}'
         yield f'cmp -s "$_d_script" {original} 2>/dev/null && _d_script={original}'
+        if _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm:
+            yield f'[ "$_d_script" = {original} ] || echo {shlex.quote(_RUNS_APART)} >&2'
         if _is_python(script):  # It differs from the copy if it was saved on Windows.
             yield f'export PYTHONPATH="$(dirname {original})${{PYTHONPATH:+:$PYTHONPATH}}"'
     elif script.path and not script.for_slurm and _LOOKS_BESIDE_ITSELF.search(script.text):

@@ -19,9 +19,10 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
 from depalma.ctl.spec.post_job import accepted
-from depalma.ctl.spec.project_options import EARLIER_IMAGE, SKIPPED_ENTRY_POINT
+from depalma.ctl.spec.project_options import EARLIER_IMAGE, EARLIER_PROJECT, SKIPPED_ENTRY_POINT
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.model.images import Image
+from depalma.model.jobs import Project
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -154,6 +155,8 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
     if image and (job["asked"] or {}).get("has_script") and "lifetimes" in job:  # Masters before 0.6 do not tell.
         options[SKIPPED_ENTRY_POINT] = image.get("skips_entry_point", False)
+    if project and command and command.script and not options["no_project"]:
+        options[EARLIER_PROJECT] = msgspec.convert(project, Project)
 
     if upload:
         from depalma.client.routes.storage import spare
