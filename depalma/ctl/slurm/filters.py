@@ -19,9 +19,11 @@ class Filters:
 
     def __init__(self, options: Mapping[str, str], user: str, exact_names: list[str] | None = None) -> None:
         self._wanted: dict[str, set[str]] = {}
-        for option, text in options.items():  # Of --me and --user, the later one counts.
+        for option, text in options.items():  # Of --me, --user and --allusers, the last counts.
             if option == "me":
                 self._wanted["user"] = {user}
+            elif option == "allusers":
+                self._wanted.pop("user", None)
             elif option in FILTERS:
                 # A comma may be part of a name. `-A "$UNSET"` must not choose the jobs that have no account.
                 self._wanted[option] = {text, *text.split(",")} - {""}

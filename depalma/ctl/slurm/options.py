@@ -90,7 +90,8 @@ class OptionTable:
         It replaces an earlier one, or is appended for a list option (kind `+`).
         """
         adds_up = self._kinds[name] == "+" and name in found
-        found[name] = f"{found[name]},{value}" if adds_up else value
+        earlier = found.pop(name, "")  # The option moves to the end, since the later of two rivals counts.
+        found[name] = f"{earlier},{value}" if adds_up else value
 
     def _long_name(self, given: str) -> str:
         """Returns the option that a name or a unique abbreviation means. Errors: ValueError."""
@@ -107,6 +108,16 @@ class OptionTable:
             raise ValueError(f"--{name}: a value is missing")
         follows = self._kinds[name] in ("=", "+") or (name == "nice" and rest and rest[0].lstrip("-").isdecimal())
         return rest.popleft() if follows else ""
+
+
+def renamed(options: Mapping[str, str], alias: str, name: str) -> dict[str, str]:
+    """Returns the options with `name` in the place of its alias. If both are given, the later one counts."""
+    found: dict[str, str] = {}
+    for option, value in options.items():
+        if option in (alias, name):
+            found.pop(name, None)
+        found[name if option == alias else option] = value
+    return found
 
 
 def export_entries(text: str) -> list[str]:

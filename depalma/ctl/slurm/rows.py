@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from math import ceil
 from typing import TYPE_CHECKING
@@ -173,7 +175,7 @@ FIELDS: dict[str, Field] = {
     ),
     "name": lambda row: row.job.view["name"],
     "user": lambda row: row.job.view["user"],
-    "partition": lambda row: row.job.tag("partition") or row.job.view["group"] or DEFAULT_PARTITION,
+    "partition": lambda row: _partition(row.job),
     "account": lambda row: row.job.tag("account"),
     "qos": lambda row: row.job.tag("qos") or "normal",
     "comment": lambda row: row.job.tag("comment"),
@@ -210,7 +212,7 @@ def select(
     `ids` is Slurm's list of job ids, of which unknown ones are skipped. If it is empty, all jobs that the filters in
     `query` find are considered. For `exact_names`, see `Filters`.
     """
-    filters = Filters(options, lab.user, exact_names)
+    filters = Filters(_with_names_of_users(lab, options), lab.user, exact_names)
     hosts = parse_hosts(options["nodelist"]) if "nodelist" in options else None
     unfinished = ACTIVE.issuperset(states)
     named: dict[int, list[Sequence[int] | None]] = {}
@@ -231,6 +233,26 @@ def select(
                 and (hosts is None or not set(hosts).isdisjoint(row.hosts.split(",")))
             ]
     return rows
+
+
+def _partition(job: Job) -> str:
+    """Returns the partition that a job has named. Of several it has got one group at its submission, if any exists."""
+    named, group = job.tag("partition"), job.view["group"]
+    return group if group in named.split(",") and group else named or group or DEFAULT_PARTITION
+
+
+def _with_names_of_users(lab: Lab, options: Mapping[str, str]) -> Mapping[str, str]:
+    """Adds to --user the names for its numeric ids on this machine. The caller's own id means their user here."""
+    numbers = [int(word) for word in options.get("user", "").split(",") if word.isdecimal()]
+    if not numbers or os.name != "posix":
+        return options
+    import pwd  # Windows has no such module.
+
+    names = [options["user"]]
+    for number in numbers:
+        with suppress(KeyError, OverflowError):
+            names.append(lab.user if number == os.getuid() else pwd.getpwuid(number).pw_name)
+    return {**options, "user": ",".join(names)}
 
 
 def collapsed(rows: Iterable[Row]) -> list[Row]:

@@ -8,7 +8,7 @@ from depalma.client.routes import job_control
 from depalma.ctl.slurm.filters import FILTERS
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.options import OptionTable
+from depalma.ctl.slurm.options import OptionTable, renamed
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, parse_states, select
 from depalma.model.signals import signal_named
 
@@ -31,8 +31,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         signal = signal_named(options.get("signal", "KILL"))
     except ValueError as error:
         raise ValueError(f"--signal: {error}") from error
-    if "jobname" in options:
-        options["name"] = options["jobname"]
+    options = renamed(options, "jobname", "name")
     ids = {text: lab.parse_job_id(text) for word in words for text in entries(word) or [word]}
     if not ids and not any(options.get(name) for name in (*FILTERS, "state", "nodelist")) and "me" not in options:
         raise ValueError("No job identification provided")
@@ -72,6 +71,10 @@ def _chosen(lab: Lab, ids: str, options: dict[str, str]) -> list[Row]:
         lists.remove("name")
         names = [options["name"]]
     rows = select(lab, ids, ACTIVE & parse_states(options.get("state", "all")), options, exact_names=names)
+    if "partition" in options and any("," in row.job.tag("partition") for row in rows):
+        lab.session.warn(
+            "--partition has also chosen jobs that name several, which Slurm does only once they run there"
+        )
     for option in lists if rows else ():
         lab.session.warn(f"--{option} was read as a list, whereas Slurm's scancel takes one value")
     return rows

@@ -13,7 +13,7 @@ from depalma.ctl.slurm.columns import Column
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
-from depalma.ctl.slurm.options import OptionTable
+from depalma.ctl.slurm.options import OptionTable, renamed
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, parse_states, select
 
 OPTIONS = OptionTable(
@@ -90,8 +90,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     """List jobs that wait or run; with --states also those that have ended within the last hour."""
     if words:
         raise ValueError(f"Unrecognized option: {words[0]}")
-    if "users" in options:
-        options["user"] = options["users"]
+    options = renamed(options, "users", "user")
     form = columns.expanded(_format(options), _COLUMNS)
     table = _COLUMNS | ({"m": _MEMORY_IN_M} if "noconvert" in options else {})
     states = parse_states(options.get("states") or ("PD" if "start" in options else ",".join(ACTIVE)))

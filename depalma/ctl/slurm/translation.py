@@ -300,7 +300,7 @@ class Translation:
         if known := [name for name in text.split(",") if name in groups]:
             self._group = known[0]
             self._add("partition", "--group", known[0])
-            if len(known) > 1:
+            if len(known) > 1 or (DEFAULT_PARTITION in text.split(",") and known[0] != DEFAULT_PARTITION):
                 self._note("partition", f"only the group {known[0]} is used")
         elif text != DEFAULT_PARTITION:
             self._note("partition", "there is no such group, so the job runs on any host (see: depalmactl group set)")

@@ -368,3 +368,38 @@ squeue_name_with_a_comma() {
     for name in a,b a,c a; do submit --hold --job-name=$name --wrap true; done
     squeue -h --name=a,b --sort=i -o %j
 }
+
+scancel_one_of_several_partitions() {
+    submit --hold --partition=all,small --wrap true
+    scancel --partition=small
+    squeue -h -o %T
+}
+
+scancel_partition_that_is_not_used() {
+    submit --hold --partition=small,all --wrap true
+    scancel --partition=all
+    squeue -h -o %T
+}
+
+scancel_numeric_user() {
+    submit --hold --wrap true
+    scancel --user=65534
+    squeue -h --user=$UID -o %T
+    scancel --user=$UID
+    squeue -h -o %T
+}
+
+scancel_later_option_counts() {
+    for name in a b; do submit --hold --job-name=$name --wrap true; done
+    scancel --user=nobody --me --user=nobody
+    scancel --jobname=a --name=b
+    squeue -h --users=nobody --me -o %j
+}
+
+sacct_all_users_beside_a_user() {
+    submit --job-name=of-all --wrap true
+    ended "$job"
+    accounted
+    echo first $(sacct -nXP --name=of-all --allusers --user=nobody -o JobName)
+    echo last $(sacct -nXP --name=of-all --user=nobody --allusers -o JobName)
+}
