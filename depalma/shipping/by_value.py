@@ -140,6 +140,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if function.__globals__ is self._script:
             namespace = self._shared_globals(namespace)
         fill = step("fill_function", fill, code_scan.source_of(code, code.co_filename))
+        if code_scan.facts_of(code).lists_subclasses:
+            fill = step("fill_lister", fill)
         if self._is_named(function, function.__qualname__):
             make, fill = step("make_named", make, function.__qualname__), step("fill_named", fill)
         return make, (code, namespace, name, defaults, closure), state, None, None, fill
@@ -171,8 +173,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.has_classes = True
         self._allow_per_process(vars(cls).values())
         companions: list[object] = []
-        if self.extras.subclasses:
-            companions += _subclasses_beside(cls)
+        if self.extras.subclasses and (subclasses := _subclasses_beside(cls)):
+            companions.append(Applied(step("check_order", id, subclasses), cls))
         if self.extras.annotation_globals and cls.__module__ == "__main__":
             names = code_scan.names_in_annotations(getattr(cls, "__annotations__", {}).values())
             used = {name: self._script[name] for name in names if name in self._script}

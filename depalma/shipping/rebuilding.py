@@ -22,6 +22,7 @@ import os
 import pickle
 import sys
 import typing
+import warnings
 import weakref
 from collections.abc import Callable, Iterable, MutableMapping
 from functools import partial
@@ -190,6 +191,13 @@ def _fill_function(default: Default, source: Source | None, function: FunctionTy
     default(function, state)
 
 
+def _fill_lister(default: Default, function: FunctionType, state: object) -> None:
+    """Fills a function that lists subclasses, and tells the worker of it (agent/workers/old_subclasses.py)."""
+    if (load := running_load.get()) is not None:
+        load.script_to_extend().lists_subclasses = True
+    default(function, state)
+
+
 def _drop_duplicates(load: Load, present: dict[str, Any], fields: dict[str, Any]) -> None:
     """Changes the fields of a function so that it uses the globals that are present, and not its copies of them."""
     sent = fields["__globals__"]
@@ -272,6 +280,18 @@ def _class_of_task(load: Load, class_id: str, outline: class_building.Outline) -
     return cls
 
 
+def _check_order(default: Default, subclasses: list[type], cls: type) -> None:
+    """Warns if a task has a class's subclasses in another order than its caller, since an earlier pickle made some."""
+    sent = list(map(id, subclasses))
+    known = set(sent)
+    present: list[type] = type.__subclasses__(cls)
+    if running_load.get() is not None and [id(one) for one in present if id(one) in known] != sent:
+        text = (
+            f"{cls.__qualname__}.__subclasses__() has another order here than in your program; sort it, or keep a list"
+        )
+        warnings.warn(text, RuntimeWarning, stacklevel=1)
+
+
 def _add_members(default: Default, members: list[tuple[Any, ...]], cls: Any) -> None:
     """Gives an enum that was just made its members, before any attribute that refers to them is unpickled."""
     if id(cls) in _unfilled() and not cls.__members__:
@@ -348,7 +368,9 @@ _STEPS: dict[str, Callable[..., Any]] = {
     "fill_named": _fill_named,
     "set_attributes": _set_attributes,
     "fill_function": _fill_function,
+    "fill_lister": _fill_lister,
     "make_class": _make_class,
+    "check_order": _check_order,
     "add_members": _add_members,
     "begin_members": _begin_members,
     "set_early": _set_early,

@@ -35,6 +35,7 @@ class Script:
         self.reducers: dict[type, Any] = {}  #: what the script has registered with `copyreg`
         self.sources: dict[str, list[str]] = {}  #: by file name; lines that were not sent are empty
         self.pickles: dict[bytes, Role] = {}  #: those that have defined a name, for child processes
+        self.lists_subclasses = False  #: one of its functions calls `__subclasses__`
 
     def tables(self) -> list[dict[Any, Any]]:
         """Returns the tables to which the arguments of a task may add."""

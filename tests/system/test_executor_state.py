@@ -449,6 +449,32 @@ def test_subclasses_keep_their_order_whatever_they_refer_to(client: Client) -> N
             assert executor.submit(tree).result(60) == tree(), lines
 
 
+def test_a_worker_that_has_kept_a_younger_subclass_warns_of_the_order(client: Client) -> None:
+    main = script(
+        "import warnings\nclass Step: pass\nclass Add(Step): pass\nclass Double(Step): pass\n"
+        "def set_up(): warnings.simplefilter('error')\ndef one(): Double()\ndef every(): Step.__subclasses__()"
+    )
+    with client.executor(max_workers=1, initializer=main["set_up"]) as executor:
+        executor.submit(main["one"]).result(60)
+        with pytest.raises(RuntimeWarning, match="another order"):
+            executor.submit(main["every"]).result(60)
+
+
+@pytest.mark.parametrize("lister", ["script", "module"])
+def test_a_class_of_a_module_lists_no_subclasses_of_earlier_scripts(client, tmp_path, monkeypatch, lister) -> None:
+    listing = "def amounts(): return [cls.amount for cls in Step.__subclasses__()]\n"
+    (tmp_path / f"steps_of_{lister}.py").write_text("class Step: pass\n" + listing * (lister == "module"))
+    (tmp_path / "table").write_text("read")
+    monkeypatch.syspath_prepend(tmp_path)
+    for amount in range(6):
+        main = script(
+            f"from steps_of_{lister} import *\nclass Add(Step): amount = {amount}\n{listing * (lister == 'script')}"
+            "def work(step):\n with open('table') as table: return amounts(), table.read()"
+        )
+        job = client.map(main["work"], [main["Add"]()] * 3, inputs=[tmp_path / "table"])
+        assert list(job.results()) == [([amount], "read")] * 3
+
+
 def test_hundreds_of_subclasses_may_name_the_last(client: Client) -> None:
     classes = "".join(f"class C{number}(Base):\n def other(self): return C499\n" for number in range(500))
     main = script(f"class Base: pass\n{classes}def names(): return [cls.__name__ for cls in Base.__subclasses__()]")
