@@ -48,7 +48,6 @@ from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_baseline import ObjectBaseline
-from depalma.agent.workers.old_subclasses import OldSubclasses
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
@@ -84,10 +83,6 @@ _ITEM = struct.Struct("<2Q")
 _HIDDEN_FILES = (__file__, import_hook.__file__, coroutines.__file__, "<frozen importlib.")
 #: A shorter task cannot have run pip.
 _QUICKEST_PIP_S = 0.005
-
-
-class _NeedsNewWorker(Exception):
-    """The task's function has not been called, and must not be in this process."""
 
 
 class WorkerJob:
@@ -144,7 +139,6 @@ class Worker:
         self._is_half_prepared = False
         self._libraries = libraries
         self._baseline: Baseline | None = None
-        self._old_subclasses = OldSubclasses()
         self._usage = UsageMeter()
         self._output = WorkerOutput(f"{root}/spool/w{number}", output_limit_bytes)
         self._exec_marker = f"w{number}.visited".encode()  #: in the spool directory, while users run commands here
@@ -228,14 +222,7 @@ class Worker:
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:
         """Runs a task in this process and answers. Returns whether the worker is clean enough for another task."""
         cpu_s = process_time()
-        try:
-            outcome = self._work(task)
-        except _NeedsNewWorker as reason:
-            if task.inputs:
-                os.rename(self.scratch, task.inputs)  # The next worker takes them from there.
-            self._say("tainted", str(reason))
-            self._say("declined")
-            return False
+        outcome = self._work(task)
         if os.getpid() != self.pid:
             os._exit(0)  # The function has forked, and its child came back here.
         took_s = time() - started_at
@@ -360,7 +347,7 @@ class Worker:
         self._say("learnt", libraries, own)
 
     def _work(self, task: WorkerTask) -> Outcome:
-        """Calls the task's function, and packs what it returns or raises. Errors: _NeedsNewWorker."""
+        """Calls the task's function, and packs what it returns or raises."""
         job = self.jobs[task.job_key]
         if job.caller_python != results.PYTHON:
             found = f"{sys.executable} is Python {results.PYTHON}"
@@ -373,16 +360,12 @@ class Worker:
             if clients := sys.modules.get("depalma.client.lifetime"):
                 clients.send_all()  # what the task has submitted and not waited for
             return self._pack(*results.dump_pieces(value))
-        except _NeedsNewWorker:
-            raise
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
             error = describe(problem)
             return self._pack_exception(problem, error)._replace(error=error)
         finally:
-            if job.is_cleaned_up and (loaded := script.current()) is not None:
-                self._old_subclasses.note(loaded)
             script.end_task()
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:
@@ -397,8 +380,6 @@ class Worker:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
         own, args, kwargs = script.load(argument) if argument else (None, (), {})
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
-        if job.is_cleaned_up and self._old_subclasses.may_be_seen(script.current(), self._libraries.of_users):
-            raise _NeedsNewWorker("the subclasses of a class of the user's modules")
         script_classes.note()
         return coroutines.completed(function(*args, **kwargs))
 

@@ -24,11 +24,13 @@ class OptionTable:
     An option that is given again replaces its value, except that the lists of one like `j:jobs+` add up.
     An `is_open` table also takes any other `--name=value`, such as the options of a site's plugins.
     `variables` are those that stand for options, written as `SQUEUE_NAMES=name`.
+    `aliases` are options that are read as others, written as `users=user`.
     """
 
-    def __init__(self, table: str, *, variables: str = "", is_open: bool = False) -> None:
+    def __init__(self, table: str, *, variables: str = "", aliases: str = "", is_open: bool = False) -> None:
         self._is_open = is_open
         self.variables = dict(entry.split("=") for entry in variables.split())
+        self._aliases = dict(entry.split("=") for entry in aliases.split())
         self._kinds: dict[str, str] = {}
         self._letters: dict[str, str] = {}
         for entry in table.split():
@@ -89,6 +91,7 @@ class OptionTable:
 
         It replaces an earlier one, or is appended for a list option (kind `+`).
         """
+        name = self._aliases.get(name, name)
         adds_up = self._kinds[name] == "+" and name in found
         earlier = found.pop(name, "")  # The option moves to the end, since the later of two rivals counts.
         found[name] = f"{earlier},{value}" if adds_up else value
@@ -108,16 +111,6 @@ class OptionTable:
             raise ValueError(f"--{name}: a value is missing")
         follows = self._kinds[name] in ("=", "+") or (name == "nice" and rest and rest[0].lstrip("-").isdecimal())
         return rest.popleft() if follows else ""
-
-
-def renamed(options: Mapping[str, str], alias: str, name: str) -> dict[str, str]:
-    """Returns the options with `name` in the place of its alias. If both are given, the later one counts."""
-    found: dict[str, str] = {}
-    for option, value in options.items():
-        if option in (alias, name):
-            found.pop(name, None)
-        found[name if option == alias else option] = value
-    return found
 
 
 def export_entries(text: str) -> list[str]:

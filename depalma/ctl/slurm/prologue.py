@@ -90,6 +90,8 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
         **{name: values[name] for name in _AS_GIVEN if name in values},
         **{name: parse_memory(values[name]) >> 20 for name in ("mem-per-cpu", "mem-per-gpu") if name in values},
     }
+    if spec.get("group") in values.get("partition", "").split(","):  # Of several, the job has got this one.
+        found["job-partition"] = spec["group"]
     has_own_cpus = cpus != ceil(slurm.cpus)  # by our option --cpus
     cpus_of_task = 1
     if has_own_cpus or "cpus-per-task" in values or "cpu" in values.get("tres-per-task", ""):

@@ -238,7 +238,9 @@ def select(
 def _partition(job: Job) -> str:
     """Returns the partition that a job has named. Of several it has got one group at its submission, if any exists."""
     named, group = job.tag("partition"), job.view["group"]
-    return group if group in named.split(",") and group else named or group or DEFAULT_PARTITION
+    if group and group in named.split(","):
+        return group
+    return named or group or DEFAULT_PARTITION
 
 
 def _with_names_of_users(lab: Lab, options: Mapping[str, str]) -> Mapping[str, str]:

@@ -21,7 +21,8 @@ from depalma.model.times import parse_past
 OPTIONS = OptionTable(
     """A:accounts+ L:allclusters X:allocations a:allusers array b:brief M:clusters= delimiter= D:duplicates E:endtime=
     o:format+ fields+ h:help e:helpformat j:jobs+ local l:long name+ noconvert N:nodelist= n:noheader p:parsable
-    P:parsable2 r:partition+ q:qos= S:starttime= s:state+ u:user+ units= usage V:version"""
+    P:parsable2 r:partition+ q:qos= S:starttime= s:state+ u:user+ units= usage V:version""",
+    aliases="fields=format",
 )
 _DEFAULT = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"
 
@@ -137,7 +138,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 
 def _format(options: dict[str, str]) -> str:
     """Returns the list of fields to print, from the options, SACCT_FORMAT or the default."""
-    given = ",".join(value for name, value in options.items() if name in ("format", "fields"))
+    given = options.get("format", "")
     if given.upper() == "ALL":
         return ",".join(sorted([*_FIELDS, *_EMPTY]))
     if given:

@@ -8,13 +8,14 @@ from depalma.client.routes import job_control
 from depalma.ctl.slurm.filters import FILTERS
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.options import OptionTable, renamed
+from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, parse_states, select
 from depalma.model.signals import signal_named
 
 OPTIONS = OptionTable(
     """A:account= b:batch M:clusters= f:full help n:name= jobname= me w:nodelist= p:partition= q:qos= Q:quiet s:signal=
     t:state= usage u:user= v:verbose V:version""",
+    aliases="jobname=name",
     variables="""SCANCEL_ACCOUNT=account SCANCEL_BATCH=batch SCANCEL_FULL=full SCANCEL_NAME=name SCANCEL_QOS=qos
     SCANCEL_PARTITION=partition SCANCEL_STATE=state SCANCEL_USER=user SCANCEL_VERBOSE=verbose""",
 )
@@ -31,7 +32,6 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         signal = signal_named(options.get("signal", "KILL"))
     except ValueError as error:
         raise ValueError(f"--signal: {error}") from error
-    options = renamed(options, "jobname", "name")
     ids = {text: lab.parse_job_id(text) for word in words for text in entries(word) or [word]}
     if not ids and not any(options.get(name) for name in (*FILTERS, "state", "nodelist")) and "me" not in options:
         raise ValueError("No job identification provided")

@@ -13,12 +13,13 @@ from depalma.ctl.slurm.columns import Column
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
-from depalma.ctl.slurm.options import OptionTable, renamed
+from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, parse_states, select
 
 OPTIONS = OptionTable(
     """A:account= a:all r:array M:clusters= o:format= O:Format= help i:iterate= j:jobs= local l:long me n:name=
     noconvert w:nodelist= h:noheader p:partition= q:qos= S:sort= start t:states= usage u:user= users= V:version""",
+    aliases="users=user",
     variables="""SQUEUE_ACCOUNT=account SQUEUE_ARRAY=array SQUEUE_NAMES=name SQUEUE_PARTITION=partition SQUEUE_QOS=qos
     SQUEUE_SORT=sort SQUEUE_STATES=states SQUEUE_USERS=user""",
 )
@@ -90,7 +91,6 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     """List jobs that wait or run; with --states also those that have ended within the last hour."""
     if words:
         raise ValueError(f"Unrecognized option: {words[0]}")
-    options = renamed(options, "users", "user")
     form = columns.expanded(_format(options), _COLUMNS)
     table = _COLUMNS | ({"m": _MEMORY_IN_M} if "noconvert" in options else {})
     states = parse_states(options.get("states") or ("PD" if "start" in options else ",".join(ACTIVE)))

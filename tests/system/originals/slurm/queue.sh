@@ -403,3 +403,14 @@ sacct_all_users_beside_a_user() {
     echo first $(sacct -nXP --name=of-all --allusers --user=nobody -o JobName)
     echo last $(sacct -nXP --name=of-all --user=nobody --allusers -o JobName)
 }
+
+sacct_format_beside_fields() {
+    batch --job-name=mixed --partition=small,all <<<'variables JOB_PARTITION'
+    accounted
+    sacct -XP -j "$job" --format=jobname --fields=state --format=partition
+}
+
+scancel_unknown_user() {
+    scancel --user=4242
+    echo $?
+}
