@@ -63,6 +63,15 @@ def forget_all() -> None:
     _large.clear()
 
 
+def forget_others(current: script.Script | None, classes: set[int]) -> None:
+    """Drops the functions of other scripts that have one of these classes, which are given by their `id`."""
+    for kept in (_small, _large):
+        for key, loaded in list(kept.items()):
+            other = None if loaded.script is current else loaded.script
+            if other is not None and not classes.isdisjoint(map(id, other.classes.values())):
+                del kept[key]
+
+
 def _or_written(has_changed: HasChanged, arrays: list[memoryview]) -> HasChanged:
     """Extends a function's check for changes so that it also notices writes to the function's mapped arrays."""
     if not arrays:

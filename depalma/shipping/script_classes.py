@@ -42,6 +42,11 @@ def note() -> None:
         _names[:] = [(each, set(vars(each))) for each in classes]
 
 
+def forget_notes() -> None:
+    """Lets go of the classes that `note` has seen."""
+    _names.clear()
+
+
 def put_back() -> None:
     """In a worker: removes the attributes that a task has added to the script's classes since `note`.
 

@@ -475,6 +475,31 @@ def test_a_class_of_a_module_lists_no_subclasses_of_earlier_scripts(client, tmp_
         assert list(job.results()) == [([amount], "read")] * 3
 
 
+def test_subclasses_in_arguments_are_loaded_once_and_cost_no_worker(client, tmp_path, monkeypatch) -> None:
+    (tmp_path / "steps_in_arguments.py").write_text("class Step: pass\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    main = script(
+        "import os\nfrom steps_in_arguments import Step\nclass Add(Step):\n def __getstate__(self): return 1\n"
+        " def __setstate__(self, _): os.mkdir('made')\n"
+        "def work(step): return os.getpid(), len(Step.__subclasses__())"
+    )
+    job = client.map(main["work"], [main["Add"]()] * 40, inputs=[tmp_path / "steps_in_arguments.py"], outputs=["*.py"])
+    workers, counts = map(set, zip(*job.results(), strict=True))
+    assert counts == {1}
+    assert len(workers) <= 20
+
+
+def test_a_subclass_that_a_cache_holds_does_not_reach_the_next_job(client, tmp_path, monkeypatch) -> None:
+    (tmp_path / "cached_steps.py").write_text("class Step: pass\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    for amount in range(6):
+        main = script(
+            f"import typing\nfrom cached_steps import Step\nclass Add(Step): amount = {amount}\n"
+            "def work():\n typing.List[Add]\n return [cls.amount for cls in Step.__subclasses__()]"
+        )
+        assert client.submit(main["work"]).result(60) == [amount]
+
+
 def test_hundreds_of_subclasses_may_name_the_last(client: Client) -> None:
     classes = "".join(f"class C{number}(Base):\n def other(self): return C499\n" for number in range(500))
     main = script(f"class Base: pass\n{classes}def names(): return [cls.__name__ for cls in Base.__subclasses__()]")

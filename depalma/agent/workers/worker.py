@@ -48,6 +48,7 @@ from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_baseline import ObjectBaseline
+from depalma.agent.workers.old_subclasses import OldSubclasses
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.usage import UsageMeter
@@ -139,6 +140,7 @@ class Worker:
         self._is_half_prepared = False
         self._libraries = libraries
         self._baseline: Baseline | None = None
+        self._old_subclasses = OldSubclasses(libraries)
         self._usage = UsageMeter()
         self._output = WorkerOutput(f"{root}/spool/w{number}", output_limit_bytes)
         self._exec_marker = f"w{number}.visited".encode()  #: in the spool directory, while users run commands here
@@ -217,6 +219,8 @@ class Worker:
             return "many files in its image"
         if self._baseline is not None and self._baseline.knows_directory and following.cwd != last.cwd:
             return "a module that has read PWD"
+        if self._old_subclasses.free(None):
+            return "the subclasses of a class of the user's modules"
         return self._baseline.end_job() if self._baseline is not None else None
 
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:
@@ -366,6 +370,8 @@ class Worker:
             error = describe(problem)
             return self._pack_exception(problem, error)._replace(error=error)
         finally:
+            if job.is_cleaned_up and (loaded := script.current()) is not None:
+                self._old_subclasses.note(loaded)
             script.end_task()
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:
@@ -378,8 +384,12 @@ class Worker:
         source_results.begin_task(task.source_results)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
+        self._old_subclasses.free_young()
         own, args, kwargs = script.load(argument) if argument else (None, (), {})
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
+        if remaining := self._old_subclasses.free(script.current()):
+            text = f"`__subclasses__()` also lists an earlier call's {remaining[0]}; isolate=True prevents that"
+            sys.stderr.write(f"depalma: warning: {text}\n")
         script_classes.note()
         return coroutines.completed(function(*args, **kwargs))
 
