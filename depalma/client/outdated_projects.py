@@ -44,15 +44,18 @@ def notes_on_edits(jobs: Sequence[int], task: int | None = None) -> ApiCall[list
 
 def _note(job: JobViewJson, task: int | None, project: ProjectJson, digest: str) -> ApiCall[str]:
     """Names the local files that differ from the job's project snapshot, and how to run them; empty if none differ."""
-    from depalma.client.project.edits import changed_files, local_root  # Most jobs have no project.
+    from depalma.client.project.edits import changed_files, local_root, script_directory  # Most jobs have no project.
 
     root = local_root(project["name"])
     if root is None or not (changed := (yield from changed_files(root, digest))):
         return ""
     files = ", ".join(changed[:_NAMED_FILES]) + (", …" if changed[_NAMED_FILES:] else "")
     submitted = time.strftime("%Y-%m-%d %H:%M", time.localtime(job["submitted_at"]))
-    start = os.path.relpath(root / project.get("directory", ""))
-    how = command_with_edits(job, start, task) if job["kind"] == "command" else "run your program again"
+    directory = project.get("directory", "")
+    start = os.path.relpath(root / directory)
+    has_script = (job.get("asked") or {}).get("has_script")
+    of_script = script_directory(root, directory, job["command_line"]) if has_script else ""
+    how = command_with_edits(job, start, task, of_script) if job["kind"] == "command" else "run your program again"
     return (
         f"this runs the snapshot of job {job['id']} ({submitted}), and the project has changed since ({files}); "
         f"for your edits: {how}"

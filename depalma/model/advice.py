@@ -21,7 +21,8 @@ def advice_for(job: Mapping[str, Any]) -> tuple[Advice, ...]:
     advice = [Advice("to see all its output", f"depalmactl logs {failure['task']}")] if failure["host"] else []
     if not job.get("removed"):
         if job["kind"] == "command" and (asked.get("project") or {}).get("name"):
-            advice.append(Advice("to run it with your edits", command_with_edits(job)))
+            hint = " (add the script's directory, if any)" if asked.get("has_script") else ""
+            advice.append(Advice(f"to run it with your edits{hint}", command_with_edits(job)))
         advice.append(Advice("to try again", f"depalmactl retry {job['id']}"))
     return tuple(advice)
 
@@ -43,11 +44,14 @@ def retry_with_higher_limit(job: Mapping[str, Any]) -> Advice | None:
     return None
 
 
-def command_with_edits(job: Mapping[str, Any], start: str = "", task: int | None = None) -> str:
+def command_with_edits(
+    job: Mapping[str, Any], start: str = "", task: int | None = None, script_directory: str = ""
+) -> str:
     """Returns the command line that submits a job or a task again with a new project snapshot.
 
     The copy runs in the directory from which it is submitted, so the line begins with `cd` to `start`. By default that
-    is the job's directory, relative to the top of the project.
+    is the job's directory, relative to the top of the project. A job records only the name of its script, so the caller
+    may give the `script_directory`, relative to the job's.
     """
     asked, project = job["asked"], job["asked"]["project"]
     directory = project.get("directory") or "."
@@ -60,6 +64,10 @@ def command_with_edits(job: Mapping[str, Any], start: str = "", task: int | None
     if packages_from.endswith("added packages"):  # The job does not record their names.
         words += ["--with", "..."]
     # A script is sent apart from the project snapshot, so its edits are taken only if it is named again.
-    script = f" {job['command_line']}" if asked.get("has_script") else ""
+    script = ""
+    if asked.get("has_script"):
+        words += ["--input", "..."] if asked.get("inputs") else []  # These are replaced together with the script.
+        script = f" {shlex.quote(script_directory)}/" if script_directory else " "
+        script += job["command_line"]
     way_there = "" if start == "." else f"cd {shlex.quote(start)} && "
     return f"{way_there}depalmactl submit {shlex.join(words)}{script}"

@@ -37,7 +37,7 @@ EXIT_CODES, _ANY_SIZE, _ANY_TIME, _ATTEMPTS = (1, 255), (0, MAX_MEMORY_BYTES), (
 _ATTENDED = ("run", "notebook")
 #: The variable that numbers the tasks of a job which run on a host at once; for commands that name it.
 JOB_SLOT = "DEPALMA_JOB_SLOT"
-#: How the `argv` of a script begins (ctl/spec/script_job.py); its name and its arguments follow.
+#: How the `argv` of a script begins (ctl/spec/script_files.py); its name and its arguments follow.
 SCRIPT_START = ("/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"')
 TaskState = Literal[
     "held", "blocked", "queued", "assigned", "running", "suspended",

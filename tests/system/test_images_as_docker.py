@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from depalma import JobHandle
+from depalma.agent.images.user_warnings import REPLACED_PACKAGES
 from depalma.errors import Rejected
 from depalma.model.images import IMAGE_COMMAND
 from tests.support.images import Layout, member, missing_programs, run, run_with_crun
@@ -442,7 +443,8 @@ def test_every_command_is_told_of_the_files_among_which_docker_starts(
 
 def test_an_image_without_an_application_gives_no_warning(client, tmp_path):
     layout = Layout(tmp_path / "layout")
-    layout.add_busybox("only", *(member(name) for name in ("boot/", "media/", "mnt/", "opt/", "srv/", ".dockerenv")))
+    names = ("boot/", "media/", "mnt/", "opt/", "srv/", ".dockerenv", REPLACED_PACKAGES)
+    layout.add_busybox("only", *map(member, names))
     assert client.command(["true"], image=layout.path, checkpoint="ckpt").wait(100).logs(stream="stderr") == ""
 
 

@@ -331,6 +331,43 @@ def test_the_code_of_a_script_is_that_script_and_only_its_user_gets_it(root, tmp
     call("result last --code --checkpoint", code=2)
 
 
+def test_a_script_with_metadata_that_is_named_in_a_copy_keeps_the_snapshot(root):
+    script = '# /// script\n# dependencies = ["apple==1.0"]\n# ///\nimport apple, lib; print(apple.VERSION, lib.V)'
+    write(root, {"app.py": script, "lib.py": "V = 'old'"})
+    call("submit --hold --project . app.py")
+    write(root, {"lib.py": "V = 'edited'"})
+    done = call("run --like last app.py")
+    assert done.stdout == "1.0 old\n"
+    assert "the project has changed" in done.stderr
+
+
+def test_a_copy_finds_its_script_in_the_snapshot_from_any_directory(root, monkeypatch):
+    script = "#!/bin/python3 -W error -Xutf8\nimport sys, lib; print(lib.V, *sys.warnoptions, *sys._xoptions)"
+    write(root, {"tools/fit.py": script, "tools/lib.py": "V = 'tools'", "lib.py": "V = 'top'"})
+    call("submit --hold --project . tools/fit.py")
+    monkeypatch.chdir(root / "tools")
+    assert run("--like last fit.py") == "tools error utf8"
+    write(root, {"tools/fit.py": script + "  # edited"})
+    assert run("--like last fit.py") == "tools error utf8"
+
+
+def test_the_advice_for_edits_names_the_directory_of_the_script_and_its_inputs(root):
+    write(root, {"tools/fit.py": ""})
+    job = int(call("submit --hold --project . --input rate.txt tools/fit.py -n 1").stdout)
+    write(root, {"tools/fit.py": "edited"})
+    assert "--input ... tools/fit.py -n 1" in call(f"submit --hold --like {job}").stderr
+    write(root, {"fit.py": "another"})
+    assert " .../fit.py -n 1" in call(f"submit --hold --like {job}").stderr
+
+
+def test_a_copy_says_that_its_new_script_replaces_its_inputs(root):
+    write(root, {"app.py": "", "own.py": "#DEPALMA --input rate.txt\n"})
+    job = int(call("submit --hold --input rate.txt app.py").stdout)
+    assert "such as rate.txt" in call(f"submit --hold --like {job} app.py").stderr
+    for words in ("", "--input rate.txt app.py", "own.py"):
+        assert "rate.txt" not in call(f"submit --hold --like {job} {words}").stderr
+
+
 def test_an_edit_of_the_metadata_of_a_fetched_script_in_a_subdirectory_is_refused(root, tmp_path, monkeypatch):
     script = '# /// script\n# dependencies = ["apple==1.0"]\n# ///\n'
     write(root, {"scripts/app.py": script})

@@ -26,8 +26,10 @@ _PATH = r"[\w./+$-]+"
 _PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
 #: `python -m tool`, `import tool`, `celery -A tool`, `flask --app tool`, `uvicorn tool:app` and `gunicorn tool.wsgi`.
 _MODULE = r"""(?<![\w-])(?:-[uOBs]*m\s*|(?:import|from|-A|--app)[\s=]+)["']?([\w.]+)|([\w.]+):[^\W\d]|(\w+\.[\w.]+)"""
-#: What base images have in `/` beside the system's directories.
-_IN_ANY_ROOT = r"afs|libx32|lost\+found|media|mnt|opt|srv|\.dockerenv|.*\.usr-is-merged|NGC-DL-CONTAINER-LICENSE"
+#: What base images have in `/` beside the system's directories, and our own notes there.
+_IN_ANY_ROOT = (
+    r"afs|libx32|lost\+found|media|mnt|opt|srv|\.dockerenv|\.depalma-.*|.*\.usr-is-merged|NGC-DL-CONTAINER-LICENSE"
+)
 _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 #: A command that gets all of a script's arguments, and does more than print them.
 _PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import posixpath
+import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -30,6 +32,19 @@ def changed_files(root: Path, digest: str) -> ApiCall[list[str]]:
     tree = yield from open_index(digest)
     then, now = _contents(member.entry for member in tree.members()), _contents(packer.entries())
     return [name for name in then if then[name] != now.get(name)] + sorted(now.keys() - then.keys())
+
+
+def script_directory(root: Path, start: str, command_line: str) -> str:
+    """Returns the way from a project's directory `start` to the script whose name begins a command line.
+
+    It is empty if the script is right there, and `...` if the project has no such file or several. Errors: OSError.
+    """
+    paths = (posixpath.split(found.name) for found in ProjectSnapshot(root).files)
+    line = f"{command_line} "
+    directories = [directory for directory, name in paths if line.startswith((f"{name} ", f"{shlex.quote(name)} "))]
+    if len(directories) != 1:
+        return "..."
+    return "" if directories[0] == start else posixpath.relpath(f"/{directories[0]}", f"/{start}")
 
 
 def _contents(entries: Iterable[Entry]) -> dict[str, object]:

@@ -27,7 +27,7 @@ def exported_functions(text: str, environ: Mapping[str, str]) -> dict[str, str]:
 def with_functions(spec: dict[str, Any], environ: Mapping[str, str]) -> dict[str, Any]:
     """Returns the spec with the exported bash functions that its command names, changed so that bash runs it.
 
-    The spec of a script is returned as it is, since script_job.py passes the functions in the script's start file.
+    The spec of a script is returned as it is, since script_files.py passes the functions in the script's start file.
     """
     argv = list(spec.get("argv", ()))
     functions = exported_functions(" ".join(argv), environ)

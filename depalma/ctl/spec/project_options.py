@@ -36,6 +36,8 @@ EARLIER_IMAGE = "earlier_image"
 SKIPPED_ENTRY_POINT = "skipped_entry_point"
 #: Also among them: the `Project` of the earlier job, which the copy keeps unless it gets another or none.
 EARLIER_PROJECT = "earlier_project"
+#: Also among them: the names of the earlier job's first input files. They are one archive with its script.
+EARLIER_INPUTS = "earlier_inputs"
 
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -83,12 +85,25 @@ def project_of(
         if request is None or not upload:
             return None
         try:
-            return _send(session, request)
+            project = _send(session, request)
         except Rejected as error:
             if asked is not None or error.code != "old_masters":
                 raise
             session.warn(f"the script's packages are not installed: {error}")  # Such scripts have always been taken.
             return None
+    earlier = options.get(EARLIER_PROJECT)
+    if earlier and earlier.name and not options.get("project"):
+        return _with_snapshot(session, project, earlier)
+    return project
+
+
+def _with_snapshot(session: CliSession, packages: Project, earlier: Project) -> Project:
+    """Returns the project for a copy whose script brings its own packages, but that keeps the earlier job's files."""
+    if packages.source is not None:
+        session.warn("the script needs local packages, so the copy loses the files of its project; give --project")
+        return packages
+    of_snapshot = ("source", "directory", "import_paths", "name", "git_commit", "git_dirty")
+    return replace(packages, **{field: getattr(earlier, field) for field in of_snapshot})
 
 
 def image_of(

@@ -1,13 +1,4 @@
-"""Makes a command job of a script, which masters and agents of every release can run.
-
-The script is sent among the job's inputs, and lies in the scratch directory:
-
-```
-.depalma/start          what /bin/sh runs; it becomes the script's interpreter
-.depalma/script/NAME
-.depalma/slurm/         for a Slurm script: srun and its like
-```
-"""
+"""Makes a command job of a script, which masters and agents of every release can run."""
 
 from __future__ import annotations
 
@@ -15,35 +6,38 @@ import os
 import re
 import shlex
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 from msgspec.structs import replace
 
+from depalma.client.job_inputs import split_inputs
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import export_differences
 from depalma.ctl.slurm.outside_image import mount_variables, start_of
-from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS, exported, prologue, variables
+from depalma.ctl.slurm.prologue import exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
-from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.hub_data import pinned_data
-from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
-from depalma.ctl.spec.project_options import EARLIER_IMAGE, EARLIER_PROJECT, SKIPPED_ENTRY_POINT, image_of, project_of
+from depalma.ctl.spec.project_options import (
+    EARLIER_IMAGE,
+    EARLIER_INPUTS,
+    EARLIER_PROJECT,
+    SKIPPED_ENTRY_POINT,
+    image_of,
+    project_of,
+)
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
+from depalma.ctl.spec.script_files import is_for_uv, is_python, named_interpreter, write_files
 from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.images import Image
 from depalma.model.jobs import Project
-from depalma.model.shell_lines import shell_for
 from depalma.model.slurm_arrays import ARRAY_TAG
-
-_LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
-_RUNS_APART = "depalma: warning: the script is not that of the project's snapshot, so it finds no files beside itself"
 
 
 def script_spec(
@@ -52,7 +46,7 @@ def script_spec(
     """Returns the job of a script with the options of `ctx`. Warns of what is not honoured. Errors: ScriptError."""
     session: CliSession = ctx.obj
     is_wrapped_line = script.for_slurm and script.path is None  # It gets bash wherever there is one.
-    if not _named_interpreter(script) and not is_wrapped_line:
+    if not named_interpreter(script) and not is_wrapped_line:
         warn_of_dropped_arguments(ctx, script.text)
     lab = Lab(session)
     options = merged(ctx, script.directives(lab), defaults=defaults)
@@ -61,7 +55,7 @@ def script_spec(
     for name in ("array", "gang"):
         if options.get(name) and name not in ctx.params:
             raise ScriptError(f"it asks for --{name}, which {ctx.command.name} does not have; use submit")
-    python_script = script if _is_python(script) or _is_for_uv(script) else None
+    python_script = script if is_python(script) or is_for_uv(script) else None
     spare_input_jobs(session, options)
     data = pinned_data(session, options, upload=upload)
     image = image_of(session, options, python_script, upload=upload, defaults=defaults)
@@ -97,6 +91,9 @@ def script_spec(
             spec["env"] |= mount_variables(script.slurm.values, start_of(spec))
         lines += prologue(script.slurm, spec)
         spec |= script.slurm.gang_fields(spec)
+    if options.get(EARLIER_INPUTS) and not split_inputs(options["inputs"]).paths:
+        lost = f"the job's input files, such as {options[EARLIER_INPUTS][0]}"
+        session.warn(f"a copy that names a script does not inherit {lost}; give --input again")
     if script.notes:
         session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
@@ -131,85 +128,6 @@ def _may_span(lab: Lab, options: dict[str, Any], nodes: int) -> bool:
     if any(map(options.get, ("on_host", "gang", "hosts"))) or (array and array.indices):
         return False
     return not group or sum(group in host["groups"] for host in lab.hosts) >= nodes
-
-
-def write_files(directory: Path, script: Script, before: Sequence[str] = (), project: Project | None = None) -> None:
-    """Writes the script, and the file `start`, which runs the shell lines `before` and then the script.
-
-    Errors: ScriptError.
-    """
-    name = re.sub(r"[\x00-\x1f\x7f\\]", "_", script.name)
-    text = script.text
-    if _is_python(script):  # whatever it was saved as, it is UTF-8 now
-        text = re.sub(r"\A(.*\n[ \t]*#.*?coding[:=][ \t]*)[-\w.]+", r"\1utf-8", text)
-    (directory / "script").mkdir()
-    (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
-    (directory / "script" / name).chmod(0o755)
-    (directory / "start").write_bytes(os.fsencode("\n".join([*before, *_start_lines(script, name, project), ""])))
-
-
-def _start_lines(script: Script, name: str, project: Project | None) -> Iterator[str]:
-    """Yields the shell lines that choose between a script's sent copy and its original, and then run it."""
-    yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
-    # The sent copy is safe from edits while it runs, but lacks the files beside the original. So a script that may
-    # need those files runs as the original, provided that the two are equal.
-    if script.path and project and project.source:
-        # Nobody edits the original in a project snapshot. A script outside of the project is not found there.
-        original = f'"$PWD"/{shlex.quote(os.path.relpath(script.path))}'
-        yield f'cmp -s "$_d_script" {original} 2>/dev/null && _d_script={original}'
-        if _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm:
-            yield f'[ "$_d_script" = {original} ] || echo {shlex.quote(_RUNS_APART)} >&2'
-        if _is_python(script):  # It differs from the copy if it was saved on Windows.
-            yield f'export PYTHONPATH="$(dirname {original})${{PYTHONPATH:+:$PYTHONPATH}}"'
-    elif script.path and not script.for_slurm and _LOOKS_BESIDE_ITSELF.search(script.text):
-        path = script.path.absolute()
-        relative = path.relative_to(Path.cwd()).as_posix() if path.is_relative_to(Path.cwd()) else name
-        original = f'"$PWD"/{shlex.quote(relative)}'
-        yield f'cmp -s "$_d_script" {original} 2>/dev/null && _d_script={original}'
-    if _is_python(script):
-        yield 'export PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}"'
-    # Exported functions are passed by `env`, because sh drops variables with names such as `BASH_FUNC_f%%`.
-    functions = [f"{name}={body}" for name, body in exported_functions(script.text, os.environ).items()]
-    interpreter, prefers_bash = _named_interpreter(script), False
-    if project and (_is_python(script) or _is_for_uv(script)):  # The project's Python replaces the one after #!.
-        flags = [word for word in interpreter if re.fullmatch("-[BOu]+", word)]
-        interpreter = [project.interpreter or "python3", *flags]
-    elif not interpreter:
-        interpreter = ["bash" if functions else shell_for(script.text)]
-        prefers_bash = script.for_slurm and script.path is None and interpreter != ["bash"]
-    if script.slurm and script.slurm.nodes > 1:
-        functions = [*MPIRUN_FUNCTIONS, *functions]
-    start = ["exec", "env", *functions] if functions else ["exec"]
-    if prefers_bash:  # An image may have only sh.
-        yield f'command -v bash >/dev/null && {shlex.join(start)} bash "$_d_script" "$@"'
-    yield f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
-
-
-def interpreter_of(text: str) -> list[str]:
-    """Returns the words after `#!`; none without such a line. Errors: ScriptError."""
-    first = text.lstrip().partition("\n")[0]
-    try:
-        words = shlex.split(first[2:]) if first.startswith("#!") else []
-    except ValueError as error:
-        raise ScriptError(f"line 1: {error}") from error
-    if first.startswith("#!") and not words:
-        raise ScriptError("line 1: no interpreter after #!")
-    return words
-
-
-def _named_interpreter(script: Script) -> list[str]:
-    """Returns the interpreter that the script's first line or its suffix names, if any."""
-    by_suffix = BY_SUFFIX.get(os.path.splitext(script.name)[1].lower(), "")
-    return interpreter_of(script.text) or by_suffix.split()
-
-
-def _is_python(script: Script) -> bool:
-    return any(re.search(r"(^|/)(python|pypy)[0-9.]*$", word) for word in _named_interpreter(script))
-
-
-def _is_for_uv(script: Script) -> bool:
-    """Returns whether a script begins like `#!/usr/bin/env -S uv run --script`."""
-    return bool(re.search(r"\b(uv|pipx) (-\S+ )*run\b(?!.* (ba)?sh$)", " ".join(interpreter_of(script.text))))
 
 
 def merged(ctx: click.Context, directives: Sequence[Directive], *, defaults: bool = False) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
 from depalma.ctl.spec.post_job import accepted
-from depalma.ctl.spec.project_options import EARLIER_IMAGE, EARLIER_PROJECT, SKIPPED_ENTRY_POINT
+from depalma.ctl.spec.project_options import EARLIER_IMAGE, EARLIER_INPUTS, EARLIER_PROJECT, SKIPPED_ENTRY_POINT
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.model.images import Image
 from depalma.model.jobs import Project
@@ -63,7 +63,7 @@ class Earlier(NamedTuple):
             command = command._replace(words=_without_headings(command.words, argument))
             changes = changes | {"argv": _without_headings(changes["argv"], argument)}
         body: dict[str, Any] = {"changes": changes}
-        fits_words = "lifetimes" in self.job  # Before 0.6, masters fit only a line to the arguments of a map.
+        fits_words = _is_from_0_6_or_later(self.job)  # Older masters fit only a line to the arguments of a map.
         if command and takes_lines and (command.is_shell_line or not fits_words) and (line := _line_of_map(command)):
             body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
         return body if self.task is None else body | {"task": self.task}
@@ -72,6 +72,11 @@ class Earlier(NamedTuple):
         """Returns the argument of the first task to be copied. That of a map shows the names of its columns."""
         task = next(ids.tasks(session, self.job["id"], self.task, page_size=1))
         return session.run(job_reports.argument(task["id"]))["argument"]
+
+
+def _is_from_0_6_or_later(job: JobViewJson) -> bool:
+    """Returns whether a job's view comes from such a master, by a field that older ones lack."""
+    return "lifetimes" in job
 
 
 def _check_no_literal_heading(job: JobViewJson, argument: str) -> None:
@@ -116,7 +121,8 @@ def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], co
     job = earlier.job["id"]
     body = earlier.request(session, changes, command)
     copy = accepted(session, session.post_with_uploads(partial(submissions.submit_like, job), body))
-    if "project" not in changes:
+    project = (earlier.job.get("asked") or {}).get("project") or {}
+    if (changes.get("project", project) or {}).get("source") == project.get("source"):
         for note in session.run(notes_on_edits([job], earlier.task)):
             session.warn(clean(note))
     return copy
@@ -153,10 +159,11 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
         options[EARLIER_IMAGE] = msgspec.convert({**image, "platforms": ()}, Image)
     elif project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
-    if image and (job["asked"] or {}).get("has_script") and "lifetimes" in job:  # Masters before 0.6 do not tell.
+    if image and (job["asked"] or {}).get("has_script") and _is_from_0_6_or_later(job):  # Older masters do not tell.
         options[SKIPPED_ENTRY_POINT] = image.get("skips_entry_point", False)
     if project and command and command.script and not options["no_project"]:
         options[EARLIER_PROJECT] = msgspec.convert(project, Project)
+    options[EARLIER_INPUTS] = [clean(name) for name in (job["asked"] or {}).get("inputs", ())]
 
     if upload:
         from depalma.client.routes.storage import spare

@@ -20,7 +20,8 @@ from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.prologue import exported, prologue
 from depalma.ctl.spec.script import Directive, Script, ScriptError
-from depalma.ctl.spec.script_job import interpreter_of, merged, write_files
+from depalma.ctl.spec.script_files import interpreter_of, write_files
+from depalma.ctl.spec.script_job import merged
 from depalma.model import slurm_arrays
 from depalma.model.jobs import SCRIPT_START
 from tests.command_line import root_context
@@ -169,13 +170,31 @@ def test_a_script_runs_with_its_arguments(text: str, expected: str, tmp_path: Pa
     assert run(tmp_path, Script(text, name="job.sh")) == expected
 
 
-def test_a_script_finds_its_neighbours_unless_it_was_edited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("path", [os.defpath, "/no/programs"])
+@pytest.mark.parametrize("end", ["", "\n"])
+def test_a_script_finds_its_neighbours_or_says_that_it_does_not(tmp_path, monkeypatch, capfd, path, end) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("job.sh").write_text('dirname "$0"')
+    text = '#!/bin/sh\n\n  # \\ü*\necho "${0%/*}"' + end
+    Path("job.sh").write_text(text)
     script = Script.read("job.sh")
-    assert run(tmp_path / "one", script) == f"{tmp_path}\n"
-    Path("job.sh").write_text("edited")
-    assert run(tmp_path / "two", script) == f"{tmp_path}/two/.depalma/script\n"
+    assert run(tmp_path / "same", script, PATH=path) == f"{tmp_path}\n"
+    assert capfd.readouterr().err == ""
+    for number, edited in enumerate(["", text[:-1], text + "\n", text + "x", text.replace("  ", " "), None]):
+        Path("job.sh").unlink()
+        if edited is not None:
+            Path("job.sh").write_text(edited)
+        assert run(tmp_path / str(number), script, PATH=path) == f"{tmp_path}/{number}/.depalma/script\n"
+        (warning,) = capfd.readouterr().err.splitlines()
+        assert "finds no files beside itself" in warning
+
+
+def test_a_python_script_prefers_the_modules_beside_it(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("my tools").mkdir()
+    for module in ("config", "shared", "my tools/config"):
+        Path(f"{module}.py").write_text(f"print({module!r})")
+    Path("my tools/fit.py").write_text("import config, shared")
+    assert run(tmp_path / "scratch", Script.read("my tools/fit.py")) == "my tools/config\nshared\n"
 
 
 def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path) -> None:
