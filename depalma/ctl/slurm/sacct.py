@@ -140,12 +140,13 @@ def _format(options: dict[str, str]) -> str:
     """Returns the list of fields to print, from the options, SACCT_FORMAT or the default."""
     given = options.get("format", "")
     if given.upper() == "ALL":
-        return ",".join(sorted([*_FIELDS, *_EMPTY]))
-    if given:
-        return given
+        given = ",".join(sorted([*_FIELDS, *_EMPTY]))
+    fields = [given] if given else []
     if "brief" in options:
-        return "JobID,State,ExitCode"
-    return ",".join(_FIELDS) if "long" in options else os.environ.get("SACCT_FORMAT") or _DEFAULT
+        fields += ["JobID", "State", "ExitCode"]
+    if "long" in options:
+        fields += _FIELDS
+    return ",".join(fields) or os.environ.get("SACCT_FORMAT") or _DEFAULT
 
 
 def _rows(lab: Lab, options: dict[str, str]) -> list[Row]:

@@ -86,6 +86,7 @@ sacct_tables() {
         sacct --jobs="$job" "$option" | without_id | sed -E 's/^(JOB batch) +/\1 /'
     done
     sacct -j "$job" -P --delimiter=';' --fields=jobname,state
+    sacct -j "$job" -XP --brief --format=jobname | head -n 1
     sacct -j "$job" -X --format='JobName%-5,State%12'
     SACCT_FORMAT=state sacct -j "$job" -X
     status sacct --format=nonsense
