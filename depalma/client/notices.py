@@ -1,4 +1,4 @@
-"""What a caller is told about its functions besides their results: their output, and the files that they left."""
+"""What a caller is told about its functions besides their results: their output, warnings, and the files they left."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from depalma.model.wire import TaskResult
 log = logging.getLogger("depalma")
 
 _CATCH_UP_S = 2.0
+#: Each task of a large job may have a warning in other words.
+_WARNINGS_OF_A_JOB = 5
 
 
 class Notices:
@@ -29,6 +31,7 @@ class Notices:
         self._open: set[int] = set()  #: jobs of which results are still to come
         self._changed = threading.Condition()
         self._has_warned = False
+        self.shown_warnings: set[str] = set()  #: of tasks; a loop of single calls would repeat them
 
     def expect(self, job: int, echo: bool | None = None) -> bool:
         """Notes a function job that was just submitted with the option `echo`, and returns whether its output is shown
@@ -92,16 +95,29 @@ class _NoticingSink:
         self._sink = sink
         self._is_echoed = is_echoed
         self._count = 0
+        self._warning_count = 0
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
-        """Shows what the tasks have printed, warns of files that they have left, and then passes the results on."""
+        """Shows what the tasks have printed, their warnings and left files, and then passes the results on."""
         self._count += len(results)
         if self._is_echoed:
             self._notices.echo.tasks_ended(self._job, results)
         for result in results:
             if result.leftover_files:
                 self._notices.warn_of_files(self._job, result)
+            for warning in result.warnings:
+                self._show_warning(result, warning)
         self._sink.deliver(results)
+
+    def _show_warning(self, result: TaskResult, warning: str) -> None:
+        """Logs a task's warning, unless the caller has seen it already. Some are also in the task's output."""
+        if warning in self._notices.shown_warnings or self._warning_count == _WARNINGS_OF_A_JOB:
+            return
+        self._notices.shown_warnings.add(warning)
+        self._warning_count += 1
+        was_echoed = self._is_echoed and result.tail is not None and warning.encode() in result.tail.inline
+        if not was_echoed:
+            log.warning("depalma: task %d.%d: %s", self._job, result.task, warning)
 
     def ended(self, state: str) -> None:
         self._close()

@@ -60,6 +60,7 @@ class TaskResult(Struct, frozen=True, array_like=True, gc=False):
     on_host_only: bool = False  #: the result is of a job with `durable=False`, and is fetched only when it is wanted
     #: If it was cancelled because a task that it depends on has failed: the job and the result of that task.
     cause: tuple[int, TaskResult] | None = None
+    warnings: tuple[str, ...] = ()  #: for its user; since 0.6
 
 
 #: `state` of a result that no longer counts, as its task was retried; a new one follows.

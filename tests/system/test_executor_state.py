@@ -500,6 +500,17 @@ def test_a_subclass_that_a_cache_holds_does_not_reach_the_next_job(client, tmp_p
         assert client.submit(main["work"]).result(60) == [amount]
 
 
+def test_the_caller_is_warned_of_a_held_subclass_that_a_call_can_see(client, tmp_path, monkeypatch, caplog) -> None:
+    (tmp_path / "held_steps.py").write_text("class Step: pass\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    main = script(
+        "import typing\nfrom held_steps import Step\nclass Add(Step): pass\n"
+        "def work(step):\n typing.List[type(step)]\n return len(Step.__subclasses__())"
+    )
+    assert max(client.map(main["work"], [main["Add"]()] * 40, echo=False).results()) > 1
+    assert caplog.text.count("also lists an earlier call's Add") == 1
+
+
 def test_hundreds_of_subclasses_may_name_the_last(client: Client) -> None:
     classes = "".join(f"class C{number}(Base):\n def other(self): return C499\n" for number in range(500))
     main = script(f"class Base: pass\n{classes}def names(): return [cls.__name__ for cls in Base.__subclasses__()]")

@@ -22,6 +22,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from depalma.agent.monitor import process_tree
+from depalma.agent.workers import background_work
 from depalma.agent.workers.environment import PER_TASK_VARIABLES, Entries, Environment, current_entries, variables_used
 from depalma.agent.workers.forks import open_files
 from depalma.agent.workers.import_hook import ImportHook
@@ -61,6 +62,7 @@ class Baseline:
         ImportHook(self._importing)
         self.unshareable: list[str] = []  #: the user's modules whose import depended on its task
         self.knows_directory = False  #: a module has read PWD at its import
+        self.stopped_work: list[str] = []  #: what the last task has left running
         self._environment = environment
         self._on_import = on_import
         self._libraries = libraries
@@ -83,6 +85,7 @@ class Baseline:
         Returns what has tainted the worker, or None.
         """
         self._tasks_of_job += 1
+        self.stopped_work = []
         try:
             self._skipped_checks = self._may_skip_checks(took_s)
             setting = None if self._skipped_checks else self._settings.put_back()
@@ -90,9 +93,12 @@ class Baseline:
             faulthandler.cancel_dump_traceback_later()
             self._user_globals.clear_caches()  # Objects that the next two calls free may still flush files or print.
             script_classes.put_back()
-            return setting or children or self._tainted or self._threads_left()
+            change = setting or children or self._tainted or self._threads_left()
+            if change:  # The threads end with this worker.
+                self.stopped_work += background_work.threads()
         except BaseException as error:  # The task may have broken anything, and its signal handlers may still raise.
             return _broken_by(error)
+        return change
 
     def restore(self) -> str | None:
         """Finishes the clean-up after a task's answer, as far as the next task of the same job needs it.
@@ -159,8 +165,10 @@ class Baseline:
 
     def _kill_children(self) -> str | None:
         """Kills all descendants if the set of children has changed. Returns a taint if a module may miss them."""
-        if _children() == self._children:
+        children = background_work.children()
+        if children == self._children:
             return None
+        self.stopped_work += background_work.processes() + background_work.programs(children - self._children)
         process_tree.kill_descendants()
         # A module that started one of them, or that has a pipe to one, would try to use it again.
         if self._children or _count_pipes() > self._pipes:
@@ -187,7 +195,9 @@ class Baseline:
             self._tainted = (
                 self._tainted or self._libraries.patched(importing=name) or self._user_globals.changed(complete=True)
             )
-            before = _BeforeImport(self._settings.read(), current_entries(), _thread._count(), _children())
+            before = _BeforeImport(
+                self._settings.read(), current_entries(), _thread._count(), background_work.children()
+            )
         failed_module: str | None = name
         try:
             with variables_used() as used:
@@ -223,7 +233,7 @@ class Baseline:
             self._user_globals = ObjectBaseline(self._libraries.of_users)
             self._libraries.accept(without=failed_module)  # The baseline pickles objects, which may import more.
         self._threads += _thread._count() - before.threads
-        self._children |= _children() - before.children
+        self._children |= background_work.children() - before.children
         self._environment.accept_since(before.variables)
         self._generators.find()
         self._tainted = self._settings.accept_since(before.settings)
@@ -240,14 +250,6 @@ class Baseline:
 def _broken_by(error: BaseException) -> str:
     """Returns the reason to give for replacing a worker whose clean-up or inspection has raised an error."""
     return f"what the worker relies on ({type(error).__name__})"
-
-
-def _children() -> set[int]:
-    try:
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)  # much cheaper than reading /proc
-    except ChildProcessError:
-        return set()
-    return set(process_tree.children(os.getpid()))
 
 
 def _count_pipes() -> int:

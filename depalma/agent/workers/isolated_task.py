@@ -28,6 +28,7 @@ from depalma.agent.monitor.task_limits import (
     rlimits,
     watched,
 )
+from depalma.agent.workers import background_work
 from depalma.agent.workers.forks import after_fork, new_modules, newest_module
 from depalma.agent.workers.messages import Outcome
 from depalma.agent.workers.preloading import Preloader
@@ -46,6 +47,7 @@ class IsolatedTasks:
         self._count = 0
         self.learnt: list[tuple[str, str]] = []  #: what the last task had to import, each with its file
         self.usage = (0.0, 0)  #: of the last task: processor seconds, peak of resident bytes
+        self.stopped_programs: list[str] = []  #: those that the last task has left running
         self._preloader = Preloader()
         process_tree.become_subreaper()  # what a task leaves behind becomes a child of this process, which kills it
 
@@ -80,6 +82,7 @@ class IsolatedTasks:
             return self._attend(pid, reading, watch)
         finally:
             os.close(reading)
+            self.stopped_programs = background_work.programs(background_work.children())
             process_tree.kill_descendants()
             self._groups.discard(watch.group)
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)

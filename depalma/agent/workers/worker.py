@@ -27,7 +27,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from os import urandom
 from time import process_time, sleep, time  # by name: a task may patch the module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 if "depalma" not in sys.modules:  # Started by file name.
     # Depalma must be the agent's, even if this Python has another. For all else, this Python's own packages come first.
@@ -40,7 +40,7 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.agent.workers import import_hook
+from depalma.agent.workers import background_work, import_hook
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment, add_python_path
@@ -232,6 +232,8 @@ class Worker:
         took_s = time() - started_at
         baseline = self._baseline
         change = baseline.end_task(took_s) if baseline is not None else None
+        if baseline is not None and baseline.stopped_work:
+            self._warn_of_stopped_work(task, outcome, baseline.stopped_work)
         usage = self._usage.since(cpu_s) if took_s > _MEASURED_S else None
         self._answer(task, outcome, usage, started_at)
         if baseline is not None and not self._is_clean(change or baseline.restore()):
@@ -256,9 +258,12 @@ class Worker:
             outcome = self._work(task)
             if self._prepared is not None:
                 drop_kept_state()
+            if os.getpid() == self.pid:  # Otherwise the function has forked, and its child came back here.
+                self._warn_of_stopped_work(task, outcome, background_work.threads() + background_work.processes())
             return outcome
 
         outcome = isolated.run(work, job.limits, self.scratch, self._output.spools)
+        self._warn_of_stopped_work(task, outcome, isolated.stopped_programs)
         if isolated.learnt:  # The agent is told at once, since this worker may never get another task.
             self._tell(isolated.learnt)
         self._answer(task, outcome, isolated.usage, started_at)
@@ -273,7 +278,7 @@ class Worker:
         """Moves an ended task's output and files to their places, and sends its outcome to the agent."""
         ref = task.job, task.task, task.attempt
         if self._dropped is not None and (warning := self._dropped.after_call()):
-            self._warn_of_lost_files(ref, warning)
+            self._warn(task, warning, "dropped")
         wrote = False
         if self._output.end_task():
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
@@ -290,9 +295,13 @@ class Worker:
         self._tell_modules()
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
-    def _warn_of_lost_files(self, ref: tuple[int, int, int], warning: str) -> None:
-        """Warns that files of a call are not kept: in the attempt's warnings, through the agent, and on its stderr."""
-        self._say("dropped", ref, warning)
+    def _warn_of_stopped_work(self, task: WorkerTask, outcome: Outcome, names: list[str]) -> None:
+        if names and not outcome.error:
+            self._warn(task, background_work.warning_of(names), "warning")
+
+    def _warn(self, task: WorkerTask, warning: str, kind: Literal["dropped", "warning"]) -> None:
+        """Adds to the attempt's warnings, through the agent, and to its stderr. `dropped` is about lost files."""
+        self._say(kind, (task.job, task.task, task.attempt), warning)
         with suppress(OSError):  # The function has closed its standard error.
             os.write(2, os.fsencode(f"depalma: {warning}\n"))
 
@@ -389,7 +398,7 @@ class Worker:
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
         if remaining := self._old_subclasses.free(script.current()):
             text = f"`__subclasses__()` also lists an earlier call's {remaining[0]}; isolate=True prevents that"
-            sys.stderr.write(f"depalma: warning: {text}\n")
+            self._warn(task, text, "warning")
         script_classes.note()
         return coroutines.completed(function(*args, **kwargs))
 
@@ -399,8 +408,13 @@ class Worker:
 
         The agent is told meanwhile, so that its report can name the initializer if this process dies.
         """
-        from depalma.agent.workers.prepared_files import PreparedFiles  # Only workers that need it pay for it.
+        # Only workers that need these pay for them.
+        import multiprocessing
 
+        from depalma.agent.workers.prepared_files import PreparedFiles
+
+        # Initializers name their files after the process. The name ends in no number that could be taken for a GPU's.
+        multiprocessing.current_process().name = f"DepalmaProcess-x{urandom(6).hex()}"
         ref, job = (task.job, task.task, task.attempt), self.jobs[task.job_key]
         in_scratch = PreparedFiles(self.scratch)
         in_project = PreparedFiles(self._project.top) if self._project else None
@@ -413,10 +427,11 @@ class Worker:
         checkpoint = job.environment.get(CHECKPOINT_VARIABLE, "")
         in_scratch.note(job.outputs, checkpoint)
         if job.outputs and not job.has_one_task and (still_open := in_scratch.open_outputs(job.outputs)):
-            self._warn_of_lost_files(
-                ref,
+            self._warn(
+                task,
                 f"{name} keeps {still_open[0]} open, but as an output the file leaves with this call. "
                 "What later calls write to it is lost; open it in each call",
+                "dropped",
             )
         if self._project and in_project is not None:
             in_project.note(job.outputs)

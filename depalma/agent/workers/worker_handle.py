@@ -31,6 +31,8 @@ _ANSWER = memoryview(bytearray(MESSAGE_BYTES))
 _JOBS = 32
 #: Larger arguments go through a file: several messages must fit the buffer of the socket.
 ARGUMENT_LIMIT_BYTES = 32_768
+#: The warnings of an attempt become part of the replicated state.
+_MOST_WARNINGS = 8
 
 
 class BadWorkerMessage(Exception):
@@ -178,6 +180,10 @@ class WorkerHandle:
                 return report
             case ("dropped", ref, str(warning)):
                 self.sent[ref].warnings[DROPPED_FILES] = as_warning(warning)
+            case ("warning", ref, str(warning)):
+                text = as_warning(warning)
+                if len(self.sent[ref].warnings) < _MOST_WARNINGS:
+                    self.sent[ref].warnings[text] = text
             case ("preparing", ref, str(name)):
                 self.sent[ref].preparation = printable(name)
             case ("learnt", libraries, of_code_tree):

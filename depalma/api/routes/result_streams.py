@@ -324,6 +324,7 @@ def _task_result(job: Job, index: int, done: FinishedTask) -> TaskResult:
         tail,
         leftover_files,
         is_on_host_only(job, done),
+        warnings=done.warnings,
     )
 
 
@@ -336,6 +337,8 @@ def _size_bytes(result: TaskResult) -> int:
         size_bytes += len(result.tail.inline)
     if result.leftover_files:
         size_bytes += len(result.leftover_files[0])
+    if result.warnings:
+        size_bytes += sum(map(len, result.warnings))
     if result.cause is not None:
         size_bytes += _size_bytes(result.cause[1])
     return size_bytes

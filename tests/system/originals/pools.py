@@ -385,6 +385,36 @@ def thread_is_awaited(here):
 
 
 @program
+def thread_of_a_call(here):
+    once(start_writer, here)
+    return Path(here, "mark").exists()
+
+
+def name_of_process():
+    return multiprocessing.current_process().name
+
+
+def touch_own_file(here):
+    Path(here, name_of_process()).touch()
+
+
+@program
+def initializers_name_files_after_their_process(here):
+    for options in ({}, {}, {"max_tasks_per_child": 1}, {"max_tasks_per_child": 1}):
+        once(abs, 1, initializer=touch_own_file, initargs=(here,), **options)
+    return len(os.listdir(here)) >= 4
+
+
+def looks_like_main():
+    return name_of_process() == "MainProcess", multiprocessing.parent_process() is None
+
+
+@program
+def call_asks_for_its_parent(_here):
+    return once(looks_like_main)
+
+
+@program
 def shutdown_without_waiting(here):
     executor = pool(initializer=touch_at_exit, initargs=(f"{here}/mark",))
     future = executor.submit(abs, -1)
