@@ -348,7 +348,9 @@ def test_a_copy_finds_its_script_in_the_snapshot_from_any_directory(root, monkey
     monkeypatch.chdir(root / "tools")
     assert run("--like last fit.py") == "tools error utf8"
     write(root, {"tools/fit.py": script + "  # edited"})
-    assert run("--like last fit.py") == "tools error utf8"
+    assert "to those beside it, such as lib" in call("run --like last fit.py").stderr
+    monkeypatch.chdir(root.parent.parent)
+    assert run(f"--project {root} {root}/tools/fit.py") == "tools error utf8"
 
 
 def test_the_advice_for_edits_names_the_directory_of_the_script_and_its_inputs(root):

@@ -18,7 +18,7 @@ from depalma.agent.monitor import process_tree
 #: A thread may be about to end, or to take an item that its pool has just got.
 _SETTLES_S, _LOOK_S = 0.1, 0.002
 #: In the command lines of the helper processes that libraries keep until the program ends.
-_HELPERS = rb"from multiprocessing\.|loky\.backend|torch_shm_manager|compile_worker"
+_HELPERS = rb"from multiprocessing\.|loky\.backend|compile_worker"
 _MOST_NAMES = 3
 
 

@@ -26,10 +26,8 @@ from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
 
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
-_RUNS_APART = (
-    "depalma: warning: the script is missing or different in the task's directory, "
-    "so it runs from a copy and finds no files beside itself"
-)
+_IMPORT = re.compile(r"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+(\w+)|import[ \t]+([\w., \t]+))")
+_RUNS_APART = "in the task's directory the script is missing, edited or in Windows' format, so it runs from a copy"
 #: Small images lack `cmp`. The shell alone is slower, since it may read byte by byte.
 _TAKE_EQUAL_ORIGINAL = """\
 _d_equal() (
@@ -60,47 +58,70 @@ def write_files(directory: Path, script: Script, before: Sequence[str] = (), pro
 
 
 def _placing_lines(script: Script, name: str, project: Project | None) -> Iterator[str]:
-    """Yields the shell lines that choose between a script's sent copy and its original, and lead Python to its modules.
+    """Yields the shell lines that choose between a script's sent copy and its original.
 
     The sent copy is safe from edits while it runs, but lacks the files beside the original. So a script that may need
     those files runs as the original, provided that the two are equal. Nobody edits the original in a project snapshot.
     """
     yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
-    if is_python(script):
-        yield 'export PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}"'
     snapshot = project if project and project.source else None
     if script.path is None or (script.for_slurm and not snapshot):
         return
-    path = script.path.absolute()
-    if snapshot:  # A script outside of the project is not found there.
-        relative = Path(os.path.relpath(path, _local_start(snapshot)))
-    else:
-        relative = path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else Path(name)
+    path = Path(os.path.abspath(script.path))
+    start = _local_start(snapshot, path) if snapshot else Path.cwd()
+    # A script outside of the project is not found in its snapshot.
+    is_within_reach = snapshot or script.path.absolute().is_relative_to(start)
+    relative = Path(os.path.relpath(path, start) if is_within_reach else name)
     yield f'_d_original="$PWD"/{shlex.quote(relative.as_posix())}'
-    needs_neighbours = _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm
-    if snapshot or needs_neighbours:
+    looks_beside_itself = _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm
+    modules = _modules_in(path.parent) - {path.stem} if is_python(script) and path.parent != start else set()
+    imports_neighbour = not modules.isdisjoint(_imported_names(script.text))
+    if snapshot or looks_beside_itself or imports_neighbour:
         yield _TAKE_EQUAL_ORIGINAL
-    if needs_neighbours:
-        yield f'[ "$_d_script" = "$_d_original" ] || echo {shlex.quote(_RUNS_APART)} >&2'
-    if is_python(script) and len(relative.parts) > 1:
-        condition = "" if snapshot else '[ -f "$_d_original" ] && '  # Otherwise the directory is a stranger's.
-        yield condition + 'PYTHONPATH="${_d_original%/*}:$PYTHONPATH"'
+    if looks_beside_itself:
+        yield _warning_line("finds no files beside itself")
+    elif imports_neighbour and (rivals := modules & _modules_in(start)):
+        yield _warning_line(f"prefers that directory's modules to those beside it, such as {min(rivals)}")
+    if snapshot and is_python(script):  # The working directory will come before it, since child processes inherit both.
+        yield 'export PYTHONPATH="${_d_original%/*}${PYTHONPATH:+:$PYTHONPATH}"'
 
 
-def _local_start(project: Project) -> Path:
+def _warning_line(consequence: str) -> str:
+    """Returns the shell line that warns unless a script runs as its original."""
+    warning = f"depalma: warning: {_RUNS_APART} and {consequence}"
+    return f'[ "$_d_script" = "$_d_original" ] || echo {shlex.quote(warning)} >&2'
+
+
+def _modules_in(directory: Path) -> set[str]:
+    """Returns the names that Python could import from a directory; none if it cannot be listed."""
+    try:
+        with os.scandir(directory) as entries:
+            names = {one.name.removesuffix(".py") for one in entries if one.name.endswith(".py") or one.is_dir()}
+    except OSError:
+        return set()
+    return {name for name in names if name.isidentifier() and not name.startswith("__")}
+
+
+def _imported_names(text: str) -> Iterator[str]:
+    """Yields the top-level modules that a text imports. It is not parsed, since it may be for a newer Python."""
+    for source, listed in _IMPORT.findall(text):
+        yield from re.findall(r"(?:^|,)\s*(\w+)", source or listed)
+
+
+def _local_start(project: Project, script: Path) -> Path:
     """Returns the directory on this machine at whose counterpart in the project snapshot a task starts.
 
-    That is the current one, except for the copy of a job that was submitted from another.
+    That is the current one, except outside of the project and for the copy of a job that was submitted elsewhere.
+    A project records only the name of its directory, which a package inside it often has too.
     """
-    from depalma.client.project.edits import local_root  # Most scripts have no project.
-
-    here, ending = Path.cwd(), Path(project.name, project.directory).parts
-    root = None if here.parts[-len(ending) :] == ending else local_root(project.name)
-    return here if root is None else root / project.directory
+    starts = [root / project.directory for root in script.parents if root.name == project.name]
+    return starts[-1] if starts and Path.cwd() not in starts else Path.cwd()
 
 
 def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
     """Yields the shell lines that replace the shell by the script's interpreter."""
+    if is_python(script):
+        yield 'export PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}"'
     # Exported functions are passed by `env`, because sh drops variables with names such as `BASH_FUNC_f%%`.
     functions = [f"{name}={body}" for name, body in exported_functions(script.text, os.environ).items()]
     interpreter, prefers_bash = named_interpreter(script), False

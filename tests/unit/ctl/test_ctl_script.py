@@ -188,13 +188,15 @@ def test_a_script_finds_its_neighbours_or_says_that_it_does_not(tmp_path, monkey
         assert "finds no files beside itself" in warning
 
 
-def test_a_python_script_prefers_the_modules_beside_it(tmp_path, monkeypatch) -> None:
+def test_a_python_script_prefers_the_modules_beside_it_and_its_children_do_not(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("my tools").mkdir()
     for module in ("config", "shared", "my tools/config"):
-        Path(f"{module}.py").write_text(f"print({module!r})")
-    Path("my tools/fit.py").write_text("import config, shared")
-    assert run(tmp_path / "scratch", Script.read("my tools/fit.py")) == "my tools/config\nshared\n"
+        Path(f"{module}.py").write_text(f"print({module!r}, flush=True)")
+    Path("my tools/fit.py").write_text("import os, shared as s, config\nos.system('python3 other/child.py')")
+    Path("other").mkdir()
+    Path("other/child.py").write_text("import config")
+    assert run(tmp_path / "scratch", Script.read("my tools/fit.py")) == "shared\nmy tools/config\nconfig\n"
 
 
 def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path) -> None:
