@@ -466,7 +466,8 @@ class Runner:
 
     def _kill_if_not_exited(self, handle: WorkerHandle, limit_s: float) -> None:
         if not handle.is_gone.is_set():
-            handle.exit_problem = f"it was killed, since its threads or exit handlers took over {limit_s:g} s (grace_s)"
+            slow = "its threads, exit handlers or child processes"
+            handle.exit_problem = f"it was killed, since {slow} took over {limit_s:g} s (grace_s)"
             self.link.send(msg.Kill(handle.key, 0.0))
             self.link.flush()
 

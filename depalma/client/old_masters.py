@@ -16,6 +16,7 @@ from depalma.model.features import LEVEL_0_1, Capability, release_of_level
 _ROUTES = {
     "hosts/[^/]+/lost": Capability.ATTEMPT_LEASES,
     "jobs/[^/]+/(signal|requeue)": Capability.SIGNALS,
+    "jobs/[^/]+/end-workers": Capability.ORDERLY_WORKER_ENDS,
     "jobs/remove": Capability.JOB_REMOVAL,
     "ranking": Capability.RANKING,
 }

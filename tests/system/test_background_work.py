@@ -21,6 +21,7 @@ def warnings_of(client: Client, caplog, code: str, *, isolate: bool) -> list[str
     ("code", "named"),
     [
         ("threading.Thread(target=signal.pause, name='saver').start()", "the thread saver"),
+        ("type('CopyManagerThread', (threading.Thread,), {})(target=signal.pause, name='copy').start()", "thread copy"),
         ("futures.ThreadPoolExecutor(1, 'uploads').submit(signal.pause)", "the thread uploads_0"),
         ("multiprocessing.Process(target=signal.pause, name='plot').start()", "the process plot"),
         (
@@ -42,6 +43,7 @@ def test_the_caller_is_warned_once(client, caplog, code, named, isolate):
         "os.kept = futures.ThreadPoolExecutor(); os.kept.submit(int).result()",
         "os.kept = multiprocessing.Pool(1); os.kept.apply(int)",
         "import joblib; joblib.Parallel(2)([joblib.delayed(int)()])",
+        "os.kept = multiprocessing.Manager()",
         "subprocess.run(['true'])",
     ],
 )

@@ -7,6 +7,7 @@ import os
 import random
 import sqlite3
 import string
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -272,6 +273,24 @@ def test_shutdown_warns_of_a_worker_that_does_not_exit(client: Client, caplog: p
     with client.executor(initializer=lambda: atexit.register(time.sleep, 600), grace_s=2) as executor:
         pid = executor.submit(os.getpid).result(60)
     assert "took over 2 s (grace_s)" in caplog.text
+    assert not os.path.exists(f"/proc/{pid}")
+
+
+def test_the_programs_of_a_worker_may_finish_after_its_exit(client: Client, tmp_path: Path, caplog) -> None:
+    def open_pipe() -> None:
+        slow_filter = f"sort >{tmp_path}/rows; sleep 0.5; (sleep 0.5; mv {tmp_path}/rows {tmp_path}/done) &"
+        string.pipe = subprocess.Popen(slow_filter, shell=True, stdin=subprocess.PIPE, bufsize=0)
+
+    with client.executor(max_workers=1, initializer=open_pipe, grace_s=60) as executor:
+        executor.submit(lambda: string.pipe.stdin.write(b"2\n1\n")).result(60)
+    assert (tmp_path / "done").read_text() == "1\n2\n"
+    assert "workers of job" not in caplog.text
+
+
+def test_shutdown_warns_of_a_program_that_does_not_end(client: Client, caplog) -> None:
+    with client.executor(initializer=int, grace_s=1) as executor:
+        pid = executor.submit(lambda: subprocess.Popen(["sleep", "600"], start_new_session=True).pid).result(60)
+    assert "took over 1 s (grace_s)" in caplog.text
     assert not os.path.exists(f"/proc/{pid}")
 
 

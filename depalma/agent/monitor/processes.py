@@ -515,12 +515,25 @@ class Monitor:
         self._unreaped.clear()
         while (pid := process_tree.ended_child(without=self._unreaped)) is not None:
             ended = True
-            if pid in self.by_pid and self.by_pid[pid].is_in_grace(boottime()):
+            process = self.by_pid.get(pid)
+            if process is not None and (process.is_in_grace(boottime()) or self._awaits_programs(process)):
                 self._unreaped.add(pid)
             else:
                 self._reap_child(pid)
         if ended:
             self.sweep()
+
+    def _awaits_programs(self, process: SpawnedProcess) -> bool:
+        """Returns whether a worker has exited in order, but programs that it has started are still at work.
+
+        A pipe to `gzip` sees its end only then. After each `LetSave`, the agent kills what takes too long.
+        """
+        if process.slot >= 0 or not process.is_saving or process.kill_at is not None:
+            return False
+        ended = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG)
+        if ended is None or ended.si_status != 0:
+            return False
+        return not self._attribute_orphans().isdisjoint(process.orphans)
 
     def _reap_child(self, pid: int) -> None:
         """Reaps one ended child. For the main process of a task, it also kills the process group and checks the limits.

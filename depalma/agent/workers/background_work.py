@@ -1,7 +1,7 @@
 """Names the work that a call has left running, which is then stopped.
 
 A Python program would wait for it at its exit. A worker cannot, since a thread that polls would hold its slot for ever.
-Daemons and the idle workers of pools are not named, because nothing is lost with them.
+Daemons, idle threads of pools and the helpers of libraries are not named, because nothing is lost with them.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from depalma.agent.monitor import process_tree
 _SETTLES_S, _LOOK_S = 0.1, 0.002
 #: In the command lines of the helper processes that libraries keep until the program ends.
 _HELPERS = rb"from multiprocessing\.|loky\.backend|compile_worker"
+_KEPT_FOR_REUSE = ("LokyProcess-", "SyncManager-")
 _MOST_NAMES = 3
 
 
@@ -35,7 +36,7 @@ def threads() -> list[str]:
         return []
     others = [one for one in threading.enumerate() if not one.daemon and one is not threading.current_thread()]
     # The thread that manages a pool of processes, such as joblib's, does no work of its own.
-    busy = others = [one for one in others if not type(one).__name__.endswith("ManagerThread")]
+    busy = others = [one for one in others if type(one).__name__ != "_ExecutorManagerThread"]
     until_s = monotonic() + _SETTLES_S
     while busy and monotonic() < until_s:
         sleep(_LOOK_S)
@@ -50,11 +51,11 @@ def _waits_in_pool(innermost: FrameType) -> bool:
 
 
 def processes() -> list[str]:
-    """Names the living children that `multiprocessing` has started, except the pool that joblib keeps for reuse."""
+    """Names the living children that `multiprocessing` has started, except managers and the pool of joblib."""
     multiprocessing = sys.modules.get("multiprocessing")
     listed = multiprocessing.active_children() if multiprocessing else []
     living = [one for one in listed if process_tree.would_go_on(one.pid)]  # It also lists those that we have reaped.
-    return [f"the process {one.name}" for one in living if not one.daemon and not one.name.startswith("LokyProcess")]
+    return [f"the process {one.name}" for one in living if not one.daemon and not one.name.startswith(_KEPT_FOR_REUSE)]
 
 
 def programs(pids: Iterable[int]) -> list[str]:
