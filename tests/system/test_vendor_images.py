@@ -168,6 +168,33 @@ def test_every_job_says_what_was_replaced(client, image, wait_until):
     running.cancel()
 
 
+def test_a_job_says_which_other_python_of_its_image_lacks_the_added_packages(client, tmp_path):
+    files = [member("plain-2-py3-none-any.whl", wheel("plain", "2")), *python_and_loaders()]
+    for prefix in ("opt/conda/envs/lab", "opt/pipx/venvs/black"):
+        files += [symlink(f"{prefix}/bin/python3", "/usr/bin/python3"), member(f"{prefix}/lib/python3/site-packages/")]
+    layout = Layout(tmp_path / "layout")
+    layout.add("two", tar_of(member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]'), *files))
+    options = {"image": layout.path, "packages": ["plain"]}
+    (warning,) = client.command(["python3", "-V"], **options).wait(100).view().warnings
+    assert "all go to /usr/bin/python3, and none to /opt/conda/envs/lab/bin/python3 (" in warning
+    chosen = client.command(["python3", "-c", "import plain"], python="/usr/bin/python3", **options)
+    assert (output_of(chosen), chosen.view().warnings) == ("", ())
+
+
+@pytest.mark.parametrize(
+    ("first_line", "is_other"),
+    [
+        ("/usr/bin/python2", True),
+        ("/env/bin/python3 -u", True),
+        ("/usr/bin/python3", False),
+        ("/bin/env python", False),
+    ],
+)
+def test_a_script_says_that_the_images_python_replaces_its_own(ctl, image, tmp_path, first_line, is_other):
+    (tmp_path / "fit.py").write_text(f"#!{first_line}\n")
+    assert ("of its first line" in ctl("run", "--image", image, "fit.py").stderr) == is_other
+
+
 def test_a_package_that_pip_has_installed_in_the_image_is_replaced_whole(client, image):
     program = "import importlib.util, plain; print(plain.VERSION, importlib.util.find_spec('dropped'))"
     for host in DRIVERS:

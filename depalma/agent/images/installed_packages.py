@@ -38,9 +38,13 @@ def _package(distribution: metadata.Distribution, directory: str) -> Package:
     about = distribution.metadata
     if not about or "Name" not in about or "Version" not in about:
         raise ValueError("incomplete metadata")
-    rows = csv.reader((distribution.read_text("RECORD") or "").splitlines())
+    record = distribution.read_text("RECORD")
+    rows = csv.reader((record or "").splitlines())
     modules = {row[0]: row[1] for row in rows if len(row) > 1 and row[0].endswith((".py", ".so"))}
     name, extras = canonicalize_name(about["Name"], validate=True), about.get_all("Provides-Extra") or []
+    if record is None:  # Debian's packages have no list of their files.
+        tops = (distribution.read_text("top_level.txt") or name.replace("-", "_")).split()
+        modules = {f"{top}{ending}": "unknown" for top in tops for ending in (".py", "/__init__.py")}
     return Package(name, about["Version"], directory, distribution.requires or [], extras, modules)
 
 

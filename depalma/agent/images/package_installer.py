@@ -16,6 +16,7 @@ import tempfile
 import zipfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,12 +32,14 @@ from depalma.agent.images.installed_packages import (
     parsed_version,
     replacements,
 )
+from depalma.agent.images.other_pythons import other_pythons
 from depalma.agent.images.pip_constraints import constraint_lines
 
 _PRINT_FACTS = "import json, sys; print(json.dumps([sys.executable, sys.prefix, sys.version_info[:3], sys.path]))"
 #: An extra by which a placeholder is told from a real package.
 _PLACEHOLDER_MARK = "depalma-placeholder"
 _NO_SOLUTION = "No solution found"
+_NAMED_PYTHONS = 3
 
 
 class UvFailed(Exception):
@@ -225,12 +228,20 @@ def _write_placeholder(package: Package, directory: Path) -> None:
             wheel.writestr(f"{stem}.dist-info/{name}", "\n".join(lines) + "\n")
 
 
+def _unreached_pythons(executable: str) -> Iterator[str]:
+    """Yields a clause if the job's command may run another Python than the one that has got the packages."""
+    if others := " or ".join(islice(other_pythons(executable), _NAMED_PYTHONS)):
+        yield f"all go to {executable}, and none to {others} (name the one that the job uses with --python)"
+
+
 def main(uv: str, interpreter: str, report: str, *requirements: str) -> None:
     """Exits with the reason if the packages cannot be added."""
     try:
         # The image's TMPDIR may be a directory that becomes part of the layer.
         with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as work:
             replaced = PackageInstaller(uv, interpreter, Path(work)).add(requirements)
+        if "/" not in interpreter:  # Otherwise the user has chosen among the image's.
+            replaced = [*_unreached_pythons(_ask_python(interpreter).executable), *replaced]
         if replaced:
             Path(report).write_text("; ".join(replaced), "utf-8")
     except (UvFailed, OSError, subprocess.CalledProcessError) as error:

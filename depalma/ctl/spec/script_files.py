@@ -22,23 +22,12 @@ from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.script import Script, ScriptError
+from depalma.ctl.spec.script_place import placing_lines
+from depalma.model.images import IMAGE_PYTHON
 from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
 
-_LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
-_IMPORT = re.compile(r"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+(\w+)|import[ \t]+([\w., \t]+))")
-_RUNS_APART = "in the task's directory the script is missing, edited or in Windows' format, so it runs from a copy"
-#: Small images lack `cmp`. The shell alone is slower, since it may read byte by byte.
-_TAKE_EQUAL_ORIGINAL = """\
-_d_equal() (
-    command -v cmp >/dev/null && exec cmp -s "$1" "$2"
-    exec 3<"$1" 4<"$2"
-    while IFS= read -r one <&3; do
-        IFS= read -r other <&4 && [ "$one" = "$other" ] || exit
-    done
-    ! IFS= read -r other <&4 && [ "$one" = "$other" ]
-)
-_d_equal "$_d_script" "$_d_original" 2>/dev/null && _d_script=$_d_original"""
+_PYTHON = re.compile(r"(^|/)(python|pypy)[0-9.]*$")
 
 
 def write_files(directory: Path, script: Script, before: Sequence[str] = (), project: Project | None = None) -> None:
@@ -53,69 +42,9 @@ def write_files(directory: Path, script: Script, before: Sequence[str] = (), pro
     (directory / "script").mkdir()
     (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
     (directory / "script" / name).chmod(0o755)
-    lines = [*before, *_placing_lines(script, name, project), *_running_lines(script, project), ""]
+    placing = placing_lines(script, name, project, is_python=is_python(script))
+    lines = [*before, *placing, *_running_lines(script, project), ""]
     (directory / "start").write_bytes(os.fsencode("\n".join(lines)))
-
-
-def _placing_lines(script: Script, name: str, project: Project | None) -> Iterator[str]:
-    """Yields the shell lines that choose between a script's sent copy and its original.
-
-    The sent copy is safe from edits while it runs, but lacks the files beside the original. So a script that may need
-    those files runs as the original, provided that the two are equal. Nobody edits the original in a project snapshot.
-    """
-    yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
-    snapshot = project if project and project.source else None
-    if script.path is None or (script.for_slurm and not snapshot):
-        return
-    path = Path(os.path.abspath(script.path))
-    start = _local_start(snapshot, path) if snapshot else Path.cwd()
-    # A script outside of the project is not found in its snapshot.
-    is_within_reach = snapshot or script.path.absolute().is_relative_to(start)
-    relative = Path(os.path.relpath(path, start) if is_within_reach else name)
-    yield f'_d_original="$PWD"/{shlex.quote(relative.as_posix())}'
-    looks_beside_itself = _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm
-    modules = _modules_in(path.parent) - {path.stem} if is_python(script) and path.parent != start else set()
-    imports_neighbour = not modules.isdisjoint(_imported_names(script.text))
-    if snapshot or looks_beside_itself or imports_neighbour:
-        yield _TAKE_EQUAL_ORIGINAL
-    if looks_beside_itself:
-        yield _warning_line("finds no files beside itself")
-    elif imports_neighbour and (rivals := modules & _modules_in(start)):
-        yield _warning_line(f"prefers that directory's modules to those beside it, such as {min(rivals)}")
-    if snapshot and is_python(script):  # The working directory will come before it, since child processes inherit both.
-        yield 'export PYTHONPATH="${_d_original%/*}${PYTHONPATH:+:$PYTHONPATH}"'
-
-
-def _warning_line(consequence: str) -> str:
-    """Returns the shell line that warns unless a script runs as its original."""
-    warning = f"depalma: warning: {_RUNS_APART} and {consequence}"
-    return f'[ "$_d_script" = "$_d_original" ] || echo {shlex.quote(warning)} >&2'
-
-
-def _modules_in(directory: Path) -> set[str]:
-    """Returns the names that Python could import from a directory; none if it cannot be listed."""
-    try:
-        with os.scandir(directory) as entries:
-            names = {one.name.removesuffix(".py") for one in entries if one.name.endswith(".py") or one.is_dir()}
-    except OSError:
-        return set()
-    return {name for name in names if name.isidentifier() and not name.startswith("__")}
-
-
-def _imported_names(text: str) -> Iterator[str]:
-    """Yields the top-level modules that a text imports. It is not parsed, since it may be for a newer Python."""
-    for source, listed in _IMPORT.findall(text):
-        yield from re.findall(r"(?:^|,)\s*(\w+)", source or listed)
-
-
-def _local_start(project: Project, script: Path) -> Path:
-    """Returns the directory on this machine at whose counterpart in the project snapshot a task starts.
-
-    That is the current one, except outside of the project and for the copy of a job that was submitted elsewhere.
-    A project records only the name of its directory, which a package inside it often has too.
-    """
-    starts = [root / project.directory for root in script.parents if root.name == project.name]
-    return starts[-1] if starts and Path.cwd() not in starts else Path.cwd()
 
 
 def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
@@ -126,6 +55,9 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
     functions = [f"{name}={body}" for name, body in exported_functions(script.text, os.environ).items()]
     interpreter, prefers_bash = named_interpreter(script), False
     if project and (is_python(script) or is_for_uv(script)):  # The project's Python replaces the one after #!.
+        named = next(filter(_PYTHON.search, interpreter), IMAGE_PYTHON)
+        if project.interpreter == IMAGE_PYTHON and named != IMAGE_PYTHON:
+            yield from _warning_of_other_python(named)
         interpreter = [project.interpreter or "python3", *_flags_of_python(interpreter)]
     elif not interpreter:
         interpreter = ["bash" if functions else shell_for(script.text)]
@@ -136,6 +68,17 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
     if prefers_bash:  # An image may have only sh.
         yield f'command -v bash >/dev/null && {shlex.join(start)} bash "$_d_script" "$@"'
     yield f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
+
+
+def _warning_of_other_python(named: str) -> Iterator[str]:
+    """Yields the shell lines that warn unless the Python after `#!` is the image's default one."""
+    yield f"_d_python=$(command -v {IMAGE_PYTHON}) _d_named=$(command -v {shlex.quote(named)})"
+    if named == "python":  # Many images lack that name.
+        yield "_d_named=${_d_named:-$_d_python}"
+    # The directories count too, since a virtual environment has only a link to its Python.
+    is_same = '[ "$_d_named" -ef "$_d_python" ] && [ "${_d_named%/*}" -ef "${_d_python%/*}" ]'
+    warning = f"the script runs with the image's {IMAGE_PYTHON}, not the {named} of its first line; --python chooses"
+    yield f"{is_same} || echo depalma: warning: {shlex.quote(warning)} >&2"
 
 
 def _flags_of_python(words: Sequence[str]) -> list[str]:
@@ -167,7 +110,7 @@ def named_interpreter(script: Script) -> list[str]:
 
 def is_python(script: Script) -> bool:
     """Returns whether the interpreter of a script is Python."""
-    return any(re.search(r"(^|/)(python|pypy)[0-9.]*$", word) for word in named_interpreter(script))
+    return any(map(_PYTHON.search, named_interpreter(script)))
 
 
 def is_for_uv(script: Script) -> bool:

@@ -172,3 +172,10 @@ def test_added_packages_outlast_the_cache_of_uv(image, monkeypatch):
     image.add("torch")
     shutil.rmtree(image.top / "work")
     assert image.imports("torch") == "2.7"
+
+
+def test_modules_of_a_package_without_a_list_of_files_are_not_replaced_in_silence(image):
+    image.has("debians", "1", where="later", module="torch")
+    (image.later / "debians-1.dist-info/RECORD").unlink()
+    (image.later / "debians-1.dist-info/top_level.txt").write_text("torch\n")
+    assert image.add("torch") == ["torch 2.7 replaces modules of the image's debians 1"]

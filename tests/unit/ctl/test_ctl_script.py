@@ -199,6 +199,27 @@ def test_a_python_script_prefers_the_modules_beside_it_and_its_children_do_not(t
     assert run(tmp_path / "scratch", Script.read("my tools/fit.py")) == "shared\nmy tools/config\nconfig\n"
 
 
+@pytest.mark.parametrize("named", ["tools/fit.py", "link.py", "{}/linked/tools/fit.py"])
+def test_a_neighbour_wins_however_it_is_reached(tmp_path, monkeypatch, named) -> None:
+    (tmp_path / "top/tools").mkdir(parents=True)
+    (tmp_path / "linked").symlink_to("top")
+    monkeypatch.chdir(tmp_path / "top")
+    Path("link.py").symlink_to("tools/fit.py")
+    for module in ("config", "tools/config"):
+        Path(f"{module}.py").write_text(f"print({module!r})")
+    Path("tools/fit.py").write_text("import importlib; importlib.import_module('config')")
+    assert run(tmp_path / "scratch", Script.read(named.format(tmp_path))) == "tools/config\n"
+
+
+def test_a_script_whose_neighbours_have_no_rivals_is_safe_from_edits(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("tools/helper.py", "tools/data/rows.csv", "data/__init__.py"):
+        Path(name).parent.mkdir()
+        Path(name).touch()
+    Path("tools/fit.py").write_text("import sys, data, helper; print(sys.argv[0])")
+    assert "/.depalma/script/" in run(tmp_path / "scratch", Script.read("tools/fit.py"))
+
+
 def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path) -> None:
     script = Script('#!/bin/bash\n#SBATCH --array=0-3\necho "$SLURM_ARRAY_JOB_ID $SLURM_ARRAY_TASK_ID $LINENO"\n')
     script.directives(lab())
