@@ -26,6 +26,7 @@ from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.model.protocol import (
+    UNAWAITED,
     Answer,
     AskInstalled,
     AskLoadHistory,
@@ -99,8 +100,9 @@ class LeaderQueries:
         self._send(Processes(ask.request, tuple(told)))
 
     async def end_private_workers(self, ask: EndPrivateWorkers) -> None:
-        """Ends the workers that keep a user's named state, and answers the leader when they are gone."""
-        self._send(PrivateWorkersEnded(ask.request, await self._runner.end_private_workers(ask.user, ask.name)))
+        """Ends the workers that keep a user's named state, and answers; if the leader waits, when they are gone."""
+        problems = await self._runner.end_private_workers(ask.user, ask.name, wait=ask.request != UNAWAITED)
+        self._send(PrivateWorkersEnded(ask.request, problems))
 
     def _answer_output(self, ask: AskOutput) -> None:
         """Reads output, or the files of a running attempt.

@@ -9,15 +9,12 @@ from depalma.leader.agent_session import AgentSession
 from depalma.model import AttemptRef
 from depalma.model.features import Capability
 from depalma.model.kept_state import private_name
-from depalma.model.protocol import EndPrivateWorkers, EndWorkers, JobTemplate
+from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, EndWorkers, JobTemplate
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import RetireWorkers
 from depalma.state.hosts import Host
 from depalma.state.kept_workers import IDLE_S, KeptWorker
 from depalma.state.queue.quotas import Holder, holders_of, in_units
-
-#: The request number for a frame whose answer nobody awaits. Real numbers begin with 1.
-_UNAWAITED = 0
 
 
 def unneeded_workers(state: ClusterState, now: float) -> list[RetireWorkers]:
@@ -99,11 +96,18 @@ def note_private_workers(session: AgentSession, templates: Iterable[JobTemplate]
 
 
 def end_private_workers(session: AgentSession, state: ClusterState) -> None:
-    """Tells the agent to end the private workers of jobs that have ended, since their client may never ask for that."""
+    """Tells the agent to end the private workers of jobs that have ended, since their client may never ask for that.
+
+    On a host that is drained, all of them end.
+    """
     noted = session.with_private_workers
     ended = [noted.pop(job) for job in list(noted) if job not in state.jobs or state.jobs[job].is_final]
     for spec in ended:
         name = private_name(spec.env)
         # The executors of `with_options` have jobs of their own, and share their workers.
         if all(private_name(other.env) != name for other in noted.values()):
-            session.send(EndPrivateWorkers(_UNAWAITED, spec.user, name))
+            session.send(EndPrivateWorkers(UNAWAITED, spec.user, name))
+    host = state.hosts.get(session.host)
+    if host is not None and host.drain is not None:  # Its agent may soon be stopped, which would kill them.
+        for spec in noted.values():
+            session.send(EndPrivateWorkers(UNAWAITED, spec.user, private_name(spec.env)))

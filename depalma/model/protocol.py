@@ -506,6 +506,10 @@ class AskInstalled(Frame, frozen=True, tag="ask_installed"):
     modules: tuple[str, ...]
 
 
+#: The request number for a frame whose answer nobody awaits. Real numbers begin with 1.
+UNAWAITED = 0
+
+
 class EndPrivateWorkers(Frame, frozen=True, tag="end_private_workers"):
     """Has the user's workers of this `private_name` exit once they are idle. Only for agents since 0.6."""
 

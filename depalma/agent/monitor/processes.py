@@ -533,7 +533,9 @@ class Monitor:
         ended = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG)
         if ended is None or ended.si_status != 0:
             return False
-        return not self._attribute_orphans().isdisjoint(process.orphans)
+        children = self._attribute_orphans()
+        perhaps_its_own = {pid for pid, candidates in self.unattributed.items() if process.key in candidates}
+        return not children.isdisjoint(process.orphans | perhaps_its_own)
 
     def _reap_child(self, pid: int) -> None:
         """Reaps one ended child. For the main process of a task, it also kills the process group and checks the limits.
