@@ -54,14 +54,18 @@ the epoch. With `-o json` an error is `{"error": {"code", "message", "exit_code"
 ## Scripts
 
 `depalmactl submit script.sh` sends the script along, whatever its size; `-` reads it from stdin, and `<(…)` works too.
-It runs with the interpreter of its first line, else with `/bin/sh`. Functions of bash's `export -f` that it names
-are sent with it. Directives are read from the comments before its first command: `#DEPALMA` takes any option of
-`submit`,
-`#SBATCH` [those of Slurm](slurm.md). The command line wins over the environment, and that over the script.
+It runs with the interpreter of its first line, else with `/bin/sh`. In a project or an image, a Python script gets
+their Python. Functions of bash's `export -f` that it names are sent with it. Directives are read from the comments
+before its first command: `#DEPALMA` takes any option of `submit`, `#SBATCH` [those of Slurm](slurm.md). The command
+line wins over the environment, and that over the script.
 
 On the host it is a file (`$0`, `__file__`) below `.depalma` in the scratch directory, so later edits do not reach it.
 A script that looks for files beside itself (`dirname "$0"`, `__file__`) runs from its own place instead, if that is in
-the task's working directory and has the same bytes; a Slurm script never does. Python also imports from that directory.
+the task's working directory and has the same bytes, and warns otherwise. There, edits can reach it as at home.
+
+Python imports from the working directory, and from the script's directory within it. If both have a module of one
+name, the script runs from its own place too, so that its neighbour wins. A Slurm script is without its neighbours, as
+in Slurm, unless the job has a project.
 
 ## Environment
 
