@@ -26,7 +26,6 @@ from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.model.protocol import (
-    UNAWAITED,
     Answer,
     AskInstalled,
     AskLoadHistory,
@@ -101,7 +100,7 @@ class LeaderQueries:
 
     async def end_private_workers(self, ask: EndPrivateWorkers) -> None:
         """Ends the workers that keep a user's named state, and answers; if the leader waits, when they are gone."""
-        problems = await self._runner.end_private_workers(ask.user, ask.name, wait=ask.request != UNAWAITED)
+        problems = await self._runner.end_private_workers(ask)
         self._send(PrivateWorkersEnded(ask.request, problems))
 
     def _answer_output(self, ask: AskOutput) -> None:

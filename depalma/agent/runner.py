@@ -51,8 +51,8 @@ from depalma.agent.scratch.scratch_meter import ScratchDirectories, ScratchMeter
 from depalma.agent.scratch.staging import name_of as name_of_attempt
 from depalma.agent.workers import forkserver
 from depalma.agent.workers import worker as worker_program
-from depalma.agent.workers.exit_records import ExitRecords
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
+from depalma.agent.workers.orderly_exits import OrderlyExits
 from depalma.agent.workers.worker_handle import (
     ARGUMENT_LIMIT_BYTES,
     BadWorkerMessage,
@@ -64,7 +64,7 @@ from depalma.model.exception_lines import SEARCHED_BYTES, exception_in
 from depalma.model.faults import Fault
 from depalma.model.in_task import report_file_name
 from depalma.model.jobs import JOB_SLOT
-from depalma.model.kept_state import PRIVATE
+from depalma.model.protocol import UNAWAITED, EndPrivateWorkers
 from depalma.model.working_directory import KILLED_AT_END, DirectoryReport
 
 log = logging.getLogger(__name__)
@@ -79,9 +79,6 @@ _AGENT_DIRECTORIES = frozenset(["PWD", "OLDPWD"])
 _COALESCE_S = 0.001
 #: A worker with so many tasks stays busy for longer, and each reading costs the agent as much as a dozen answers.
 _BACKLOG_TASKS, _BACKLOG_COALESCE_S = 64, 0.004
-#: The worker of a map may still save in the background, and its caller would not hear of a kill.
-_UNAWAITED_EXIT_S = 60.0
-_MOST_EXIT_PROBLEMS = 3
 
 
 class CommandQueue:
@@ -141,7 +138,7 @@ class Runner:
         self._outliving: dict[AttemptRef, int] = {}
         self.queues: dict[int, CommandQueue] = {}  #: by slot
         self.workers: dict[int, WorkerHandle] = {}
-        self._exit_records = ExitRecords(root)
+        self._exits = OrderlyExits(link, root)
         self.fork_servers = ForkServerClients(
             link, self._start_fork_server, self._spawn_worker, self._replace_workers_without, self._are_cores_busy
         )
@@ -340,7 +337,7 @@ class Runner:
         """Starts a worker process by the plan of its first job; a kept one also under that job's limits."""
         handle = self.workers[number] = WorkerHandle(number, worker_key, code_digest)
         handle.key = self._new_key(handle)
-        self._exit_records.started(handle)
+        self._exits.records.started(handle)
         # Workers are numbered anew after a cut-off, so an earlier one may have left files under this number.
         self.directories.of(worker_key.proven_user).collect_slot(f"w{number}")
         self.output.salvage(f"w{number}", None, self.root / "trash" / f"old.{handle.key}")
@@ -464,47 +461,16 @@ class Runner:
             return
         handle.stopped = True
         if handle.worker_key.state_name and handle.ready and not handle.sent and handle.plan is not None:
-            self.link.send(msg.LetSave(handle.key, None))  # even if the owner has returned
-            handle.let_exit()
-            self._limit_exit(handle)
+            self._exits.begin(handle)
         else:
             self.link.send(msg.Kill(handle.key, grace_s))
 
-    def _limit_exit(self, handle: WorkerHandle) -> None:
-        """Gives an exiting worker its grace time, or longer if nobody waits for it or for its resources."""
-        assert handle.plan is not None
-        limit_s, key = handle.plan.spec.grace_s, handle.worker_key
-        if key.kept is None and key.state_name.startswith(PRIVATE) and not handle.is_awaited:
-            limit_s = max(limit_s, _UNAWAITED_EXIT_S)
-        handle.is_exiting = True
-        asyncio.get_running_loop().call_later(limit_s, self._kill_if_not_exited, handle, limit_s)
-
-    def _kill_if_not_exited(self, handle: WorkerHandle, limit_s: float) -> None:
-        if not handle.is_gone.is_set():
-            slow = "its threads, exit handlers or child processes"
-            handle.exit_problem = f"it was killed, since {slow} took over {limit_s:g} s (grace_s)"
-            log.warning("a worker of %s has not exited in order: %s", handle.worker_key.user, handle.exit_problem)
-            self.link.send(msg.Kill(handle.key, 0.0))
-            self.link.flush()
-
-    async def end_private_workers(self, user: str, name: str, *, wait: bool) -> tuple[str, ...]:
-        """Ends the workers that keep this state once they are idle.
-
-        With `wait`, it returns the problems of their exits, and those of earlier ones.
-        """
+    async def end_private_workers(self, ask: EndPrivateWorkers) -> tuple[str, ...]:
+        """Ends the workers that keep a state once they are idle. Returns their problems, if the leader waits."""
         keyed = ((handle, handle.worker_key) for handle in self.workers.values())
-        handles = [handle for handle, key in keyed if (key.user, key.state_name) == (user, name)]
+        handles = [handle for handle, key in keyed if (key.user, key.state_name) == (ask.user, ask.name)]
         self.emit(WorkersOutdated(frozenset(handle.number for handle in handles)))
-        if not wait:
-            return ()
-        for handle in handles:
-            handle.is_awaited = True
-            if handle.is_exiting:
-                self._limit_exit(handle)
-        for handle in handles:
-            await handle.is_gone.wait()
-        in_memory = {handle.exit_problem for handle in handles if handle.exit_problem}  # The disk may be full.
-        return tuple(sorted(in_memory.union(self._exit_records.problems(user, name)))[:_MOST_EXIT_PROBLEMS])
+        return () if ask.request == UNAWAITED else await self._exits.problems(ask, handles)
 
     def suspend(self, number: int | None, reason: str, *, resume: bool = False) -> None:
         """Suspends what runs on an executor, or (None) everything, for a reason; or takes the reason back."""
@@ -597,7 +563,7 @@ class Runner:
         reason = printable(end.error) or f"worker process died: {how}"
         if code and handle.ready and not handle.exit_problem:
             handle.exit_problem = reason
-        self._exit_records.ended(handle, handle.exit_problem)
+        self._exits.records.ended(handle, handle.exit_problem)
         self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}")
         if not handle.ready:
             reason += self.output.last_words(f"w{handle.number}")
@@ -656,7 +622,7 @@ class Runner:
         """Forgets every process: all are dead, or about to be."""
         for handle in self.workers.values():
             self._forget_handle(handle)
-        self._exit_records.all_killed()
+        self._exits.records.all_killed()
         self.fork_servers.forget_all()
         self.directories.keep_left_output()
         self.interrupted.put_aside(())

@@ -63,6 +63,7 @@ class Lines(Struct, frozen=True):
 
 class WorkersToEnd(Struct, frozen=True, forbid_unknown_fields=True):
     hosts: list[str]  #: those that have run tasks of the job
+    kill_late: bool = True  #: otherwise the reply only names the workers that exceed their grace time
 
 
 class Empty(Struct, frozen=True):

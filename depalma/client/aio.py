@@ -240,6 +240,7 @@ class AsyncClient(
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
         if prepared.spec.kind == "function":
             self._core.stream.notices.expect(submitted.id, prepared.echo)
+            self._core.stream.notices.expect_workers(submitted.id, prepared.spec)
         handle._watched(handle._ring, session, submitted.master)
         return handle
 

@@ -217,6 +217,7 @@ class Client(
         if watch:
             results = JobResults(submitted.id)
             self._core.stream.notices.expect(submitted.id, prepared.echo)
+            self._core.stream.notices.expect_workers(submitted.id, prepared.spec)
             self._core.stream.watch(submitted.id, results, session, submitted.master)
         self._core.submitted.append(submitted.id)
         return JobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index, results=results)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from depalma.client import api_call, calls, result_download, sources, submitting
+from depalma.client import api_call, calls, result_download, sources, submitting, worker_exits
 from depalma.client.api_call import ApiCall
 from depalma.client.background import ThreadPool, in_background, start_thread
 from depalma.client.cancellations import Cancellations
@@ -130,6 +130,7 @@ class ClientCore:
             if is_ctrl_c(sys.exception()):  # If the program catches Ctrl-C, its end would name no jobs.
                 self.tell_of_unfinished_jobs()
             self._end_fetchers()
+            worker_exits.wait_on_leaving(lambda endpoints: endpoints is self.endpoints)
         finally:
             self._finalizer()
             large_data.recent.forget()

@@ -26,9 +26,9 @@ from depalma.client.futures import PendingFutures, TaskFuture
 from depalma.client.sources import SentTogether, first_unsent
 from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed
+from depalma.client.worker_exits import PrivateWorkers
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
-from depalma.model.kept_state import END_SPARE_S, private_name
 from depalma.model.sources import SAME_SUBMISSION
 from depalma.model.wire import TaskResult
 from depalma.shipping.pickling import Packed
@@ -69,7 +69,7 @@ class ExecutorJob:
         self._all_sent = threading.Event()
         self._tasks: _Tasks | None = None  #: of the job that is open
         self._cancelled = False
-        self._with_own_workers: list[_Tasks] = []  #: of the jobs whose workers may not have exited yet
+        self._own_workers: list[PrivateWorkers] = []  #: which may not have exited yet
 
     def add(self, call: Call) -> None:
         """Queues a call for the sender thread, which is started if necessary. Errors: RuntimeError after `close`."""
@@ -116,15 +116,8 @@ class ExecutorJob:
 
     def end_workers(self) -> None:
         """Waits until the workers of an initializer have exited, and warns of those that could not do so in order."""
-        while self._with_own_workers:
-            tasks = self._with_own_workers.pop()
-            wait_s = tasks.prepared.spec.grace_s + END_SPARE_S
-            try:
-                problems = self._core.run(submitting.end_workers(tasks.job, sorted(tasks.hosts), wait_s))
-            except DepalmaError as error:  # Masters before 0.6 lack the route.
-                problems = [str(error)]
-            for problem in dict.fromkeys(problems):
-                log.warning("depalma: workers of job %d may not have run their exit handlers: %s", tasks.job, problem)
+        while self._own_workers:
+            self._own_workers.pop().shut_down()
 
     def cancel_task(self, job: int, task: int) -> None:
         """Queues the cancellation of one task, unless its whole job is being cancelled anyway."""
@@ -233,9 +226,10 @@ class ExecutorJob:
         self.id = submitted.id
         if self._cancelled:
             core.cancel_soon(self.id)
-        self._tasks = _Tasks(core, submitted.id, empty)
-        if private_name(empty.spec.env):
-            self._with_own_workers.append(self._tasks)
+        workers = core.stream.notices.expect_workers(submitted.id, prepared.spec)
+        if workers is not None:
+            self._own_workers.append(workers)
+        self._tasks = _Tasks(core, submitted.id, empty, workers)
         self._tasks.sent(0, batch)
         core.stream.notices.expect(submitted.id, prepared.echo)
         core.stream.watch(submitted.id, self._tasks, session, submitted.master)
@@ -272,14 +266,14 @@ def _with_sources(batch: list[Call]) -> tuple[list[Call], SentTogether]:
 class _Tasks:
     """The `ResultSink` of an executor's job: it matches results to futures by the index of the task."""
 
-    def __init__(self, core: ClientCore, job: int, prepared: PreparedJob) -> None:
+    def __init__(self, core: ClientCore, job: int, prepared: PreparedJob, workers: PrivateWorkers | None) -> None:
         self.job = job
         self.prepared = prepared
         self.count = 0
         self.confirmed = Confirmed()  #: the code and data that the masters are known to have
-        self.hosts: set[str] = set()  #: from which results have come
         self.unwatched = False  #: the job lives, but its results do not come here any more
         self._core = core
+        self._workers = workers
         self._lock = threading.Lock()
         self._waiting: dict[int, TaskFuture] = {}
         self._unmatched: dict[int, TaskResult] = {}  #: results that arrived before the response that tells their index
@@ -294,6 +288,8 @@ class _Tasks:
             future._became(self.job, index)
         with self._lock:
             self.count = first + len(batch)
+            if self._workers is not None:
+                self._workers.task_count = self.count
             early = [(futures.pop(task), result) for task, result in self._unmatched.items() if task in futures]
             self._unmatched.clear()
             self._waiting.update(futures)
@@ -305,7 +301,6 @@ class _Tasks:
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
         """Completes the futures of these results. A result whose future is not known yet is kept for `sent`."""
-        self.hosts.update(result.host for result in results if result.host)
         for result in results:
             with self._lock:
                 future = self._waiting.pop(result.task, None)

@@ -104,11 +104,15 @@ def with_projects(core: ClientCore, jobs: Mapping[str, PreparedJob]) -> dict[str
 def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[int]) -> None:
     """Registers the submitted jobs of a graph with the client.
 
-    A function job whose output is echoed is watched at once, and not only when the program asks for its results.
+    A function job whose output is echoed, or that has private workers, is watched at once, and not only when the
+    program asks for its results.
     """
     for prepared, job in zip(jobs, ids, strict=True):
         core.submitted.append(job)
-        if prepared.spec.kind == "function" and core.stream.notices.expect(job, prepared.echo):
+        if prepared.spec.kind != "function":
+            continue
+        is_echoed = core.stream.notices.expect(job, prepared.echo)
+        if core.stream.notices.expect_workers(job, prepared.spec) or is_echoed:
             core.stream.watch(job, JobResults(job))
 
 

@@ -17,8 +17,10 @@ import sys
 import threading
 import time
 from collections.abc import Collection
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from depalma.client import worker_exits
 from depalma.client.console import is_notebook, say
 from depalma.client.ctrl_c import is_ctrl_c
 from depalma.client.weak_list import WeakList
@@ -61,6 +63,11 @@ def send_all() -> None:
         client.cancellations.wait()
 
 
+def wait_for_workers(masters: Collection[str]) -> None:
+    """Lets this program's private workers on a cluster exit, before that is stopped."""
+    worker_exits.wait_on_leaving(lambda endpoints: not set(masters).isdisjoint(endpoints.urls))
+
+
 def cluster_stopped(masters: Collection[str]) -> None:
     """Notes that this program has stopped a cluster, so that the program's end does not wait for that cluster's
     futures.
@@ -89,6 +96,8 @@ def _at_end() -> None:
         if not is_ctrl_c(error):
             raise
         interrupted = True
+    if interrupted or is_notebook():
+        worker_exits.forget_all()
     try:
         for client in awaited:
             if interrupted:
@@ -158,6 +167,8 @@ class _AfterAllHandlers:
     def __del__(self) -> None:
         if os.getpid() == self.process:  # multiprocessing drops them when a child begins
             _at_end()
+            with suppress(KeyboardInterrupt):
+                worker_exits.wait_on_leaving()  # Until now, a handler might have needed their state.
 
 
 atexit.register(_AfterAllHandlers())

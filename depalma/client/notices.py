@@ -8,10 +8,13 @@ import threading
 import warnings
 from collections.abc import Sequence
 
+from depalma.client import worker_exits
 from depalma.client.console import is_notebook
 from depalma.client.echo import Echo
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.result_registry import ResultSink
+from depalma.client.worker_exits import PrivateWorkers
+from depalma.model import JobSpec
 from depalma.model.wire import TaskResult
 
 log = logging.getLogger("depalma")
@@ -28,6 +31,8 @@ class Notices:
         self.echo = Echo(connections)
         self.echo_by_default = echo_by_default  #: None: only in a terminal or a notebook
         self._expected: dict[int, bool] = {}  #: jobs that have no sink yet, and whether each is echoed
+        self._connections = connections
+        self._workers: dict[int, PrivateWorkers] = {}  #: of jobs that have no sink yet
         self._open: set[int] = set()  #: jobs of which results are still to come
         self._changed = threading.Condition()
         self._has_warned = False
@@ -44,6 +49,13 @@ class Notices:
         self._expected[job] = echo
         return echo
 
+    def expect_workers(self, job: int, spec: JobSpec) -> PrivateWorkers | None:
+        """Has the results of an expected job tell where its private workers are, if it has such."""
+        workers = worker_exits.remember(self._connections, job, spec)
+        if workers is not None:
+            self._workers[job] = workers
+        return workers
+
     def around(self, job: int, sink: ResultSink) -> ResultSink:
         """Wraps a job's result sink so that its results also cause echo and warnings.
 
@@ -55,7 +67,7 @@ class Notices:
         self._open.add(job)
         if is_echoed:
             self.echo.follow(job)
-        return _NoticingSink(self, job, sink, is_echoed=is_echoed)
+        return _NoticingSink(self, job, sink, self._workers.pop(job, None), is_echoed=is_echoed)
 
     def catch_up(self, job: int) -> None:
         """Waits briefly for the last results of a job that is over, so that their output is shown before the program
@@ -89,10 +101,13 @@ class Notices:
 class _NoticingSink:
     """A `ResultSink` that shows the output and the warnings of a job's results, and then passes the results on."""
 
-    def __init__(self, notices: Notices, job: int, sink: ResultSink, *, is_echoed: bool) -> None:
+    def __init__(
+        self, notices: Notices, job: int, sink: ResultSink, workers: PrivateWorkers | None, *, is_echoed: bool
+    ) -> None:
         self._notices = notices
         self._job = job
         self._sink = sink
+        self._workers = workers
         self._is_echoed = is_echoed
         self._count = 0
         self._warning_count = 0
@@ -100,6 +115,8 @@ class _NoticingSink:
     def deliver(self, results: Sequence[TaskResult]) -> None:
         """Shows what the tasks have printed, their warnings and left files, and then passes the results on."""
         self._count += len(results)
+        if self._workers is not None:
+            self._workers.note(results)
         if self._is_echoed:
             self._notices.echo.tasks_ended(self._job, results)
         for result in results:
@@ -120,6 +137,8 @@ class _NoticingSink:
             log.warning("depalma: task %d.%d: %s", self._job, result.task, warning)
 
     def ended(self, state: str) -> None:
+        if self._workers is not None:
+            self._workers.is_job_over = True
         self._close()
         self._sink.ended(state)
 

@@ -186,11 +186,6 @@ def close_job(job: int) -> ApiCall[None]:
     return submissions.close(job)
 
 
-def end_workers(job: int, hosts: list[str], wait_s: float) -> ApiCall[list[str]]:
-    """Waits until the job's private workers on these hosts have exited. Returns a line for each problem."""
-    return submissions.end_workers(job, hosts, wait_s)
-
-
 def blob(payload: Payload) -> ApiCall[bytes | bytearray | memoryview]:
     """Returns the bytes of a payload. Those of a blob are writable, so that arrays can keep them as their memory.
 

@@ -68,7 +68,7 @@ class AgentQueries:
         )
         return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
 
-    async def end_private_workers(self, spec: JobSpec, names: Iterable[str]) -> list[str]:
+    async def end_private_workers(self, spec: JobSpec, names: Iterable[str], *, kill_late: bool) -> list[str]:
         """Ends the worker processes that only this job uses, on the named hosts.
 
         Returns a message for each host or worker for which an orderly exit is not confirmed.
@@ -79,7 +79,7 @@ class AgentQueries:
         asked -= {name for name in asked if self._by_host.get(name) and self._by_host[name].facts.feature_level < level}
         answers, missing = await self._ask_all(
             asked,
-            lambda number: EndPrivateWorkers(number, spec.user, private_name(spec.env)),
+            lambda number: EndPrivateWorkers(number, spec.user, private_name(spec.env), kill_late),
             spec.grace_s + END_SPARE_S,
             level,
         )

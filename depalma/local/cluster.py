@@ -398,6 +398,8 @@ class LocalCluster:
             lifetime.cluster_stopped(self.masters)
         _running.discard(self)
         try:
+            if self._daemons:
+                lifetime.wait_for_workers(self.masters)
             self._stop_in_order(timeout_s)
         finally:  # also when a second Ctrl-C interrupts the above
             for daemon in self._daemons.values():

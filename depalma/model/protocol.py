@@ -516,6 +516,7 @@ class EndPrivateWorkers(Frame, frozen=True, tag="end_private_workers"):
     request: int
     user: str
     name: str
+    kill_late: bool = True  #: otherwise the answer only names those that exceed their grace time
 
 
 class AskCurves(Frame, frozen=True, tag="ask_curves"):

@@ -6,6 +6,7 @@ import atexit
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
 from functools import partial
@@ -65,3 +66,72 @@ def test_shutdown_warns_of_a_worker_that_was_killed_earlier(cluster, client, wai
         assert executor.submit(os.getpid).result(60) != pid
     (warning,) = [message for message in caplog.messages if "exit handlers" in message]
     assert said in warning
+
+
+PROGRAM = """
+import atexit, os, pathlib, sys, time, depalma
+here = pathlib.Path(sys.argv[1])
+
+def save():
+    time.sleep(0.5)
+    while (here / "held").exists():
+        time.sleep(0.05)
+    (here / "saved").touch()
+
+class Model:
+    def setup(self):
+        atexit.register(save)
+    def __call__(self, item):
+        return item
+
+def main(grace_s):
+    {}
+
+main(float(sys.argv[2]))
+"""
+UNAWAITED = {
+    "map": "list(depalma.Client().map(Model(), [1], grace_s=grace_s).results())",
+    "closed client": "with depalma.Client() as client: client.map(Model(), [1], grace_s=grace_s).wait()",
+    "executor": "ex = depalma.Executor(initializer=Model().setup, grace_s=grace_s); ex.submit(int); ex.shutdown(False)",
+}
+
+
+def stderr_of(line, environment, directory, grace_s):
+    argv = [sys.executable, "-c", PROGRAM.format(line), directory, str(grace_s)]
+    return subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=100, check=True).stderr
+
+
+@pytest.mark.parametrize("way", UNAWAITED)
+def test_a_program_waits_for_its_workers_or_says_that_they_still_run(environment, tmp_path, wait_until, way):
+    assert "workers of job" not in stderr_of(UNAWAITED[way], environment, tmp_path, 60)
+    (tmp_path / "saved").rename(tmp_path / "held")
+
+    assert "still run after 0.5 s" in stderr_of(UNAWAITED[way], environment, tmp_path, 0.5)
+    (tmp_path / "held").unlink()
+    wait_until((tmp_path / "saved").exists)
+
+
+def test_a_local_cluster_lets_the_workers_of_its_program_exit(fresh_cluster, tmp_path):
+    cluster = fresh_cluster(masters=1, agents=1)
+    with cluster.client(deadline_s=1) as client:
+        executor = client.executor(initializer=partial(atexit.register, (tmp_path / "saved").touch), grace_s=60)
+        executor.submit(int).result(60)
+        cluster.stop()
+    assert (tmp_path / "saved").exists()
+
+
+def test_a_client_that_closes_leaves_the_workers_of_an_unfinished_map_alone(cluster, client, tmp_path, caplog):
+    class Model:
+        def setup(self):
+            pass
+
+        def __call__(self, item):
+            while item and not (tmp_path / "go").exists():
+                time.sleep(0.05)
+
+    with cluster.client() as leaving:
+        job = leaving.map(Model(), [0, 1], grace_s=0.1)
+        next(iter(job.results()))
+    (tmp_path / "go").touch()
+    assert client.job(job.id).wait(60).state == "succeeded"
+    assert "workers of job" not in caplog.text

@@ -11,7 +11,7 @@ from depalma.model import AttemptRef, JobSpec
 from depalma.model.environments import python_of
 from depalma.model.hub import JOB_REPOSITORIES
 from depalma.model.jobs import hub_data, may_get_gpus, wants_gpus
-from depalma.model.kept_state import KEEP_STATE
+from depalma.model.kept_state import KEEP_STATE, PRIVATE
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.model.nesting import PARENT
 
@@ -51,6 +51,11 @@ class WorkerKey(NamedTuple):
     def state_name(self) -> str:
         """The name under which the worker keeps its state from task to task; empty if it does not."""
         return "" if self.isolated else dict(self.environment).get(KEEP_STATE, "")
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the worker belongs to one executor or one map."""
+        return self.state_name.startswith(PRIVATE)
 
     @property
     def of_fork_server(self) -> WorkerKey:

@@ -1,4 +1,4 @@
-"""Remembers the private workers that have not exited in order, so that their executor can warn when it shuts down.
+"""Remembers the private workers that have not exited in order, so that their caller can warn of them.
 
 Each has a file from its start on, which only an orderly exit removes. So the record outlasts the agent. A disk that
 fails costs the warning, but no worker.
@@ -13,7 +13,6 @@ from contextlib import suppress
 from pathlib import Path
 
 from depalma.agent.workers.worker_handle import WorkerHandle
-from depalma.model.kept_state import PRIVATE
 
 _KEPT_S = 30 * 86_400
 #: What an empty file means.
@@ -35,7 +34,7 @@ class ExitRecords:
     def started(self, handle: WorkerHandle) -> None:
         """Begins the record of a worker, if it is a private one."""
         key = handle.worker_key
-        if key.state_name.startswith(PRIVATE):
+        if key.is_private:
             file = self._of_living[handle] = (
                 self._directory / f"{_stem(key.user, key.state_name)}.{os.urandom(8).hex()}"
             )

@@ -50,7 +50,7 @@ class WorkerHandle:
         self.ready = False
         self.stopped = False  #: it was told to end, maybe before it began
         self.is_exiting = False  #: it was told to exit in order
-        self.is_awaited = False  #: the shutdown of an executor waits for that
+        self.is_hurried = False  #: the shutdown of an executor waits for that
         self.is_gone = asyncio.Event()
         self.exit_problem = ""  #: why it has not ended with exit code 0
         self.suspended: set[str] = set()  #: the reasons, maybe from before the monitor knew it

@@ -209,7 +209,8 @@ async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
     job = find_job(api, request.match_info["job"])
     check_job(api.caller, Permission.CONTROL, job)
     hosts = wanted.hosts if private_name(job.spec.env) else ()
-    return api.reply(request, Lines(await api.services.sessions.queries.end_private_workers(job.spec, hosts)))
+    problems = await api.services.sessions.queries.end_private_workers(job.spec, hosts, kill_late=wanted.kill_late)
+    return api.reply(request, Lines(problems))
 
 
 async def cancel(api: Api, request: web.Request) -> web.StreamResponse:

@@ -68,9 +68,10 @@ def close(job: int) -> ApiCall[None]:
     yield from send("POST", f"/v1/jobs/{job}/close")
 
 
-def end_workers(job: int, hosts: Sequence[str], wait_s: float) -> ApiCall[list[str]]:
+def end_workers(job: int, hosts: Sequence[str], wait_s: float, *, kill_late: bool) -> ApiCall[list[str]]:
     """Waits until a job's own workers on these hosts have exited. Returns a line for each problem with that."""
-    answer: LinesJson = yield from send("POST", f"/v1/jobs/{job}/end-workers", {"hosts": hosts}, extra_time_s=wait_s)
+    body = {"hosts": hosts, "kill_late": kill_late}
+    answer: LinesJson = yield from send("POST", f"/v1/jobs/{job}/end-workers", body, extra_time_s=wait_s)
     return answer["lines"]
 
 
