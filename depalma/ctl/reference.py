@@ -63,9 +63,9 @@ On the host it is a file (`$0`, `__file__`) below `.depalma` in the scratch dire
 A script that looks for files beside itself (`dirname "$0"`, `__file__`) runs from its own place instead, if that is in
 the task's working directory and has the same bytes, and warns otherwise. There, edits can reach it as at home.
 
-Python imports from the working directory, and from the script's directory within it. If both have a module of one
-name, the script runs from its own place too, so that its neighbour wins. A Slurm script is without its neighbours, as
-in Slurm, unless the job has a project.
+Python imports from the working directory. A script in another directory that imports a module beside it, or computes
+the names of its imports, runs from its own place too. A Slurm script is without its neighbours, as in Slurm, unless
+the job has a project.
 
 ## Environment
 

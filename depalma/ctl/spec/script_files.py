@@ -49,8 +49,6 @@ def write_files(directory: Path, script: Script, before: Sequence[str] = (), pro
 
 def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
     """Yields the shell lines that replace the shell by the script's interpreter."""
-    if is_python(script):
-        yield 'export PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}"'
     # Exported functions are passed by `env`, because sh drops variables with names such as `BASH_FUNC_f%%`.
     functions = [f"{name}={body}" for name, body in exported_functions(script.text, os.environ).items()]
     interpreter, prefers_bash = named_interpreter(script), False
@@ -58,6 +56,8 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
         named = next(filter(_PYTHON.search, interpreter), IMAGE_PYTHON)
         if project.interpreter == IMAGE_PYTHON and named != IMAGE_PYTHON:
             yield from _warning_of_other_python(named)
+        if not is_for_uv(script):
+            yield from _warning_of_lost_words(interpreter)
         interpreter = [project.interpreter or "python3", *_flags_of_python(interpreter)]
     elif not interpreter:
         interpreter = ["bash" if functions else shell_for(script.text)]
@@ -79,6 +79,16 @@ def _warning_of_other_python(named: str) -> Iterator[str]:
     is_same = '[ "$_d_named" -ef "$_d_python" ] && [ "${_d_named%/*}" -ef "${_d_python%/*}" ]'
     warning = f"the script runs with the image's {IMAGE_PYTHON}, not the {named} of its first line; --python chooses"
     yield f"{is_same} || echo depalma: warning: {shlex.quote(warning)} >&2"
+
+
+def _warning_of_lost_words(words: Sequence[str]) -> Iterator[str]:
+    """Yields a shell line that warns if the words after `#!` have a wrapper, a variable or a flag that is left out."""
+    if words[0].endswith("/env"):
+        words = words[2:] if words[1] == "-S" else words[1:]
+    kept = _flags_of_python(words)
+    if lost := [word for word in words if word not in kept and not _PYTHON.search(word)]:
+        warning = f"the job's Python runs the script, without these words of its first line: {shlex.join(lost)}"
+        yield f"echo depalma: warning: {shlex.quote(warning)} >&2"
 
 
 def _flags_of_python(words: Sequence[str]) -> list[str]:

@@ -2,6 +2,8 @@
 
 The copy is safe from edits while it runs, but lacks the files beside the original. So a script that needs those files
 runs as the original, provided that the two are equal. Nobody edits the original in a project snapshot.
+
+That includes imports. PYTHONPATH is no true substitute for the script's directory, since child programs inherit it.
 """
 
 from __future__ import annotations
@@ -9,7 +11,9 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import sys
 from collections.abc import Iterator
+from importlib.machinery import all_suffixes
 from pathlib import Path
 
 from depalma.ctl.spec.script import Script
@@ -36,6 +40,8 @@ def placing_lines(script: Script, name: str, project: Project | None, *, is_pyth
     yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
     snapshot = project if project and project.source else None
     if script.path is None or (script.for_slurm and not snapshot):
+        if is_python:
+            yield _importing_line("$PWD")
         return
     path = _absolute(script.path)
     start = _local_start(snapshot, path) if snapshot else Path.cwd()
@@ -45,20 +51,25 @@ def placing_lines(script: Script, name: str, project: Project | None, *, is_pyth
     yield f'_d_original="$PWD"/{shlex.quote(relative.as_posix())}'
 
     looks_beside_itself = _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm
-    modules = _neighbours_in_use(script.text, path.resolve(), start) if is_python else set()
-    # In PYTHONPATH the working directory comes first, since child processes inherit it. Only as the original does a
-    # script prefer its neighbours.
-    rivals = modules and modules & _modules_in(start)
-    if snapshot or looks_beside_itself or rivals or (modules and path.is_symlink()):
+    imports_neighbours = is_python and not snapshot and _may_import_neighbours(script.text, path.resolve(), start)
+    if snapshot or looks_beside_itself or imports_neighbours:
         yield _TAKE_EQUAL_ORIGINAL
     if looks_beside_itself:
         yield _warning_line("finds no files beside itself")
-    elif rivals:
-        yield _warning_line(f"prefers that directory's modules to those beside it, such as {min(rivals)}")
-    if snapshot and is_python:
-        yield 'export PYTHONPATH="${_d_original%/*}${PYTHONPATH:+:$PYTHONPATH}"'
-    elif not modules.isdisjoint(_imported_names(script.text)):
-        yield '[ -f "$_d_original" ] && export PYTHONPATH="${PYTHONPATH:+$PYTHONPATH:}${_d_original%/*}"'
+    if is_python and snapshot:
+        yield _importing_line("$PWD:${_d_original%/*}")
+    elif is_python:
+        yield _importing_line("$PWD")
+    if imports_neighbours:
+        yield _warning_line("finds the modules beside it only by PYTHONPATH, which also holds for its child programs")
+        beside = os.path.relpath(path.resolve().parent, start)
+        yield f'_d_beside="$PWD"/{shlex.quote(Path(beside).as_posix())}'
+        yield f'[ "$_d_script" = "$_d_original" ] || {_importing_line("$_d_beside")}'
+
+
+def _importing_line(directories: str) -> str:
+    """Returns the shell line that puts directories first in PYTHONPATH."""
+    return f'export PYTHONPATH="{directories}${{PYTHONPATH:+:$PYTHONPATH}}"'
 
 
 def _absolute(path: Path) -> Path:
@@ -73,25 +84,22 @@ def _warning_line(consequence: str) -> str:
     return f'[ "$_d_script" = "$_d_original" ] || echo {shlex.quote(warning)} >&2'
 
 
-def _neighbours_in_use(text: str, path: Path, start: Path) -> set[str]:
-    """Returns all modules beside a script that may import one of them; none if they are in the working directory."""
+def _may_import_neighbours(text: str, path: Path, start: Path) -> bool:
+    """Returns whether a script may import a module beside it that is not in the working directory anyway."""
     if path.parent == start:
-        return set()
-    modules = _modules_in(path.parent) - {path.stem}
-    # A directory without `__init__.py` is a package too, but one that loses against any other of its name.
-    modules |= {name for name in _imported_names(text) if os.path.isdir(path.parent / name)} - _modules_in(start)
-    computes_names = "import_module" in text or "__import__" in text
-    return modules if computes_names or not modules.isdisjoint(_imported_names(text)) else set()
+        return False
+    if "import_module" in text or "__import__" in text:
+        return True
+    for name in set(_imported_names(text)):
+        # A directory without `__init__.py` is a package too, but one that loses against any other of its name.
+        is_package = os.path.isdir(path.parent / name) and name not in sys.stdlib_module_names
+        if _has_module(path.parent, name) or (is_package and not _has_module(start, name)):
+            return True
+    return False
 
 
-def _modules_in(directory: Path) -> set[str]:
-    """Returns the modules and packages of a directory. Directories of data are not listed, since they may be huge."""
-    try:
-        names = {file.stem for file in directory.glob("*.py")}
-        names |= {file.parent.name for file in directory.glob("*/__init__.py")}
-    except OSError:
-        return set()
-    return {name for name in names if not name.startswith("__")}
+def _has_module(directory: Path, name: str) -> bool:
+    return any(os.path.isfile(directory / f"{name}{ending}") for ending in (*all_suffixes(), "/__init__.py"))
 
 
 def _imported_names(text: str) -> Iterator[str]:

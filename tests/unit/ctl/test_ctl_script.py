@@ -23,7 +23,7 @@ from depalma.ctl.spec.script import Directive, Script, ScriptError
 from depalma.ctl.spec.script_files import interpreter_of, write_files
 from depalma.ctl.spec.script_job import merged
 from depalma.model import slurm_arrays
-from depalma.model.jobs import SCRIPT_START
+from depalma.model.jobs import SCRIPT_START, Project
 from tests.command_line import root_context
 
 
@@ -211,13 +211,59 @@ def test_a_neighbour_wins_however_it_is_reached(tmp_path, monkeypatch, named) ->
     assert run(tmp_path / "scratch", Script.read(named.format(tmp_path))) == "tools/config\n"
 
 
-def test_a_script_whose_neighbours_have_no_rivals_is_safe_from_edits(tmp_path, monkeypatch) -> None:
+def make_modules(*names: str) -> None:
+    for name in names:
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(f"print({name!r}, flush=True)")
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+@pytest.mark.parametrize("rival", ["", "baked/", "unrelated/"])
+@pytest.mark.parametrize(
+    ("text", "module"),
+    [("import net", "net.py"), ("import nets.big", "nets/big.py"), ("__import__('nets' + '.big')", "nets/big.py")],
+)
+def test_a_script_imports_as_at_home(tmp_path, monkeypatch, capfd, text, module, rival, is_edited) -> None:
     monkeypatch.chdir(tmp_path)
-    for name in ("tools/helper.py", "tools/data/rows.csv", "data/__init__.py"):
-        Path(name).parent.mkdir()
-        Path(name).touch()
-    Path("tools/fit.py").write_text("import sys, data, helper; print(sys.argv[0])")
+    make_modules(f"tools/{module}", rival + module)
+    Path("tools/fit.py").write_text(text)
+    script = Script.read("tools/fit.py")
+    if is_edited:
+        Path("tools/fit.py").write_text("")
+    assert run(tmp_path / "scratch", script, PYTHONPATH="baked") == f"tools/{module}\n"
+    assert ("runs from a copy" in capfd.readouterr().err) == is_edited
+
+
+def test_a_neighbour_hides_no_library_from_a_child(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    make_modules("tools/net.py", "tools/csv.py")
+    Path("tools/fit.py").write_text("""import os, net\nos.system("python3 -c 'import csv'")""")
+    assert run(tmp_path / "scratch", Script.read("tools/fit.py")) == "tools/net.py\n"
+
+
+def test_a_script_that_imports_no_neighbour_is_safe_from_edits(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    make_modules("tools/helper.py", "tools/data/rows.csv", "tools/json/rows.json", "data/__init__.py")
+    Path("tools/fit.py").write_text("import sys, data, json; print(sys.argv[0])")
     assert "/.depalma/script/" in run(tmp_path / "scratch", Script.read("tools/fit.py"))
+
+
+@pytest.mark.parametrize(
+    ("line", "left_out"),
+    [
+        ("/usr/bin/env -S conda run -n lab python3", "conda run -n lab"),
+        ("/usr/bin/env -S SEED=3 python3 -u", "SEED=3"),
+        ("/usr/bin/python3 -s", "-s"),
+        ("/usr/bin/env -S python3 -W error", ""),
+        ("/usr/bin/env -S uv run --script", ""),
+    ],
+)
+def test_a_script_says_what_a_projects_python_leaves_out_of_its_first_line(tmp_path, line, left_out) -> None:
+    (tmp_path / ".depalma").mkdir()
+    write_files(tmp_path / ".depalma", Script(f"#!{line}\n", name="fit.py"), project=Project())
+    variables = {"PATH": os.environ["PATH"], "DEPALMA_SCRATCH": str(tmp_path)}
+    said = subprocess.run(SCRIPT_START, env=variables, capture_output=True, text=True, check=True).stderr
+    assert said.partition("first line: ")[2].strip() == left_out
 
 
 def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path) -> None:
