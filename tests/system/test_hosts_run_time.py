@@ -16,6 +16,7 @@ import psutil
 import pytest
 
 from depalma import Client, LocalCluster, Rejected
+from tests.support.processes import living
 from tests.system.lives import LIVES, Lives
 
 WaitUntil = Callable[..., Any]
@@ -234,7 +235,7 @@ def test_another_machine_of_the_same_name_waits_for_the_lease_and_the_first_one_
         job = client.command(["sh", "-c", LIVES], cwd=tmp_path)
         wait_until(lambda: lives.of("began") == [(0, 1, "h1")])
         agent = next(entry for entry in cluster.processes if entry.id == "h1").pid
-        (monitor,) = (child for child in psutil.Process(agent).children() if "monitor.py" in " ".join(child.cmdline()))
+        (monitor,) = living(psutil.Process(agent).children(), lambda child: "monitor.py" in " ".join(child.cmdline()))
         monitor.suspend()
         cluster.kill("h1", signal.SIGKILL)
         monitor.kill()

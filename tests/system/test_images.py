@@ -38,6 +38,7 @@ from tests.support.images import (
     tar_of,
 )
 from tests.support.package_server import serving
+from tests.support.processes import living
 from tests.system.calm import CALM, START_S
 
 pytestmark = [
@@ -391,9 +392,7 @@ def test_nothing_outlives_a_lost_lease(ann, app, cluster, wait_until):
     job = ann.command(shell("sleep 991 & echo ready; sleep 991"), image=app, on_host="h2", survive_s=0)
 
     def sleepers() -> list[psutil.Process]:
-        return [
-            each for each in psutil.Process().children(True) if each.as_dict(["cmdline"])["cmdline"] == ["sleep", "991"]
-        ]
+        return living(psutil.Process().children(True), lambda each: each.cmdline() == ["sleep", "991"])
 
     processes = wait_until(sleepers, lambda found: len(found) == 2)
     cluster.pause("h2")
@@ -402,6 +401,7 @@ def test_nothing_outlives_a_lost_lease(ann, app, cluster, wait_until):
     finally:
         job.cancel()
         cluster.resume("h2")
+    job.wait(100)  # Until then, a late heartbeat could draw the next task to the incarnation that is over.
     assert output_of(ann.command(["cat", "data"], image=app, on_host="h2")) == "data"
 
 

@@ -22,6 +22,7 @@ import pytest
 
 from depalma import Client, LocalCluster, Rejected
 from tests.support.package_server import project_with, serving, wheel_of
+from tests.support.processes import living
 from tests.support.running_ctl import running_ctl
 from tests.system.calm import START_S, STEADY
 
@@ -183,7 +184,7 @@ def test_files_outlive_an_interruption(cluster, client, ann, agent_directory, tm
 
     agent = psutil.Process(int((agent_directory / "lock").read_text()))
     if what_ends == "lease":  # An agent gives up its lease when its monitor dies.
-        next(child for child in agent.children() if child.children()).kill()
+        living(agent.children(), psutil.Process.children)[0].kill()
     else:
         everything = [agent, *agent.children(recursive=True)] if what_ends == "machine" else []
         for number in (signal.SIGSTOP, signal.SIGKILL):

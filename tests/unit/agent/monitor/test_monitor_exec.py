@@ -14,6 +14,7 @@ import pytest
 from depalma.agent.monitor.cgroups import own_places
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.messages import EXEC_REFUSED, EXEC_TASK_ENDED, ExecRequest, SpawnRequest
+from tests.support.processes import living
 
 #: Leaves its group and its session, ignores signals, and is nobody's child.
 HIDES = "trap '' TERM HUP INT; setsid sleep 3010 & (setsid sh -c 'trap \"\" TERM; sleep 3010' &); sleep 3010 & wait"
@@ -153,7 +154,7 @@ def test_signals_are_passed_on_to_visitors_only(task, visit):
 
 def test_it_is_suspended_with_its_task(task, visit):
     visitor = visit(100, 1, "sleep", "3012")
-    pid = task.listen(lambda: [p.pid for p in task.below() if p.cmdline()[1:] == ["3012"]], "visit")[0]
+    pid = task.listen(lambda: living(task.below(), lambda one: one.cmdline()[1:] == ["3012"]), "visit")[0].pid
 
     task.say(("suspend", 1, "job"))
     task.listen(lambda: psutil.Process(pid).status() == psutil.STATUS_STOPPED, "stopped process")
@@ -230,4 +231,4 @@ def test_an_agent_that_dies_takes_it_along(supervise, tmp_path):
     below = monitor.below()
     monitor.close()
     visitor.close()
-    assert [process for process in below if process.is_running() and process.status() != psutil.STATUS_ZOMBIE] == []
+    assert living(below) == []

@@ -8,6 +8,7 @@ import pytest
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.messages import SAVERS
+from tests.support.processes import named
 
 pytestmark = pytest.mark.one_python
 
@@ -73,7 +74,7 @@ def start(monitor, line, code=0):
     monitor.spawn(1, "bash", "-c", line, cwd=str(monitor.root), CODE=str(code))
     monitor.listen((monitor.root / "ready").exists, "handler")
     for name in {"tee", "sleep"}.intersection(line.split()):
-        monitor.listen(lambda name=name: any(one.name() == name for one in monitor.below()), name)
+        monitor.listen(lambda name=name: named(monitor.below(), name), name)
 
 
 def interrupt(monitor, message):
@@ -239,7 +240,7 @@ def test_an_old_kernel_does_not_hide_a_failed_save(on_old_kernel, line, message,
 
 def has_paused_script(monitor):
     """Returns whether the innermost script is stopped, and has no signal for which it will be continued."""
-    train = next(one for one in monitor.below() if one.name() == "train")
+    train = named(monitor.below(), "train")[0]
     script = next(one for one in train.parents() if one.name() in ("bash", "dash"))
     return signal.SIGTERM not in process_tree.signals_in(script.pid, b"ShdPnd") and script.status() == "stopped"
 
@@ -253,7 +254,7 @@ def test_on_an_old_kernel_a_script_still_works_while_its_program_saves(on_old_ke
 def test_an_old_kernel_does_not_hide_the_crash_of_a_program_that_polls(on_old_kernel):
     monitor = on_old_kernel
     start(monitor, "./train | tee log")
-    train = next(one for one in monitor.below() if one.name() == "train")
+    train = named(monitor.below(), "train")[0]
     monitor.say(("signal_task", 1, f"poller={train.pid}:CONT"))
     monitor.listen(lambda: has_paused_script(monitor), "paused script")
     train.kill()
@@ -272,7 +273,7 @@ def test_on_an_old_kernel_a_script_stays_paused_until_a_slow_launcher_has_ended(
     start(monitor, "timeout 100 ./train; echo done", code=3)
     interrupt(monitor, WARN)
     monitor.listen(lambda: has_paused_script(monitor), "paused script")
-    launcher = next(one for one in monitor.below() if one.name() == "timeout")
+    launcher = named(monitor.below(), "timeout")[0]
     (train,) = launcher.children()
     launcher.suspend()
     finish_save(monitor)

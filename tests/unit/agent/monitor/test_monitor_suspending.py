@@ -12,6 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support.processes import living
+
 #: A tree that hides: a session of its own, an orphan, and one that is made anew all the time.
 HIDES = "setsid sleep 3101 & (setsid env -i sleep 3101 &); while :; do sleep 1; done"
 #: As busy as can be, forking all the time.
@@ -160,7 +162,7 @@ def test_a_tree_that_is_suspended_dies_with_its_agent(monitor) -> None:
     below = monitor.below()
     monitor.channel.close()
     assert monitor.process.wait(30) == 0
-    assert not [process for process in below if process.is_running() and process.status() != psutil.STATUS_ZOMBIE]
+    assert not living(below)
 
 
 def test_an_orderly_stop_lets_what_is_suspended_clean_up(monitor, tmp_path: Path) -> None:
