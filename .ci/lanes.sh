@@ -55,6 +55,14 @@ stop_lanes() {
   done
 }
 
+# The end of a long log may be all that is kept, and the parts that were interrupted have printed since.
+repeat_first_failure() {
+  local part
+  [ -e "$records/failed" ] && read -r part _ <"$records/failed" || return 0
+  printf '\n== the end of %s, which failed first\n' "$part"
+  tail -n 60 "$records/$part.log" | cut -c 1-300 || true
+}
+
 # Parts share the cores, so only the processor's minutes add up. They lack the daemons that have left their parents.
 print_times() {
   printf '\n%-32s %8s %18s\n' part minutes "processor minutes"

@@ -56,7 +56,11 @@ DEPENDENCY_FILES = (
     "tests/system/test_ctl_work.py",
 )
 #: The files that have tests with the marker `alone`.
-ALONE_FILES = ("tests/system/test_several_hosts.py", "tests/system/test_like_dask.py")
+ALONE_FILES = (
+    "tests/system/test_several_hosts.py",
+    "tests/system/test_like_dask.py",
+    "tests/chaos/test_upgrade_over_ssh.py",
+)
 FILES = {"quick": QUICK_FILES, "alone": ALONE_FILES, "interpreter": INTERPRETER_FILES, "dependencies": DEPENDENCY_FILES}
 #: A test with one of these markers is only in the long tier, whatever its file.
 LONG_MARKERS = ("long", "one_python")

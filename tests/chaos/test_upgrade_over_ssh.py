@@ -60,6 +60,7 @@ def on_release(made: Lab, rows: list[dict], release: Path) -> set[str]:
     return {name for name, pid in pids(rows).items() if f"/{release.name}/" in made.command(str(pid))}
 
 
+@pytest.mark.alone  # Its load comes by the clock, so on a busy machine it takes the processor from the upgrades.
 def test_an_upgrade_goes_back_or_through_and_tasks_go_on(
     needs: Callable[..., None], tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
