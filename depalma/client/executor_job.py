@@ -110,6 +110,8 @@ class ExecutorJob:
         """Cancels the job and all futures."""
         self._cancelled = True
         self.close()
+        for workers in self._own_workers:
+            workers.is_cancelled = True
         if self.id:
             self._core.cancel_soon(self.id)
         self.pending.cancel()
@@ -228,6 +230,7 @@ class ExecutorJob:
             core.cancel_soon(self.id)
         workers = core.stream.notices.expect_workers(submitted.id, prepared.spec)
         if workers is not None:
+            workers.futures = self.pending
             self._own_workers.append(workers)
         self._tasks = _Tasks(core, submitted.id, empty, workers)
         self._tasks.sent(0, batch)

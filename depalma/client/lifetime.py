@@ -65,7 +65,7 @@ def send_all() -> None:
 
 def wait_for_workers(masters: Collection[str]) -> None:
     """Lets this program's private workers on a cluster exit, before that is stopped."""
-    worker_exits.wait_on_leaving(lambda endpoints: not set(masters).isdisjoint(endpoints.urls))
+    worker_exits.wait_on_leaving(lambda endpoints: not set(masters).isdisjoint(endpoints.urls), cluster_stops=True)
 
 
 def cluster_stopped(masters: Collection[str]) -> None:
@@ -108,6 +108,8 @@ def _at_end() -> None:
                 client.given_up = True
         for client in clients if interrupted else ():
             client.tell_of_unfinished_jobs()
+        if (multiprocessing := sys.modules.get("multiprocessing")) and multiprocessing.parent_process():
+            worker_exits.wait_on_leaving()  # No later hook may run here.
     except BaseException as error:
         if not is_ctrl_c(error):
             raise

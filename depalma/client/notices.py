@@ -137,17 +137,17 @@ class _NoticingSink:
             log.warning("depalma: task %d.%d: %s", self._job, result.task, warning)
 
     def ended(self, state: str) -> None:
-        if self._workers is not None:
-            self._workers.is_job_over = True
-        self._close()
+        self._close(is_job_over=True)
         self._sink.ended(state)
 
     def broken(self, error: Exception) -> None:
-        self._close()
+        self._close(is_job_over=False)
         self._sink.broken(error)
 
-    def _close(self) -> None:
+    def _close(self, *, is_job_over: bool) -> None:
         """Stops showing the job's output, and releases the threads that wait in `Notices.catch_up`."""
+        if self._workers is not None:
+            self._workers.note_last_result(is_job_over=is_job_over)
         if self._is_echoed:
             # In a loop of single calls each is a job, and their lines are folded across these jobs.
             self._notices.echo.job_ended(self._job, sum_up=self._count > 1)

@@ -30,11 +30,7 @@ def remote_exception(data: Data, host: str, traceback: str) -> BaseException | N
             set_field(error, "msg", text)
             set_field(error, "args", (text,))
         if is_new and (name := _missing_global(error, traceback)):
-            add_note(
-                error,
-                f"The script's global {name} was not sent: a task gets only the globals that its code names, and not "
-                f"those named in a text or a file. Pass it as an argument, or add the line `{name}` to the function.",
-            )
+            add_note(error, _advice_on_global(name))
         if is_new and (advice := _advice_on_futures(error, traceback)):
             add_note(error, advice)
         if is_new and (
@@ -49,6 +45,19 @@ def remote_exception(data: Data, host: str, traceback: str) -> BaseException | N
 def is_remote_traceback(note: object) -> bool:
     """Returns whether a note of an exception is the traceback that the client has added."""
     return re.match(r"On (\S+|its host):\n", str(note)) is not None
+
+
+def _advice_on_global(name: str) -> str:
+    """Returns why a global of the script was not sent, and what to do about it."""
+    if getattr(vars(sys.modules["__main__"]).get(name), "__module__", "") == "__mp_main__":
+        return (
+            "A process that `spawn` or `forkserver` has started cannot send the functions and classes of its script. "
+            f"Move {name} into a module, or submit it from the main process."
+        )
+    return (
+        f"The script's global {name} was not sent: a task gets only the globals that its code names, and not "
+        f"those named in a text or a file. Pass it as an argument, or add the line `{name}` to the function."
+    )
 
 
 def _advice_on_futures(error: BaseException, traceback: str) -> str:

@@ -1,8 +1,8 @@
 """Waits for the exit of the workers that an initializer or a `setup` has prepared, and warns of those that fail in it.
 
-Such a worker may write its files only as it exits. An executor's `shutdown` waits for its own. All others are awaited
-when their client is closed, their local cluster stops or the program ends. The list of these belongs to the process
-and refers to no client, since a client that is dropped must still be collected.
+Such a worker may write its files only as it exits. An executor's `shutdown` waits for its own, and a thread for those
+of a map that has ended. All are awaited when their client is closed, their local cluster stops or the program ends. The
+list for that belongs to the process and refers to no client, since a client that is dropped must still be collected.
 """
 
 from __future__ import annotations
@@ -10,13 +10,14 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Sequence, Sized
+from contextlib import closing, suppress
 
-from depalma.client import api_call
-from depalma.client.background import in_background
+from depalma.client import api_call, calls
+from depalma.client.background import in_background, start_thread
 from depalma.client.ctrl_c import is_ctrl_c
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Endpoints
@@ -28,7 +29,6 @@ from depalma.model.wire import TaskResult
 
 log = logging.getLogger("depalma")
 
-#: Each job costs a request at the end.
 _REMEMBERED_JOBS = 100
 #: A program that leaves looks for a master only for so long.
 _LEAVING_S = 3.0
@@ -43,40 +43,81 @@ class PrivateWorkers:
         self.name = private_name(spec.env)
         self.wait_s = spec.grace_s + END_SPARE_S
         self.task_count = spec.count
-        self.is_job_over = False
-        self.was_awaited = False
+        self.futures: Sized | None = None  #: the pending ones, if the job is an executor's
+        self.is_cancelled = False
+        self.is_settled = False  #: nothing is to be asked about them any more
+        self._asking = threading.Lock()
+        self._results_changed = threading.Condition()
         self._result_count = 0
+        self._is_job_over = False
+        self._is_watched = True
         self._hosts: set[str] = set()
 
     def note(self, results: Sequence[TaskResult]) -> None:
         """Takes in results of the job."""
-        self._hosts.update(result.host for result in results if result.host)
-        self._result_count += len(results)
+        with self._results_changed:
+            self._hosts.update(result.host for result in results if result.host)
+            self._result_count += len(results)
+            self._results_changed.notify_all()
+
+    def note_last_result(self, *, is_job_over: bool) -> None:
+        """Notes that no more results will come. A map's hosts are asked at once, since they may be off later."""
+        with self._results_changed:
+            self._is_job_over, self._is_watched = is_job_over, False
+            self._results_changed.notify_all()
+        if is_job_over and self.futures is None:
+            start_thread(self._observe_quietly, "depalma-worker-exits")
 
     @property
     def have_tasks(self) -> bool:
-        """Whether results are still to come."""
-        return not self.is_job_over and self._result_count < self.task_count
+        """Whether tasks are left that are not known to be cancelled."""
+        if self._is_job_over or self.is_cancelled or self._result_count >= self.task_count:
+            return False
+        # Futures are done without a result if they are cancelled, but also if their job is no longer watched.
+        return self.futures is None or len(self.futures) > 0 or not self._is_watched
 
     def shut_down(self) -> None:
         """Waits until the workers have exited. Those that exceed their grace time are killed."""
+        self.is_settled = True
         try:
-            self.warn(self.end(self.connections.deadline_s, kill_late=True))
+            self._end(self.connections.deadline_s, kill_late=True)
         except DepalmaError as error:  # Masters before 0.6 lack the route.
-            self.warn([str(error)])
+            self.warn(str(error))
 
-    def end(self, deadline_s: float, *, kill_late: bool) -> list[str]:
-        """Has the workers exit, and returns a line for each problem with that. Errors: NoLeader, Rejected."""
-        self.was_awaited = True
+    def observe(self) -> None:
+        """Waits once for the workers. Those that exceed their grace time are named, and go on. Errors: DepalmaError."""
+        with self._asking:
+            if not self.is_settled:
+                with suppress(Rejected):  # The job is forgotten, or masters before 0.6 let its workers live on.
+                    self._end(_LEAVING_S, kill_late=False)
+                self.is_settled = True
+
+    def _observe_quietly(self) -> None:
+        with suppress(DepalmaError):  # The program tries again when it leaves.
+            self.observe()
+
+    def _end(self, deadline_s: float, *, kill_late: bool) -> None:
+        """Has the workers exit, and warns of each problem with that."""
         known = self.connections  # They may be closed by now.
         with closing(ConnectionPool(known.endpoints, known.token, deadline_s=deadline_s, trust=known.trust)) as pool:
-            call = submissions.end_workers(self.job, sorted(self._hosts), self.wait_s, kill_late=kill_late)
-            return api_call.run(call, pool.call)
+            api_call.run(calls.job(self.job), pool.call)  # The long request would wait as long for a dead master.
+            call = submissions.end_workers(self.job, self._all_hosts(), self.wait_s, kill_late=kill_late)
+            for problem in dict.fromkeys(api_call.run(call, pool.call)):
+                self.warn(problem)
 
-    def warn(self, problems: Iterable[str]) -> None:
-        """Tells the user of each problem once."""
-        for problem in dict.fromkeys(problems):
-            log.warning("depalma: workers of job %d may not have run their exit handlers: %s", self.job, problem)
+    def _all_hosts(self) -> list[str]:
+        """Returns where tasks have run. A cancelled call tells that only when it has been stopped."""
+        with self._results_changed:
+            self._results_changed.wait_for(
+                lambda: self._result_count >= self.task_count or not self._is_watched, self.wait_s
+            )
+            if self._result_count < self.task_count and not self._is_job_over:
+                self.warn("the end of some of their calls is not known")
+            return sorted(self._hosts)
+
+    def warn(self, problem: str) -> None:
+        """Tells the user of a problem with the exit of the workers."""
+        log.warning("depalma: workers of job %d may not have run their exit handlers: %s", self.job, problem)
 
 
 _remembered: deque[PrivateWorkers] = deque(maxlen=_REMEMBERED_JOBS)
@@ -96,33 +137,34 @@ def forget_all() -> None:
     _remembered.clear()
 
 
-def wait_on_leaving(is_left: Callable[[Endpoints], bool] = lambda _: True) -> None:
-    """Waits for the idle workers of the chosen clients. Those that exceed their grace time are named, and go on."""
-    left = [each for each in reversed(_remembered.copy()) if is_left(each.connections.endpoints)]
+def wait_on_leaving(is_left: Callable[[Endpoints], bool] = lambda _: True, *, cluster_stops: bool = False) -> None:
+    """Waits for the idle workers of the chosen clients. Busy ones go on, unless their cluster stops."""
+    unsettled = (each for each in reversed(_remembered.copy()) if not each.is_settled)
+    left = [each for each in unsettled if is_left(each.connections.endpoints)]
     # The executors of `with_options` have jobs of their own, and share their workers.
-    busy_names = {each.name for each in left if each.have_tasks}
-    idle = [each for each in left if not each.was_awaited and each.name not in busy_names]
-    for workers in left:
-        workers.was_awaited = True
-    if idle and not (in_background() or is_ctrl_c(sys.exception())):
-        _wait_for(idle)
+    busy = {each.name: each for each in left if each.have_tasks}
+    idle = [each for each in left if each.name not in busy]
+    try:
+        if not (in_background() or is_ctrl_c(sys.exception())):
+            for workers in busy.values() if cluster_stops else ():
+                workers.warn("their cluster is stopped before the job has ended")
+            _observe_all(idle)
+    finally:
+        for workers in left if cluster_stops else idle:
+            workers.is_settled = True
 
 
-def _wait_for(jobs: list[PrivateWorkers]) -> None:
-    """Asks about one job after the other. A host that hangs delays the program once, and not for each job."""
-    until_s = time.monotonic() + max(workers.wait_s for workers in jobs)
-    told: set[str] = set()
+def _observe_all(jobs: list[PrivateWorkers]) -> None:
+    """Asks about one job after the other. A host or a master that hangs does not delay the program for each job."""
+    until_s = time.monotonic() + max((workers.wait_s for workers in jobs), default=0.0)
     for workers in jobs:
-        try:
-            problems = workers.end(_LEAVING_S, kill_late=False)
-        except Rejected:  # The job is forgotten, or the masters are older than 0.6 and let workers live on.
-            continue
-        except DepalmaError as error:
-            workers.warn(["no master answers" if isinstance(error, NoLeader) else str(error)])
+        if time.monotonic() > until_s and not workers.is_settled:
+            workers.warn("the time to wait for them, and for those of earlier jobs, is over")
             return
-        workers.warn(problem for problem in problems if problem not in told)
-        told.update(problems)
-        if told and time.monotonic() > until_s:
+        try:
+            workers.observe()
+        except DepalmaError as error:
+            workers.warn("no master answers" if isinstance(error, NoLeader) else str(error))
             return
 
 

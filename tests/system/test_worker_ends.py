@@ -69,7 +69,7 @@ def test_shutdown_warns_of_a_worker_that_was_killed_earlier(cluster, client, wai
 
 
 PROGRAM = """
-import atexit, os, pathlib, sys, time, depalma
+import atexit, multiprocessing, pathlib, sys, time, depalma
 here = pathlib.Path(sys.argv[1])
 
 def save():
@@ -84,13 +84,17 @@ class Model:
     def __call__(self, item):
         return item
 
+def map_once(grace_s):
+    list(depalma.Client().map(Model(), [1], grace_s=grace_s).results())
+
 def main(grace_s):
     {}
 
 main(float(sys.argv[2]))
 """
 UNAWAITED = {
-    "map": "list(depalma.Client().map(Model(), [1], grace_s=grace_s).results())",
+    "map": "map_once(grace_s)",
+    "child": 'multiprocessing.get_context("fork").Process(target=map_once, args=[grace_s]).start()',
     "closed client": "with depalma.Client() as client: client.map(Model(), [1], grace_s=grace_s).wait()",
     "executor": "ex = depalma.Executor(initializer=Model().setup, grace_s=grace_s); ex.submit(int); ex.shutdown(False)",
 }
@@ -109,6 +113,45 @@ def test_a_program_waits_for_its_workers_or_says_that_they_still_run(environment
     assert "still run after 0.5 s" in stderr_of(UNAWAITED[way], environment, tmp_path, 0.5)
     (tmp_path / "held").unlink()
     wait_until((tmp_path / "saved").exists)
+
+
+@pytest.mark.parametrize("wait", [False, True])
+def test_a_program_hears_of_a_worker_whose_first_call_it_has_cancelled(environment, tmp_path, wait):
+    lines = f"""ex = depalma.Executor(initializer=(here / "begun").touch); ex.submit(time.sleep, 600)
+    while not (here / "begun").exists(): time.sleep(0.05)
+    ex.shutdown({wait}, cancel_futures=True)"""
+    assert "may not have run their exit handlers" in stderr_of(lines, environment, tmp_path, 1)
+
+
+def test_a_map_tells_of_its_workers_without_waiting_for_the_end_of_the_program(client, wait_until, caplog):
+    class Model:
+        def setup(self):
+            atexit.register(os._exit, 3)
+
+        def __call__(self, item):
+            return item
+
+    client.map(Model(), [1])
+    wait_until(lambda: "exit code 3" in caplog.text)
+
+
+def test_a_client_does_not_wait_the_grace_time_for_a_dead_master(fresh_cluster, caplog):
+    cluster = fresh_cluster(masters=1, agents=1)
+    with cluster.client(deadline_s=3) as client:
+        client.executor(initializer=int, grace_s=3600).submit(int).result(60)
+        cluster.kill("m1")
+    assert "no master answers" in caplog.text
+
+
+def test_a_spawned_child_is_told_why_its_script_was_not_sent(environment, tmp_path):
+    (tmp_path / "main.py").write_text("""import multiprocessing, depalma
+def square(x): return x * x
+def child(): depalma.Client().submit(square, 3).result()
+if __name__ == "__main__": multiprocessing.get_context("spawn").Process(target=child).start()
+""")
+    argv = [sys.executable, tmp_path / "main.py"]
+    done = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=100, check=True)
+    assert "Move square into a module" in done.stderr
 
 
 def test_a_local_cluster_lets_the_workers_of_its_program_exit(fresh_cluster, tmp_path):

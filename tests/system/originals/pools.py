@@ -423,6 +423,23 @@ def shutdown_without_waiting(here):
     return future.result(), outcome(executor.submit, abs, 1)
 
 
+def mark(here):
+    Path(here, "mark").touch()
+
+
+def submit_mark(here):
+    with pool() as executor:
+        executor.submit(mark, here).result()
+
+
+@program
+def caller_is_a_spawned_child(here):
+    child = multiprocessing.get_context("spawn").Process(target=submit_mark, args=(here,))
+    child.start()
+    child.join()
+    return child.exitcode
+
+
 def hold(here):
     Path(here, "started").touch()
     await_file(f"{here}/go")
