@@ -63,8 +63,10 @@ On the host it is a file (`$0`, `__file__`) below `.depalma` in the scratch dire
 A script that looks for files beside itself (`dirname "$0"`, `__file__`) runs from its own place instead, if that is in
 the task's working directory and has the same bytes, and warns otherwise. There, edits can reach it as at home.
 
-Python imports from the working directory. A script in another directory that imports a module beside it, or computes
-the names of its imports, runs from its own place too. A Slurm script is without its neighbours, as in Slurm, unless
+Python imports from the working directory. A script in another directory runs from its own place too if it imports a
+module beside it, uses `import_module` or Hydra, or if both directories have a module of one name. So import a
+neighbour that only a pickle needs, or use `--project`.
+A Slurm script is without its neighbours, as in Slurm, unless
 the job has a project.
 
 ## Environment

@@ -28,12 +28,16 @@ from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
 
 _PYTHON = re.compile(r"(^|/)(python|pypy)[0-9.]*$")
+#: The words of a first line such as `uv run --script` whose work the job's environment does.
+_PLAIN_UV = re.compile(r"(.*/)?(uv|pipx)|run|-[qs]+|--(script|quiet|no-project|locked|frozen)")
 
 
-def write_files(directory: Path, script: Script, before: Sequence[str] = (), project: Project | None = None) -> None:
+def write_files(
+    directory: Path, script: Script, before: Sequence[str] = (), project: Project | None = None, cwd: str = ""
+) -> None:
     """Writes the script, and the file `start`, which runs the shell lines `before` and then the script.
 
-    Errors: ScriptError.
+    `cwd` is that of the job. Errors: ScriptError.
     """
     name = re.sub(r"[\x00-\x1f\x7f\\]", "_", script.name)
     text = script.text
@@ -42,7 +46,7 @@ def write_files(directory: Path, script: Script, before: Sequence[str] = (), pro
     (directory / "script").mkdir()
     (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
     (directory / "script" / name).chmod(0o755)
-    placing = placing_lines(script, name, project, is_python=is_python(script))
+    placing = placing_lines(script, name, project, cwd, is_python=is_python(script) or is_for_uv(script))
     lines = [*before, *placing, *_running_lines(script, project), ""]
     (directory / "start").write_bytes(os.fsencode("\n".join(lines)))
 
@@ -56,8 +60,7 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
         named = next(filter(_PYTHON.search, interpreter), IMAGE_PYTHON)
         if project.interpreter == IMAGE_PYTHON and named != IMAGE_PYTHON:
             yield from _warning_of_other_python(named)
-        if not is_for_uv(script):
-            yield from _warning_of_lost_words(interpreter)
+        yield from _warning_of_lost_words(interpreter, is_uv=is_for_uv(script))
         interpreter = [project.interpreter or "python3", *_flags_of_python(interpreter)]
     elif not interpreter:
         interpreter = ["bash" if functions else shell_for(script.text)]
@@ -81,11 +84,13 @@ def _warning_of_other_python(named: str) -> Iterator[str]:
     yield f"{is_same} || echo depalma: warning: {shlex.quote(warning)} >&2"
 
 
-def _warning_of_lost_words(words: Sequence[str]) -> Iterator[str]:
+def _warning_of_lost_words(words: Sequence[str], *, is_uv: bool) -> Iterator[str]:
     """Yields a shell line that warns if the words after `#!` have a wrapper, a variable or a flag that is left out."""
     if words[0].endswith("/env"):
         words = words[2:] if words[1] == "-S" else words[1:]
     kept = _flags_of_python(words)
+    if is_uv:
+        words = [word for word in words if not _PLAIN_UV.fullmatch(word)]
     if lost := [word for word in words if word not in kept and not _PYTHON.search(word)]:
         warning = f"the job's Python runs the script, without these words of its first line: {shlex.join(lost)}"
         yield f"echo depalma: warning: {shlex.quote(warning)} >&2"

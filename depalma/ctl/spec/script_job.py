@@ -101,7 +101,7 @@ def script_spec(
             around = project or options.get(EARLIER_PROJECT)
             if image is not None:  # Its Python replaces the one after #!, as that of a project does.
                 around = replace(around or Project(), interpreter=image.interpreter)
-            write_files(Path(directory), script, lines, around)
+            write_files(Path(directory), script, lines, around, spec.get("cwd", ""))
             if script.slurm:
                 write_bundle(Path(directory) / "slurm")
             inputs = [*options["inputs"], f"{directory}=.depalma"]

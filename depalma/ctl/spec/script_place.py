@@ -21,6 +21,7 @@ from depalma.model.jobs import Project
 
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
 _IMPORT = re.compile(r"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+(\w+)|import[ \t]+([\w., \t]+))")
+_COMPUTES_IMPORTS = re.compile(r"import_module|__import__|resolve_name|\b(import|from) hydra\b")
 _RUNS_APART = "in the task's directory the script is missing, edited or in Windows' format, so it runs from a copy"
 #: Small images lack `cmp`. The shell alone is slower, since it may read byte by byte.
 _TAKE_EQUAL_ORIGINAL = """\
@@ -35,7 +36,7 @@ _d_equal() (
 _d_equal "$_d_script" "$_d_original" 2>/dev/null && _d_script=$_d_original"""
 
 
-def placing_lines(script: Script, name: str, project: Project | None, *, is_python: bool) -> Iterator[str]:
+def placing_lines(script: Script, name: str, project: Project | None, cwd: str, *, is_python: bool) -> Iterator[str]:
     """Yields the shell lines that set `_d_script` to the file to run. `name` is that of the sent copy."""
     yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
     snapshot = project if project and project.source else None
@@ -44,14 +45,14 @@ def placing_lines(script: Script, name: str, project: Project | None, *, is_pyth
             yield _importing_line("$PWD")
         return
     path = _absolute(script.path)
-    start = _local_start(snapshot, path) if snapshot else Path.cwd()
+    start = _local_start(snapshot, path) if snapshot else _start_without_snapshot(cwd, path)
     # A script outside of the project is not found in its snapshot.
     is_within_reach = snapshot or not script.path.is_absolute() or path.is_relative_to(start)
     relative = Path(os.path.relpath(path, start) if is_within_reach else name)
     yield f'_d_original="$PWD"/{shlex.quote(relative.as_posix())}'
 
     looks_beside_itself = _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm
-    imports_neighbours = is_python and not snapshot and _may_import_neighbours(script.text, path.resolve(), start)
+    imports_neighbours = is_python and _may_import_neighbours(script.text, path.resolve(), start)
     if snapshot or looks_beside_itself or imports_neighbours:
         yield _TAKE_EQUAL_ORIGINAL
     if looks_beside_itself:
@@ -88,7 +89,7 @@ def _may_import_neighbours(text: str, path: Path, start: Path) -> bool:
     """Returns whether a script may import a module beside it that is not in the working directory anyway."""
     if path.parent == start:
         return False
-    if "import_module" in text or "__import__" in text:
+    if _COMPUTES_IMPORTS.search(text) or _has_rival(path, start):
         return True
     for name in set(_imported_names(text)):
         # A directory without `__init__.py` is a package too, but one that loses against any other of its name.
@@ -96,6 +97,16 @@ def _may_import_neighbours(text: str, path: Path, start: Path) -> bool:
         if _has_module(path.parent, name) or (is_package and not _has_module(start, name)):
             return True
     return False
+
+
+def _has_rival(script: Path, start: Path) -> bool:
+    """Returns whether the working directory has a module like one beside the script, which any library may import."""
+    try:
+        names = {name.removesuffix(".py") for name in os.listdir(script.parent)} - {script.stem}
+    except OSError:
+        return False
+    candidates = (name for name in names if name.isidentifier() and not name.startswith("__"))
+    return any(_has_module(start, name) and _has_module(script.parent, name) for name in candidates)
 
 
 def _has_module(directory: Path, name: str) -> bool:
@@ -106,6 +117,13 @@ def _imported_names(text: str) -> Iterator[str]:
     """Yields the top-level modules that a text imports. It is not parsed, since it may be for a newer Python."""
     for source, listed in _IMPORT.findall(text):
         yield from re.findall(r"(?:^|,)\s*(\w+)", source or listed)
+
+
+def _start_without_snapshot(cwd: str, script: Path) -> Path:
+    """Returns the job's directory if the script is within it. Any other is taken for a copy of the current one."""
+    if os.path.isabs(cwd) and script.is_relative_to(real := os.path.realpath(cwd)):
+        return Path(real)
+    return Path.cwd()
 
 
 def _local_start(project: Project, script: Path) -> Path:

@@ -22,7 +22,7 @@ from depalma.ctl.slurm.prologue import exported, prologue
 from depalma.ctl.spec.script import Directive, Script, ScriptError
 from depalma.ctl.spec.script_files import interpreter_of, write_files
 from depalma.ctl.spec.script_job import merged
-from depalma.model import slurm_arrays
+from depalma.model import Payload, slurm_arrays
 from depalma.model.jobs import SCRIPT_START, Project
 from tests.command_line import root_context
 
@@ -147,12 +147,14 @@ def test_export() -> None:
     assert exported({"export": "NONE"}, mine) == {}
 
 
-def run(scratch: Path, script: Script, before: Sequence[str] = (), **env: str) -> str:
+def run(scratch: Path, script: Script, before: Sequence[str] = (), project=None, cwd="", **env: str) -> str:
     """Runs what a host would run, and returns what it prints."""
     shutil.copytree(ON_HOST, scratch / ".depalma" / "slurm")
-    write_files(scratch / ".depalma", script, before)
+    write_files(scratch / ".depalma", script, before, project, cwd)
     env = {**os.environ, **env, "DEPALMA_SCRATCH": str(scratch)}
-    return subprocess.check_output([*SCRIPT_START, script.name, "a b", "c"], env=env, text=True, timeout=30)
+    return subprocess.check_output(
+        [*SCRIPT_START, script.name, "a b", "c"], cwd=cwd or None, env=env, text=True, timeout=30
+    )
 
 
 @pytest.mark.parametrize(
@@ -234,6 +236,21 @@ def test_a_script_imports_as_at_home(tmp_path, monkeypatch, capfd, text, module,
     assert ("runs from a copy" in capfd.readouterr().err) == is_edited
 
 
+@pytest.mark.parametrize("first_line", ["", "#!/usr/bin/env -S uv run --script"])
+@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+@pytest.mark.parametrize("text", ["import net", "import loader"])
+@pytest.mark.parametrize("start", ["here", "above", "snapshot"])
+def test_a_neighbour_wins_wherever_the_task_starts(tmp_path, monkeypatch, first_line, line_end, text, start) -> None:
+    monkeypatch.chdir(tmp_path)
+    make_modules("net.py", "tools/net.py")
+    Path("loader.py").write_text("import net")
+    Path("tools/fit.py").write_bytes(f"{first_line}{line_end}{text}".encode())
+    monkeypatch.chdir("tools" if start == "above" else ".")
+    script = Script.read(os.path.relpath(tmp_path / "tools/fit.py"))
+    project = Project(source=Payload(inline=b"tree") if start == "snapshot" else None, name=tmp_path.name)
+    assert run(tmp_path / "scratch", script, project=project, cwd=str(tmp_path)) == "tools/net.py\n"
+
+
 def test_a_neighbour_hides_no_library_from_a_child(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     make_modules("tools/net.py", "tools/csv.py")
@@ -256,6 +273,7 @@ def test_a_script_that_imports_no_neighbour_is_safe_from_edits(tmp_path, monkeyp
         ("/usr/bin/python3 -s", "-s"),
         ("/usr/bin/env -S python3 -W error", ""),
         ("/usr/bin/env -S uv run --script", ""),
+        ("/usr/bin/env -S SEED=3 uv -q run --with num==2 --script", "SEED=3 --with num==2"),
     ],
 )
 def test_a_script_says_what_a_projects_python_leaves_out_of_its_first_line(tmp_path, line, left_out) -> None:
