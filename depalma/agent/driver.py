@@ -463,6 +463,7 @@ class Agent:
                 break
             await asyncio.sleep(0.02)
         if self._monitor_ready.is_set():  # Otherwise the agent is still starting, and may have no link yet.
+            await self._runner.let_idle_workers_exit()
             await self._blob_link.hand_over()
         self._exit.set()
 

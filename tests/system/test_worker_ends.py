@@ -178,3 +178,11 @@ def test_a_client_that_closes_leaves_the_workers_of_an_unfinished_map_alone(clus
     (tmp_path / "go").touch()
     assert client.job(job.id).wait(60).state == "succeeded"
     assert "workers of job" not in caplog.text
+
+
+def test_an_agent_that_is_stopped_lets_its_idle_workers_exit(cluster, client, tmp_path):
+    with client.executor(initializer=partial(atexit.register, (tmp_path / "saved").touch)) as executor:
+        executor.submit(int).result(60)
+        cluster.kill("h1", signal.SIGTERM)
+        cluster.restart("h1", wait_s=START_S)
+        assert (tmp_path / "saved").exists()

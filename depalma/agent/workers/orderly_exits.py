@@ -17,6 +17,8 @@ log = logging.getLogger(__name__)
 
 #: The worker of a map may still save in the background, and nothing waits for its resources.
 _UNHURRIED_S = 60.0
+#: Whoever stops an agent gives it as little as 10 s, in which it must also end its tasks.
+AT_AGENT_STOP_S = 3.0
 _MOST_PROBLEMS = 3
 _SLOW_PARTS = "its threads, exit handlers or child processes"
 
@@ -42,10 +44,7 @@ class OrderlyExits:
             if handle.is_exiting:
                 self._set_timer(handle)
         grace_s = max(map(_grace_s, handles), default=0.0)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if ask.kill_late else grace_s):
-                for handle in handles:
-                    await handle.is_gone.wait()
+        await wait_until_gone(handles, None if ask.kill_late else grace_s)
 
         found = set(self.records.problems(ask.user, ask.name))
         for handle in handles:
@@ -66,6 +65,14 @@ class OrderlyExits:
             log.warning("a worker of %s has not exited in order: %s", handle.worker_key.user, handle.exit_problem)
             self._link.send(msg.Kill(handle.key, 0.0))
             self._link.flush()
+
+
+async def wait_until_gone(handles: list[WorkerHandle], timeout_s: float | None) -> None:
+    """Returns when these workers have ended, or when the time is over."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            for handle in handles:
+                await handle.is_gone.wait()
 
 
 def _grace_s(handle: WorkerHandle) -> float:
