@@ -259,3 +259,12 @@ def test_a_time_out_is_told_once_and_its_time_counts_for_the_host(ctl: Ctl) -> N
     *_, waited, ran, slot_time = ctl("usage", "--by", "host", "--tag", "slow").stdout.split()
     assert waited == "-"
     assert ran == slot_time != "0.0s"
+
+
+def test_a_script_that_is_named_again_finds_its_neighbour_from_the_directory_of_its_job(ctl, tmp_path):
+    (tools := tmp_path / "tools").mkdir()
+    (tmp_path / "net.py").write_text("print('above')")
+    (tools / "net.py").write_text("print('beside')")
+    (tools / "fit.py").write_text("import net")
+    for options in (["--cwd", ".."], ["--like", "last"]):
+        assert ctl("run", *options, "fit.py", cwd=tools).stdout == "beside\n"

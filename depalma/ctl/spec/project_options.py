@@ -38,6 +38,8 @@ SKIPPED_ENTRY_POINT = "skipped_entry_point"
 EARLIER_PROJECT = "earlier_project"
 #: Also among them: the names of the earlier job's first input files. They are one archive with its script.
 EARLIER_INPUTS = "earlier_inputs"
+#: Also among them: the directory that the copy inherits, from which a script has to be found.
+EARLIER_CWD = "earlier_cwd"
 
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -46,7 +46,7 @@ def write_files(
     (directory / "script").mkdir()
     (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
     (directory / "script" / name).chmod(0o755)
-    placing = placing_lines(script, name, project, cwd, is_python=is_python(script) or is_for_uv(script))
+    placing = placing_lines(script, name, project, cwd, is_python=is_python(script), is_for_uv=is_for_uv(script))
     lines = [*before, *placing, *_running_lines(script, project), ""]
     (directory / "start").write_bytes(os.fsencode("\n".join(lines)))
 

@@ -25,6 +25,7 @@ from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
 from depalma.ctl.spec.project_options import (
+    EARLIER_CWD,
     EARLIER_IMAGE,
     EARLIER_INPUTS,
     EARLIER_PROJECT,
@@ -101,7 +102,7 @@ def script_spec(
             around = project or options.get(EARLIER_PROJECT)
             if image is not None:  # Its Python replaces the one after #!, as that of a project does.
                 around = replace(around or Project(), interpreter=image.interpreter)
-            write_files(Path(directory), script, lines, around, spec.get("cwd", ""))
+            write_files(Path(directory), script, lines, around, spec.get("cwd") or options.get(EARLIER_CWD, ""))
             if script.slurm:
                 write_bundle(Path(directory) / "slurm")
             inputs = [*options["inputs"], f"{directory}=.depalma"]

@@ -36,8 +36,13 @@ _d_equal() (
 _d_equal "$_d_script" "$_d_original" 2>/dev/null && _d_script=$_d_original"""
 
 
-def placing_lines(script: Script, name: str, project: Project | None, cwd: str, *, is_python: bool) -> Iterator[str]:
-    """Yields the shell lines that set `_d_script` to the file to run. `name` is that of the sent copy."""
+def placing_lines(
+    script: Script, name: str, project: Project | None, cwd: str, *, is_python: bool, is_for_uv: bool
+) -> Iterator[str]:
+    """Yields the shell lines that set `_d_script` to the file to run. `name` is that of the sent copy.
+
+    A script for uv does not import from the working directory, which could hide the packages that it pins.
+    """
     yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
     snapshot = project if project and project.source else None
     if script.path is None or (script.for_slurm and not snapshot):
@@ -52,7 +57,9 @@ def placing_lines(script: Script, name: str, project: Project | None, cwd: str, 
     yield f'_d_original="$PWD"/{shlex.quote(relative.as_posix())}'
 
     looks_beside_itself = _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm
-    imports_neighbours = is_python and _may_import_neighbours(script.text, path.resolve(), start)
+    real = path.resolve()
+    lacks_own_directory = real.parent != start if is_python else is_for_uv
+    imports_neighbours = lacks_own_directory and _may_import_neighbours(script.text, real, start)
     if snapshot or looks_beside_itself or imports_neighbours:
         yield _TAKE_EQUAL_ORIGINAL
     if looks_beside_itself:
@@ -63,7 +70,7 @@ def placing_lines(script: Script, name: str, project: Project | None, cwd: str, 
         yield _importing_line("$PWD")
     if imports_neighbours:
         yield _warning_line("finds the modules beside it only by PYTHONPATH, which also holds for its child programs")
-        beside = os.path.relpath(path.resolve().parent, start)
+        beside = os.path.relpath(real.parent, start)
         yield f'_d_beside="$PWD"/{shlex.quote(Path(beside).as_posix())}'
         yield f'[ "$_d_script" = "$_d_original" ] || {_importing_line("$_d_beside")}'
 
@@ -86,9 +93,7 @@ def _warning_line(consequence: str) -> str:
 
 
 def _may_import_neighbours(text: str, path: Path, start: Path) -> bool:
-    """Returns whether a script may import a module beside it that is not in the working directory anyway."""
-    if path.parent == start:
-        return False
+    """Returns whether a script may import a module beside it."""
     if _COMPUTES_IMPORTS.search(text) or _has_rival(path, start):
         return True
     for name in set(_imported_names(text)):
@@ -101,6 +106,8 @@ def _may_import_neighbours(text: str, path: Path, start: Path) -> bool:
 
 def _has_rival(script: Path, start: Path) -> bool:
     """Returns whether the working directory has a module like one beside the script, which any library may import."""
+    if script.parent == start:
+        return False
     try:
         names = {name.removesuffix(".py") for name in os.listdir(script.parent)} - {script.stem}
     except OSError:

@@ -19,7 +19,13 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
 from depalma.ctl.spec.post_job import accepted
-from depalma.ctl.spec.project_options import EARLIER_IMAGE, EARLIER_INPUTS, EARLIER_PROJECT, SKIPPED_ENTRY_POINT
+from depalma.ctl.spec.project_options import (
+    EARLIER_CWD,
+    EARLIER_IMAGE,
+    EARLIER_INPUTS,
+    EARLIER_PROJECT,
+    SKIPPED_ENTRY_POINT,
+)
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.model.images import Image
 from depalma.model.jobs import Project
@@ -164,6 +170,8 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
     if project and command and command.script and not options["no_project"]:
         options[EARLIER_PROJECT] = msgspec.convert(project, Project)
     options[EARLIER_INPUTS] = [clean(name) for name in (job["asked"] or {}).get("inputs", ())]
+    if not options["in_scratch"]:
+        options[EARLIER_CWD] = (job["asked"] or {}).get("cwd", "")
 
     if upload:
         from depalma.client.routes.storage import spare

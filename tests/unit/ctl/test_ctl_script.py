@@ -243,12 +243,25 @@ def test_a_script_imports_as_at_home(tmp_path, monkeypatch, capfd, text, module,
 def test_a_neighbour_wins_wherever_the_task_starts(tmp_path, monkeypatch, first_line, line_end, text, start) -> None:
     monkeypatch.chdir(tmp_path)
     make_modules("net.py", "tools/net.py")
-    Path("loader.py").write_text("import net")
+    Path("site").mkdir()
+    Path("site/loader.py").write_text("import net")
+    monkeypatch.setenv("PYTHONPATH", "site")
     Path("tools/fit.py").write_bytes(f"{first_line}{line_end}{text}".encode())
     monkeypatch.chdir("tools" if start == "above" else ".")
     script = Script.read(os.path.relpath(tmp_path / "tools/fit.py"))
     project = Project(source=Payload(inline=b"tree") if start == "snapshot" else None, name=tmp_path.name)
     assert run(tmp_path / "scratch", script, project=project, cwd=str(tmp_path)) == "tools/net.py\n"
+
+
+@pytest.mark.parametrize("source", [None, Payload(inline=b"tree")])
+@pytest.mark.parametrize(("name", "imported"), [("tools/fit.py", "site/net.py"), ("fit.py", "net.py")])
+def test_a_script_for_uv_imports_from_no_directory_but_its_own(tmp_path, monkeypatch, source, name, imported) -> None:
+    monkeypatch.chdir(tmp_path)
+    make_modules("net.py", "site/net.py", name)
+    Path(name).write_text("#!/usr/bin/env -S uv run --script\nimport os, net; print(os.environ['PYTHONPATH'])")
+    project = Project(source=source, name=tmp_path.name)
+    said = run(tmp_path / "scratch", Script.read(name), project=project, PYTHONPATH="site")
+    assert said.split() == [imported, "site"]
 
 
 def test_a_neighbour_hides_no_library_from_a_child(tmp_path, monkeypatch) -> None:
