@@ -52,7 +52,7 @@ from depalma.agent.scratch.staging import name_of as name_of_attempt
 from depalma.agent.workers import forkserver
 from depalma.agent.workers import worker as worker_program
 from depalma.agent.workers.forkserver_client import ForkServerClient, ForkServerClients
-from depalma.agent.workers.orderly_exits import AT_AGENT_STOP_S, OrderlyExits, wait_until_gone
+from depalma.agent.workers.orderly_exits import OrderlyExits, wait_at_agent_stop
 from depalma.agent.workers.worker_handle import (
     ARGUMENT_LIMIT_BYTES,
     BadWorkerMessage,
@@ -470,7 +470,7 @@ class Runner:
         idle = [each for each in self.workers.values() if each.worker_key.state_name and each.ready and not each.sent]
         if idle:
             self.emit(WorkersOutdated(frozenset(handle.number for handle in idle)))
-            await wait_until_gone(idle, AT_AGENT_STOP_S)
+            await wait_at_agent_stop(idle)
 
     async def end_private_workers(self, ask: EndPrivateWorkers) -> tuple[str, ...]:
         """Ends the workers that keep a state once they are idle. Returns their problems, if the leader waits."""

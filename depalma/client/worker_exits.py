@@ -30,8 +30,8 @@ from depalma.model.wire import TaskResult
 log = logging.getLogger("depalma")
 
 _REMEMBERED_JOBS = 100
-#: A program that leaves looks for a master only for so long.
-_LEAVING_S = 3.0
+#: A program that leaves looks for a master only for so long, which is enough for an election.
+_LEAVING_S = 10.0
 
 
 class PrivateWorkers:

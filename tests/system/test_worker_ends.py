@@ -137,7 +137,7 @@ def test_a_map_tells_of_its_workers_without_waiting_for_the_end_of_the_program(c
 
 def test_a_client_does_not_wait_the_grace_time_for_a_dead_master(fresh_cluster, caplog):
     cluster = fresh_cluster(masters=1, agents=1)
-    with cluster.client(deadline_s=3) as client:
+    with cluster.client() as client:
         client.executor(initializer=int, grace_s=3600).submit(int).result(60)
         cluster.kill("m1")
     assert "no master answers" in caplog.text
@@ -156,7 +156,7 @@ if __name__ == "__main__": multiprocessing.get_context("spawn").Process(target=c
 
 def test_a_local_cluster_lets_the_workers_of_its_program_exit(fresh_cluster, tmp_path):
     cluster = fresh_cluster(masters=1, agents=1)
-    with cluster.client(deadline_s=1) as client:
+    with cluster.client() as client:
         executor = client.executor(initializer=partial(atexit.register, (tmp_path / "saved").touch), grace_s=60)
         executor.submit(int).result(60)
         cluster.stop()
@@ -180,9 +180,14 @@ def test_a_client_that_closes_leaves_the_workers_of_an_unfinished_map_alone(clus
     assert "workers of job" not in caplog.text
 
 
-def test_an_agent_that_is_stopped_lets_its_idle_workers_exit(cluster, client, tmp_path):
-    with client.executor(initializer=partial(atexit.register, (tmp_path / "saved").touch)) as executor:
+def test_an_agent_that_is_stopped_lets_idle_workers_exit_and_logs_the_late(cluster, client, tmp_path, wait_until):
+    def save_and_hang():
+        (tmp_path / "saved").touch()
+        threading.Event().wait()
+
+    with client.executor(initializer=partial(atexit.register, save_and_hang)) as executor:
         executor.submit(int).result(60)
-        cluster.kill("h1", signal.SIGTERM)
+        cluster.kill("h1", signal.SIGTERM, timeout_s=START_S)
+        assert "since its agent was stopped" in cluster.log("h1")
         cluster.restart("h1", wait_s=START_S)
-        assert (tmp_path / "saved").exists()
+        wait_until((tmp_path / "saved").exists)

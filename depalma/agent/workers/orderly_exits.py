@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 #: The worker of a map may still save in the background, and nothing waits for its resources.
 _UNHURRIED_S = 60.0
 #: Whoever stops an agent gives it as little as 10 s, in which it must also end its tasks.
-AT_AGENT_STOP_S = 3.0
+_AT_AGENT_STOP_S = 3.0
 _MOST_PROBLEMS = 3
 _SLOW_PARTS = "its threads, exit handlers or child processes"
 
@@ -44,7 +44,7 @@ class OrderlyExits:
             if handle.is_exiting:
                 self._set_timer(handle)
         grace_s = max(map(_grace_s, handles), default=0.0)
-        await wait_until_gone(handles, None if ask.kill_late else grace_s)
+        await _wait_until_gone(handles, None if ask.kill_late else grace_s)
 
         found = set(self.records.problems(ask.user, ask.name))
         for handle in handles:
@@ -61,13 +61,25 @@ class OrderlyExits:
 
     def _kill_if_not_exited(self, handle: WorkerHandle, limit_s: float) -> None:
         if not handle.is_gone.is_set():
-            handle.exit_problem = f"it was killed, since {_SLOW_PARTS} took over {limit_s:g} s (grace_s)"
-            log.warning("a worker of %s has not exited in order: %s", handle.worker_key.user, handle.exit_problem)
+            _note_kill(handle, f"{_SLOW_PARTS} took over {limit_s:g} s (grace_s)")
             self._link.send(msg.Kill(handle.key, 0.0))
             self._link.flush()
 
 
-async def wait_until_gone(handles: list[WorkerHandle], timeout_s: float | None) -> None:
+async def wait_at_agent_stop(handles: list[WorkerHandle]) -> None:
+    """Waits a moment for exiting workers. The monitor's stop then kills those that are left."""
+    await _wait_until_gone(handles, _AT_AGENT_STOP_S)
+    for handle in handles:
+        if not handle.is_gone.is_set():
+            _note_kill(handle, "its agent was stopped")
+
+
+def _note_kill(handle: WorkerHandle, cause: str) -> None:
+    handle.exit_problem = f"it was killed, since {cause}"
+    log.warning("a worker of %s has not exited in order: %s", handle.worker_key.user, handle.exit_problem)
+
+
+async def _wait_until_gone(handles: list[WorkerHandle], timeout_s: float | None) -> None:
     """Returns when these workers have ended, or when the time is over."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
