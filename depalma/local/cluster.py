@@ -44,6 +44,7 @@ from depalma.local.processes import (
     stop_all,
 )
 from depalma.model import HostView
+from depalma.model.kept_state import EXIT_AT_AGENT_STOP_S
 from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
 
@@ -442,7 +443,7 @@ class LocalCluster:
             if role == "agent" and not all(daemon.running() for daemon in wanted):
                 # The monitors of dead agents must end their commands while they can still report to the masters.
                 dismiss_monitors(marked(str(self.directory), self.directory))
-            allowed_s = timeout_s + (self._prepare_hand_over() if role == "agent" else 0.0)
+            allowed_s = timeout_s + (EXIT_AT_AGENT_STOP_S + self._prepare_hand_over() if role == "agent" else 0.0)
             self.leftovers += [f"{name} did not stop within {allowed_s:g} s" for name in stop_all(wanted, allowed_s)]
         self._close_fork_server()
         rest = self._wait_for_leftovers(known)

@@ -6,6 +6,8 @@ KEEP_STATE = "DEPALMA_KEEP_STATE"
 PRIVATE = "private-"
 #: How much longer than its `grace_s` a client waits to hear that such workers have ended.
 END_SPARE_S = 15.0
+#: How long a stopping agent waits for idle workers. It is short, since the machine may be shutting down.
+EXIT_AT_AGENT_STOP_S = 3.0
 
 
 def private_name(variables: dict[str, str]) -> str:

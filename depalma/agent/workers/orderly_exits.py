@@ -11,14 +11,13 @@ from depalma.agent.monitor import messages as msg
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.workers.exit_records import ExitRecords
 from depalma.agent.workers.worker_handle import WorkerHandle
+from depalma.model.kept_state import EXIT_AT_AGENT_STOP_S
 from depalma.model.protocol import EndPrivateWorkers
 
 log = logging.getLogger(__name__)
 
 #: The worker of a map may still save in the background, and nothing waits for its resources.
 _UNHURRIED_S = 60.0
-#: Whoever stops an agent gives it as little as 10 s, in which it must also end its tasks.
-_AT_AGENT_STOP_S = 3.0
 _MOST_PROBLEMS = 3
 _SLOW_PARTS = "its threads, exit handlers or child processes"
 
@@ -68,7 +67,7 @@ class OrderlyExits:
 
 async def wait_at_agent_stop(handles: list[WorkerHandle]) -> None:
     """Waits a moment for exiting workers. The monitor's stop then kills those that are left."""
-    await _wait_until_gone(handles, _AT_AGENT_STOP_S)
+    await _wait_until_gone(handles, EXIT_AT_AGENT_STOP_S)
     for handle in handles:
         if not handle.is_gone.is_set():
             _note_kill(handle, "its agent was stopped")
