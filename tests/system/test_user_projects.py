@@ -348,7 +348,9 @@ def test_a_copy_finds_its_script_in_the_snapshot_from_any_directory(root, monkey
     monkeypatch.chdir(root / "tools")
     assert run("--like last fit.py") == "tools error utf8"
     write(root, {"tools/fit.py": script + "  # edited"})
-    assert "to those beside it, such as lib" in call("run --like last fit.py").stderr
+    edited = call("run --like last fit.py")
+    assert edited.stdout == "tools error utf8\n"
+    assert "runs from a copy" in edited.stderr
     monkeypatch.chdir(root.parent.parent)
     assert run(f"--project {root} {root}/tools/fit.py") == "tools error utf8"
 
