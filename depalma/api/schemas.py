@@ -20,10 +20,20 @@ from depalma.model.sources import SourceGroup
 from depalma.model.views import GroupView, HostLoad
 
 
+class FunctionJob(Struct, frozen=True):
+    """What a client must know to warn about a retry or a copy, whose specification it does not have."""
+
+    id: int
+    task_count: int
+    grace_s: float
+    has_private_workers: bool  #: they are prepared by `setup` or an initializer, and exit when the job ends
+
+
 class JobCreated(Struct, frozen=True, omit_defaults=True):
     id: int
     warning: str = ""  #: why it cannot start in the cluster as it is
     note: str = ""  #: of a copy: that it does not go on from the checkpoint of the earlier job
+    function_jobs: list[FunctionJob] = []  #: of a copy: the copy itself, if it calls a function
 
 
 class JobList(Struct, frozen=True):

@@ -239,8 +239,7 @@ class AsyncClient(
         self._core.submitted.append(submitted.id)
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
         if prepared.spec.kind == "function":
-            self._core.stream.notices.expect(submitted.id, prepared.echo)
-            self._core.stream.notices.expect_workers(submitted.id, prepared.spec)
+            self._core.stream.notices.expect(submitted.id, prepared.echo, prepared.spec)
         handle._watched(handle._ring, session, submitted.master)
         return handle
 
@@ -267,7 +266,8 @@ class AsyncClient(
     async def submit_like(self, job: int | str | HasId, **options: Unpack[JobOptions]) -> AsyncJobHandle:
         """Submits one of your jobs again as a new job; see `Client.submit_like`."""
         earlier = job if isinstance(job, str) else (await self._run(find_ids([job])))[0]
-        copy = await self._run_in_thread(job_changes.submit_like(earlier, options))  # It may read many files.
+        call = job_changes.submit_like(self._core.stream, earlier, options)
+        copy = await self._run_in_thread(call)  # It may read many files.
         self._core.submitted.append(copy)
         return AsyncJobHandle(self, copy)
 

@@ -216,8 +216,7 @@ class Client(
         results = None
         if watch:
             results = JobResults(submitted.id)
-            self._core.stream.notices.expect(submitted.id, prepared.echo)
-            self._core.stream.notices.expect_workers(submitted.id, prepared.spec)
+            self._core.stream.notices.expect(submitted.id, prepared.echo, prepared.spec)
             self._core.stream.watch(submitted.id, results, session, submitted.master)
         self._core.submitted.append(submitted.id)
         return JobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index, results=results)
@@ -231,7 +230,7 @@ class Client(
         Its dependencies, start time and hold are not copied. Errors: Rejected (unknown_job, job_gone, not_authorised).
         """
         earlier = job if isinstance(job, str) else self._run(find_ids([job]))[0]
-        copy = self._run(job_changes.submit_like(earlier, options))
+        copy = self._run(job_changes.submit_like(self._core.stream, earlier, options))
         self._core.submitted.append(copy)
         return JobHandle(self, copy)
 

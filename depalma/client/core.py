@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import sys
 import threading
 import weakref
@@ -77,7 +76,6 @@ class ClientCore:
         echo: bool | None = None,
         project_options: dict[str, object] | None = None,
     ) -> None:
-        self._settings = settings
         self.endpoints = Endpoints(settings.masters)
         self.connections = ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
         self.stream = ResultStream(self.connections, patience_s=patience_s, echo=echo)
@@ -186,15 +184,8 @@ class ClientCore:
         call = result_download.download(job, result, timeout_s)
         if not self.closed:
             return self.run(call)
-        with self._new_pool() as pool:
+        with self.connections.temporary() as pool:
             return api_call.run(call, pool.call)
-
-    def _new_pool(self) -> contextlib.closing[ConnectionPool]:
-        """Returns temporary connections, for requests that must work after the client's own were closed."""
-        settings, deadline_s = self._settings, self.connections.deadline_s
-        return contextlib.closing(
-            ConnectionPool(self.endpoints, settings.token, deadline_s=deadline_s, trust=settings.trust)
-        )
 
     def tell_of_unfinished_jobs(self) -> None:
         """Says once after Ctrl-C which jobs go on in the cluster. The jobs of executors are cancelled instead."""
@@ -215,7 +206,7 @@ class ClientCore:
         """Returns those of the jobs that wait or run, also after `close`. Errors: NoLeader, Rejected."""
         query = {"state": "held,blocked,queued,running,suspended", "before": max(jobs) + 1}
         query["limit"] = min(max(jobs) - min(jobs) + 1, _REMEMBERED_JOBS)
-        with self._new_pool() as pool:
+        with self.connections.temporary() as pool:
             views = api_call.run(calls.jobs(query), partial(pool.call_once, deadline_s=deadline_s))
         return sorted(view.id for view in views if view.id in jobs and not view.reason.startswith("cancelled"))
 

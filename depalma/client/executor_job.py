@@ -228,13 +228,12 @@ class ExecutorJob:
         self.id = submitted.id
         if self._cancelled:
             core.cancel_soon(self.id)
-        workers = core.stream.notices.expect_workers(submitted.id, prepared.spec)
+        workers = core.stream.notices.expect(submitted.id, prepared.echo, prepared.spec).workers
         if workers is not None:
             workers.futures = self.pending
             self._own_workers.append(workers)
         self._tasks = _Tasks(core, submitted.id, empty, workers)
         self._tasks.sent(0, batch)
-        core.stream.notices.expect(submitted.id, prepared.echo)
         core.stream.watch(submitted.id, self._tasks, session, submitted.master)
 
     def _close_job(self) -> None:

@@ -111,8 +111,7 @@ def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[
         core.submitted.append(job)
         if prepared.spec.kind != "function":
             continue
-        is_echoed = core.stream.notices.expect(job, prepared.echo)
-        if core.stream.notices.expect_workers(job, prepared.spec) or is_echoed:
+        if core.stream.notices.expect(job, prepared.echo, prepared.spec).must_be_watched:
             core.stream.watch(job, JobResults(job))
 
 

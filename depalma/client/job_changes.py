@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -12,12 +12,17 @@ from depalma.client.api_call import ApiCall
 from depalma.client.display import log_warnings
 from depalma.client.http.transport import MSGPACK
 from depalma.client.job_fields import as_changes, fields_of
+from depalma.client.job_results import JobResults
 from depalma.client.named_jobs import find_task, spare_sources, with_ids
 from depalma.client.options import ChangeOptions
 from depalma.client.project.request import paths_from_top
 from depalma.client.routes import job_control, submissions
 from depalma.client.routes import storage as storage_routes
 from depalma.client.routes.blobs import Body
+
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import FunctionJobJson
+    from depalma.client.stream import ResultStream
 
 
 def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -28,21 +33,28 @@ def changes_of(options: Mapping[str, Any]) -> dict[str, Any]:
     return as_changes(fields_of(options))
 
 
-def change(action: str, jobs: list[int], options: Mapping[str, Any], **fields: Any) -> ApiCall[list[int]]:
-    """Applies the action `set` or `retry` to jobs, with `ChangeOptions`, and returns the jobs that have changed.
-
-    After a retry it warns if a job's project was edited since its submission, as the retry lacks those edits.
-    """
-    answer = yield from job_control.change(action, jobs, {"changes": changes_of(options) or None, **fields})
+def change(jobs: list[int], options: Mapping[str, Any], **fields: Any) -> ApiCall[list[int]]:
+    """Applies `ChangeOptions` to jobs, and returns the jobs that have changed."""
+    answer = yield from job_control.change("set", jobs, {"changes": changes_of(options) or None, **fields})
     log_warnings(answer)
-    if action == "retry":
-        from depalma.client.outdated_projects import notes_on_edits
-
-        log_warnings({"warnings": (yield from notes_on_edits(answer["changed"]))})
     return answer["changed"]
 
 
-def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
+def retry(stream: ResultStream, jobs: list[int], options: Mapping[str, Any]) -> ApiCall[list[int]]:
+    """Retries jobs with `ChangeOptions`, and returns those that run again or have changed.
+
+    It warns if a job's project was edited since its submission, as the retry lacks those edits.
+    """
+    from depalma.client.outdated_projects import notes_on_edits
+
+    answer = yield from job_control.change("retry", jobs, {"changes": changes_of(options) or None, "cancelled": True})
+    _expect_notices(stream, answer.get("function_jobs", ()))
+    log_warnings(answer)
+    log_warnings({"warnings": (yield from notes_on_edits(answer["changed"]))})
+    return answer["changed"]
+
+
+def submit_like(stream: ResultStream, earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
     """Submits a copy of a job or task in which these `JobOptions` are replaced, and returns its id."""
     from depalma.client.outdated_projects import notes_on_edits
 
@@ -77,5 +89,13 @@ def submit_like(earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
         return Body(msgspec.msgpack.encode(body), MSGPACK)
 
     answer = yield from submissions.submit_like(job, upload_all)
+    _expect_notices(stream, answer.get("function_jobs", ()))
     log_warnings({**answer, "warnings": [answer.get("note"), *(yield from notes_on_edits([job], task))]})
     return answer["id"]
+
+
+def _expect_notices(stream: ResultStream, jobs: Iterable[FunctionJobJson]) -> None:
+    """Has the client warn about retried or copied jobs, and wait for their workers, as it does for new ones."""
+    for job in jobs:
+        if stream.notices.expect_rerun(job).must_be_watched:
+            stream.watch(job["id"], JobResults(job["id"]))

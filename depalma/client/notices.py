@@ -7,6 +7,7 @@ import sys
 import threading
 import warnings
 from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.client import worker_exits
 from depalma.client.console import is_notebook
@@ -17,11 +18,26 @@ from depalma.client.worker_exits import PrivateWorkers
 from depalma.model import JobSpec
 from depalma.model.wire import TaskResult
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import FunctionJobJson
+
 log = logging.getLogger("depalma")
 
 _CATCH_UP_S = 2.0
 #: Each task of a large job may have a warning in other words.
 _WARNINGS_OF_A_JOB = 5
+
+
+class Expected(NamedTuple):
+    """What is to be done with a job's results, besides showing their warnings."""
+
+    is_echoed: bool
+    workers: PrivateWorkers | None  #: The results tell where they are.
+
+    @property
+    def must_be_watched(self) -> bool:
+        """Whether the results are needed even if the program never asks for them."""
+        return self.is_echoed or self.workers is not None
 
 
 class Notices:
@@ -30,44 +46,43 @@ class Notices:
     def __init__(self, connections: ConnectionPool, echo_by_default: bool | None) -> None:
         self.echo = Echo(connections)
         self.echo_by_default = echo_by_default  #: None: only in a terminal or a notebook
-        self._expected: dict[int, bool] = {}  #: jobs that have no sink yet, and whether each is echoed
+        self._expected: dict[int, Expected] = {}  #: jobs that have no sink yet
         self._connections = connections
-        self._workers: dict[int, PrivateWorkers] = {}  #: of jobs that have no sink yet
         self._open: set[int] = set()  #: jobs of which results are still to come
         self._changed = threading.Condition()
         self._has_warned = False
         self.shown_warnings: set[str] = set()  #: of tasks; a loop of single calls would repeat them
 
-    def expect(self, job: int, echo: bool | None = None) -> bool:
-        """Notes a function job that was just submitted with the option `echo`, and returns whether its output is shown
-        here.
+    def expect(self, job: int, echo: bool | None = None, spec: JobSpec | None = None) -> Expected:
+        """Notes a function job that was just submitted with the option `echo`.
+
+        `spec` is needed if the job may have private workers.
         """
         if echo is None:
             echo = self.echo_by_default
         if echo is None:
             echo = _is_terminal() or is_notebook()
-        self._expected[job] = echo
-        return echo
+        workers = None if spec is None else worker_exits.remember(self._connections, job, spec)
+        expected = self._expected[job] = Expected(echo, workers)
+        return expected
 
-    def expect_workers(self, job: int, spec: JobSpec) -> PrivateWorkers | None:
-        """Has the results of an expected job tell where its private workers are, if it has such."""
-        workers = worker_exits.remember(self._connections, job, spec)
-        if workers is not None:
-            self._workers[job] = workers
-        return workers
+    def expect_rerun(self, job: FunctionJobJson) -> Expected:
+        """Notes a function job that was just retried or copied. Its output is not shown."""
+        expected = self._expected[job["id"]] = Expected(False, worker_exits.remember_rerun(self._connections, job))
+        return expected
 
     def around(self, job: int, sink: ResultSink) -> ResultSink:
         """Wraps a job's result sink so that its results also cause echo and warnings.
 
         Jobs that `expect` was not told of keep their sink.
         """
-        is_echoed = self._expected.pop(job, None)
-        if is_echoed is None:
+        expected = self._expected.pop(job, None)
+        if expected is None:
             return sink
         self._open.add(job)
-        if is_echoed:
+        if expected.is_echoed:
             self.echo.follow(job)
-        return _NoticingSink(self, job, sink, self._workers.pop(job, None), is_echoed=is_echoed)
+        return _NoticingSink(self, job, sink, expected)
 
     def catch_up(self, job: int) -> None:
         """Waits briefly for the last results of a job that is over, so that their output is shown before the program
@@ -101,14 +116,12 @@ class Notices:
 class _NoticingSink:
     """A `ResultSink` that shows the output and the warnings of a job's results, and then passes the results on."""
 
-    def __init__(
-        self, notices: Notices, job: int, sink: ResultSink, workers: PrivateWorkers | None, *, is_echoed: bool
-    ) -> None:
+    def __init__(self, notices: Notices, job: int, sink: ResultSink, expected: Expected) -> None:
         self._notices = notices
         self._job = job
         self._sink = sink
-        self._workers = workers
-        self._is_echoed = is_echoed
+        self._workers = expected.workers
+        self._is_echoed = expected.is_echoed
         self._count = 0
         self._warning_count = 0
 

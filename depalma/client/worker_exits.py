@@ -14,7 +14,8 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence, Sized
-from contextlib import closing, suppress
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from depalma.client import api_call, calls
 from depalma.client.background import in_background, start_thread
@@ -27,6 +28,9 @@ from depalma.model import JobSpec
 from depalma.model.kept_state import END_SPARE_S, private_name
 from depalma.model.wire import TaskResult
 
+if TYPE_CHECKING:
+    from depalma.client.routes.json_types import FunctionJobJson
+
 log = logging.getLogger("depalma")
 
 _REMEMBERED_JOBS = 100
@@ -37,12 +41,12 @@ _LEAVING_S = 10.0
 class PrivateWorkers:
     """Where the private workers of one job are, and whether they still have tasks."""
 
-    def __init__(self, connections: ConnectionPool, job: int, spec: JobSpec) -> None:
+    def __init__(self, connections: ConnectionPool, job: int, name: str, grace_s: float, task_count: int) -> None:
         self.connections = connections
         self.job = job
-        self.name = private_name(spec.env)
-        self.wait_s = spec.grace_s + END_SPARE_S
-        self.task_count = spec.count
+        self.name = name  #: Jobs with the same name share their workers.
+        self.wait_s = grace_s + END_SPARE_S
+        self.task_count = task_count
         self.futures: Sized | None = None  #: the pending ones, if the job is an executor's
         self.is_cancelled = False
         self.is_settled = False  #: nothing is to be asked about them any more
@@ -52,6 +56,13 @@ class PrivateWorkers:
         self._is_job_over = False
         self._is_watched = True
         self._hosts: set[str] = set()
+
+    def take_over(self, earlier: PrivateWorkers) -> None:
+        """Replaces the record from before a retry. The results that were retried will not name their hosts again."""
+        earlier.is_settled = True
+        self.name, self.futures = earlier.name, earlier.futures
+        with earlier._results_changed:
+            self._hosts.update(earlier._hosts)
 
     def note(self, results: Sequence[TaskResult]) -> None:
         """Takes in results of the job."""
@@ -98,8 +109,7 @@ class PrivateWorkers:
 
     def _end(self, deadline_s: float, *, kill_late: bool) -> None:
         """Has the workers exit, and warns of each problem with that."""
-        known = self.connections  # They may be closed by now.
-        with closing(ConnectionPool(known.endpoints, known.token, deadline_s=deadline_s, trust=known.trust)) as pool:
+        with self.connections.temporary(deadline_s) as pool:
             api_call.run(calls.job(self.job), pool.call)  # The long request would wait as long for a dead master.
             call = submissions.end_workers(self.job, self._all_hosts(), self.wait_s, kill_late=kill_late)
             for problem in dict.fromkeys(api_call.run(call, pool.call)):
@@ -127,7 +137,19 @@ def remember(connections: ConnectionPool, job: int, spec: JobSpec) -> PrivateWor
     """Notes a job that was just submitted, if it has private workers."""
     if not private_name(spec.env):
         return None
-    workers = PrivateWorkers(connections, job, spec)
+    workers = PrivateWorkers(connections, job, private_name(spec.env), spec.grace_s, spec.count)
+    _remembered.append(workers)
+    return workers
+
+
+def remember_rerun(connections: ConnectionPool, job: FunctionJobJson) -> PrivateWorkers | None:
+    """Notes a job that was just retried or copied, if it has private workers."""
+    if not job["has_private_workers"]:
+        return None
+    workers = PrivateWorkers(connections, job["id"], f"job {job['id']}", job["grace_s"], job["task_count"])
+    for earlier in _remembered.copy():
+        if earlier.connections is connections and earlier.job == workers.job and not earlier.is_settled:
+            workers.take_over(earlier)
     _remembered.append(workers)
     return workers
 

@@ -334,7 +334,7 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
         self.has_joined = False
         # A copy has the same snapshot of the project, however that has been edited since.
         self._job = await asyncio.to_thread(scheduler.client.submit_like, scheduler.job, **options)
-        if core_of(scheduler.client).stream.notices.expect(self._job.id, common.get("echo")):
+        if core_of(scheduler.client).stream.notices.expect(self._job.id, common.get("echo")).is_echoed:
             self._job._watched()
 
     async def _replace_after_failures(self) -> None:

@@ -69,7 +69,7 @@ def test_shutdown_warns_of_a_worker_that_was_killed_earlier(cluster, client, wai
 
 
 PROGRAM = """
-import atexit, multiprocessing, pathlib, sys, time, depalma
+import asyncio, atexit, multiprocessing, pathlib, sys, time, depalma
 here = pathlib.Path(sys.argv[1])
 
 def save():
@@ -87,6 +87,16 @@ class Model:
 def map_once(grace_s):
     list(depalma.Client().map(Model(), [1], grace_s=grace_s).results())
 
+def cancelled_map(grace_s):
+    job = depalma.Client().map(Model(), [1], grace_s=grace_s, hold=True)
+    job.cancel()
+    job.wait()
+    return job
+
+async def copy_of(job):
+    async with depalma.AsyncClient() as client:
+        await (await client.submit_like(job.id)).wait()
+
 def main(grace_s):
     {}
 
@@ -97,6 +107,11 @@ UNAWAITED = {
     "child": 'multiprocessing.get_context("fork").Process(target=map_once, args=[grace_s]).start()',
     "closed client": "with depalma.Client() as client: client.map(Model(), [1], grace_s=grace_s).wait()",
     "executor": "ex = depalma.Executor(initializer=Model().setup, grace_s=grace_s); ex.submit(int); ex.shutdown(False)",
+    "retry": "job = cancelled_map(grace_s); job.retry(); job.release(); list(job.results())",
+    "retry by id": "job = cancelled_map(grace_s).id; c = depalma.Client(); c.retry(job); c.release(job); "
+    "c.job(job).wait()",
+    "copy": "depalma.Client().submit_like(cancelled_map(grace_s)).wait()",
+    "async copy": "asyncio.run(copy_of(cancelled_map(grace_s)))",
 }
 
 
@@ -133,6 +148,23 @@ def test_a_map_tells_of_its_workers_without_waiting_for_the_end_of_the_program(c
 
     client.map(Model(), [1])
     wait_until(lambda: "exit code 3" in caplog.text)
+
+
+def test_a_copy_is_not_blamed_for_the_workers_of_its_original(cluster, tmp_path, caplog):
+    class Model:
+        def setup(self):
+            pass
+
+        def __call__(self, item):
+            if not (tmp_path / "mended").exists():
+                os._exit(3)
+
+    with cluster.client() as client:
+        original = client.map(Model(), [1]).wait(60)
+        (tmp_path / "mended").touch()
+        copy = client.submit_like(original.id).wait(60)
+    assert f"workers of job {original.id} " in caplog.text
+    assert f"workers of job {copy.id} " not in caplog.text
 
 
 def test_a_client_does_not_wait_the_grace_time_for_a_dead_master(fresh_cluster, caplog):

@@ -14,7 +14,9 @@ from depalma.api.permissions import refusal
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
+from depalma.api.schemas import FunctionJob
 from depalma.api.stored_names import spec_as_stored
+from depalma.api.views.function_jobs import function_jobs
 from depalma.event_loop import in_slices
 from depalma.model import JobSpec
 from depalma.model.job_changes import JobChanges
@@ -70,6 +72,7 @@ class JobsToRetry(Struct, frozen=True, forbid_unknown_fields=True):
 class JobsChanged(Struct, frozen=True, omit_defaults=True):
     changed: list[int]  #: the others were like this already, or have ended
     warnings: list[str] = []  #: about the first jobs that cannot start as they are now
+    function_jobs: list[FunctionJob] = []  #: of a retry: those among the changed jobs that call a function
 
 
 T = TypeVar("T", JobsToControl, JobsToSuspend, JobsToSet, JobsToRetry)
@@ -196,7 +199,8 @@ async def _done(api: Api, request: web.Request, command: AnyLogCommand) -> web.S
     warnings = (
         await in_slices(never_warnings(api.state, applied.value)) if isinstance(command, SetJobs | RetryJobs) else []
     )
-    return api.reply(request, JobsChanged(list(applied.value), warnings), version=applied.version)
+    retried = function_jobs(api, applied.value) if isinstance(command, RetryJobs) else []
+    return api.reply(request, JobsChanged(list(applied.value), warnings, retried), version=applied.version)
 
 
 ROUTES = (

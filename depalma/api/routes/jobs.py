@@ -28,6 +28,7 @@ from depalma.api.schemas import (
 )
 from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import check_spec, prepare_items, prepare_spec
+from depalma.api.views.function_jobs import function_jobs
 from depalma.api.views.job_details import with_details
 from depalma.api.views.lifetimes import lifetimes_of
 from depalma.leader.dry_run import trial_in_steps
@@ -97,14 +98,15 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def submit_spec(
-    api: Api, request: web.Request, spec: JobSpec, note: str = "", warning: str = ""
+    api: Api, request: web.Request, spec: JobSpec, note: str = "", warning: str = "", *, is_copy: bool = False
 ) -> web.StreamResponse:
     """Submits a job, and replies with its id, a note and any warnings."""
     job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
     never_starts = at_once(never_warnings(api.state, [job_id]))
     warning = "; ".join(filter(None, (*never_starts, *warnings_of_task_numbers(api.state, spec), warning)))
-    return api.reply(request, JobCreated(job_id, warning, note), status=201, version=version, headers=headers)
+    created = JobCreated(job_id, warning, note, function_jobs(api, [job_id]) if is_copy else [])
+    return api.reply(request, created, status=201, version=version, headers=headers)
 
 
 async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tuple[int, int]:

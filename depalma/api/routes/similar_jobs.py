@@ -5,6 +5,7 @@ The master makes the copy, since no client is ever shown the environment of a jo
 
 from __future__ import annotations
 
+import os
 import shlex
 from functools import partial
 from typing import Annotated, Any
@@ -35,6 +36,7 @@ from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
 from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, shown_argv
+from depalma.model.kept_state import KEEP_STATE, PRIVATE, private_name
 from depalma.model.map_copies import plain_argv
 from depalma.model.names import with_normalised_names
 from depalma.model.nesting import PARENT
@@ -81,7 +83,7 @@ _NOT_COPIED = {option.field: option.default for option in OPTIONS.values() if no
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job like another one."""
     copy = await _copy(api, request)
-    return await submit_spec(api, request, copy.spec, copy.note, copy.warning)
+    return await submit_spec(api, request, copy.spec, copy.note, copy.warning, is_copy=True)
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
@@ -271,13 +273,15 @@ def _check_can_be_copied(job: Job, task: int | None, changes: dict[str, Any]) ->
 def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     """Returns the earlier spec with the changes applied.
 
-    What tied the job to its submission is dropped: its parent, and options such as its start time and dependencies.
-    Dependencies that bring files or a checkpoint stay.
+    What tied the job to its submission is dropped: its parent, its private workers, and options such as its start time
+    and dependencies. Dependencies that bring files or a checkpoint stay.
     """
     # Hosts prefer the directory of the submission to any other, so a copy that needs another one has to forget it.
     moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data", "scratch_bytes")))
     dropped = (PARENT, SUBMIT_DIR, SUBMIT_DIR_ID) if moves else (PARENT,)
     env = {name: value for name, value in earlier.env.items() if name not in dropped}
+    if private_name(env):
+        env[KEEP_STATE] = PRIVATE + os.urandom(8).hex()
     spec = replace(earlier, **_NOT_COPIED)
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=())

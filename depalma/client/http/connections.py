@@ -8,6 +8,7 @@ import re
 import socket
 import threading
 import time
+from contextlib import closing
 from io import BufferedReader
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -194,6 +195,11 @@ class ConnectionPool:
             self._stale += ssl.SSLEOFError, ssl.SSLZeroReturnError
         if not "".join(endpoints.urls).isascii():
             codecs.lookup("idna")  # or a thread imports it when it connects, and a fork meanwhile inherits the lock
+
+    def temporary(self, deadline_s: float | None = None) -> closing[ConnectionPool]:
+        """Returns other connections to the same cluster, for requests that must work after these were closed."""
+        deadline_s = self.deadline_s if deadline_s is None else deadline_s
+        return closing(ConnectionPool(self.endpoints, self.token, deadline_s=deadline_s, trust=self.trust))
 
     def call(self, request: Request, *, deadline_s: float | None = None) -> Response:
         """Returns the cluster's response. Errors: NoLeader after the deadline, Rejected."""

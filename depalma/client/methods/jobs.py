@@ -78,6 +78,8 @@ def add_schedule(
 class JobMethods:
     """Changing submitted jobs, and schedules. Errors: Rejected (unknown_job), then nothing is changed."""
 
+    _core: ClientCore
+
     @api_method
     def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
         """Cancels jobs; returns the ids of those that were not over. Errors: Rejected (unknown_job), nothing is
@@ -153,7 +155,7 @@ class JobMethods:
         again or were changed. A handle that has already given results does not give the new ones: use its own `retry`.
         Errors: Rejected (job_cancelled) while the tasks of a cancelled job are still being stopped.
         """
-        return (yield from job_changes.change("retry", (yield from find_ids(jobs)), changes, cancelled=True))
+        return (yield from job_changes.retry(self._core.stream, (yield from find_ids(jobs)), changes))
 
     @api_method
     def set_jobs(
@@ -170,9 +172,7 @@ class JobMethods:
         tags = None if tags is None else texts("tags", tags)
         priority = changes.pop("priority", None)  # Every release takes it as a field of its own, outside `changes`.
         return (
-            yield from job_changes.change(
-                "set", (yield from find_ids(jobs)), changes, priority=priority, name=name, tags=tags
-            )
+            yield from job_changes.change((yield from find_ids(jobs)), changes, priority=priority, name=name, tags=tags)
         )
 
     @api_method
@@ -355,7 +355,7 @@ class JobHandleMethods:
 
         Returns False if nothing was to run again or to change.
         """
-        if self.id not in (yield from job_changes.change("retry", [self.id], changes, cancelled=True)):
+        if self.id not in (yield from job_changes.retry(self._core.stream, [self.id], changes)):
             return False
         self._results = self._view = None
         return True

@@ -346,6 +346,13 @@ class FileChangeJson(TypedDict, total=False):
     note: str
 
 
+class FunctionJobJson(TypedDict, total=False):
+    id: int
+    task_count: int
+    grace_s: float
+    has_private_workers: bool
+
+
 class GpuHolderJson(TypedDict, total=False):
     task: str
     job: int
@@ -674,6 +681,7 @@ class JobCreatedJson(TypedDict, total=False):
     id: int
     warning: str
     note: str
+    function_jobs: list[FunctionJobJson]
 
 
 class JobCurvesJson(TypedDict, total=False):
@@ -884,6 +892,7 @@ class JobsCancelledJson(TypedDict, total=False):
 class JobsChangedJson(TypedDict, total=False):
     changed: list[int]
     warnings: list[str]
+    function_jobs: list[FunctionJobJson]
 
 
 class JobsFoundJson(TypedDict, total=False):
