@@ -23,23 +23,13 @@ from depalma.client.project.request import (
 )
 from depalma.ctl.failures import USAGE, Failure
 from depalma.ctl.session import CliSession
+from depalma.ctl.spec.earlier_job import earlier_job
 from depalma.errors import ConfigError, Rejected
 from depalma.model.images import Image, packages_without
 from depalma.model.jobs import Project
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script
-
-#: Among the options of `--like`: the `Image` of the earlier job, without its platforms, which only the masters know.
-EARLIER_IMAGE = "earlier_image"
-#: Also among them, if the earlier job ran a script in an image: whether it skipped the entry point.
-SKIPPED_ENTRY_POINT = "skipped_entry_point"
-#: Also among them: the `Project` of the earlier job, which the copy keeps unless it gets another or none.
-EARLIER_PROJECT = "earlier_project"
-#: Also among them: the names of the earlier job's first input files. They are one archive with its script.
-EARLIER_INPUTS = "earlier_inputs"
-#: Also among them: the directory that the copy inherits, from which a script has to be found.
-EARLIER_CWD = "earlier_cwd"
 
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
@@ -49,7 +39,7 @@ def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
         raise click.BadParameter("it is empty; name a directory, such as .", param_hint="'--project'")
     if options.get("image") is not None:  # An empty one overrules [tool.depalma].
         given["image"] = options["image"]
-    elif earlier := options.get(EARLIER_IMAGE):
+    elif earlier := earlier_job(options).image:
         given = {"image": earlier.reference, "python": earlier.interpreter} | given
     if options.get("no_project"):
         given["project"] = False
@@ -93,7 +83,7 @@ def project_of(
                 raise
             session.warn(f"the script's packages are not installed: {error}")  # Such scripts have always been taken.
             return None
-    earlier = options.get(EARLIER_PROJECT)
+    earlier = earlier_job(options).project
     if earlier and earlier.name and not options.get("project"):
         return _with_snapshot(session, project, earlier)
     return project
@@ -127,7 +117,7 @@ def image_of(
         request = request_of(**layered(default_options() if defaults else {}, given))
         if request is None or not request.image:
             return None
-        if options.get("image") is None and (earlier := options.get(EARLIER_IMAGE)):
+        if options.get("image") is None and (earlier := earlier_job(options).image):
             return _with_more_packages(earlier, request._replace(script_metadata=metadata))
         if not upload:
             return Image(request.image)

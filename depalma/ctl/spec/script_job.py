@@ -21,15 +21,11 @@ from depalma.ctl.slurm.options import export_differences
 from depalma.ctl.slurm.outside_image import mount_variables, start_of
 from depalma.ctl.slurm.prologue import exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
+from depalma.ctl.spec.earlier_job import earlier_job
 from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
 from depalma.ctl.spec.project_options import (
-    EARLIER_CWD,
-    EARLIER_IMAGE,
-    EARLIER_INPUTS,
-    EARLIER_PROJECT,
-    SKIPPED_ENTRY_POINT,
     image_of,
     project_of,
 )
@@ -60,7 +56,8 @@ def script_spec(
     spare_input_jobs(session, options)
     data = pinned_data(session, options, upload=upload)
     image = image_of(session, options, python_script, upload=upload, defaults=defaults)
-    is_new_image = options.get("image") is not None or EARLIER_IMAGE not in options
+    earlier = earlier_job(options)
+    is_new_image = options.get("image") is not None or earlier.image is None
     if image is not None:
         image = replace(image, skips_entry_point=_skips_entry_point(script, options, image, is_new_image=is_new_image))
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
@@ -92,17 +89,17 @@ def script_spec(
             spec["env"] |= mount_variables(script.slurm.values, start_of(spec))
         lines += prologue(script.slurm, spec)
         spec |= script.slurm.gang_fields(spec)
-    if options.get(EARLIER_INPUTS) and not split_inputs(options["inputs"]).paths:
-        lost = f"the job's input files, such as {options[EARLIER_INPUTS][0]}"
+    if earlier.inputs and not split_inputs(options["inputs"]).paths:
+        lost = f"the job's input files, such as {earlier.inputs[0]}"
         session.warn(f"a copy that names a script does not inherit {lost}; give --input again")
     if script.notes:
         session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
         with tempfile.TemporaryDirectory() as directory:
-            around = project or options.get(EARLIER_PROJECT)
+            around = project or earlier.project
             if image is not None:  # Its Python replaces the one after #!, as that of a project does.
                 around = replace(around or Project(), interpreter=image.interpreter)
-            write_files(Path(directory), script, lines, around, spec.get("cwd") or options.get(EARLIER_CWD, ""))
+            write_files(Path(directory), script, lines, around, spec.get("cwd") or earlier.cwd)
             if script.slurm:
                 write_bundle(Path(directory) / "slurm")
             inputs = [*options["inputs"], f"{directory}=.depalma"]
@@ -117,8 +114,8 @@ def _skips_entry_point(script: Script, options: dict[str, Any], image: Image, *,
         return False
     if "no-container-entrypoint" in stated:
         return True
-    if SKIPPED_ENTRY_POINT in options:
-        return bool(options[SKIPPED_ENTRY_POINT])
+    if (skipped := earlier_job(options).skipped_entry_point) is not None:
+        return skipped
     has_default_of_pyxis = is_new_image and script.slurm is not None
     return has_default_of_pyxis or image.skips_entry_point
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -18,14 +18,8 @@ from depalma.ctl import ids
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
+from depalma.ctl.spec.earlier_job import EARLIER_JOB, EarlierJob
 from depalma.ctl.spec.post_job import accepted
-from depalma.ctl.spec.project_options import (
-    EARLIER_CWD,
-    EARLIER_IMAGE,
-    EARLIER_INPUTS,
-    EARLIER_PROJECT,
-    SKIPPED_ENTRY_POINT,
-)
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.model.images import Image
 from depalma.model.jobs import Project
@@ -152,6 +146,24 @@ def _line_of_map(command: Command) -> str:
     )
 
 
+def _inherited(job: JobViewJson, options: Mapping[str, Any], command: Command | None) -> EarlierJob:
+    """Returns what a copy with these options and this new command keeps of a job."""
+    asked = job["asked"]
+    if asked is None:
+        return EarlierJob()
+    image, project = asked.get("image"), asked.get("project")
+    keeps_image = options["image"] is None
+    tells_of_entry_point = asked.get("has_script") and _is_from_0_6_or_later(job)  # Older masters do not.
+    needs_project = command and command.script and not options["no_project"]
+    return EarlierJob(
+        image=msgspec.convert({**image, "platforms": ()}, Image) if image and keeps_image else None,
+        skipped_entry_point=image.get("skips_entry_point", False) if image and tells_of_entry_point else None,
+        project=msgspec.convert(project, Project) if project and needs_project else None,
+        inputs=tuple(clean(name) for name in asked.get("inputs", ())),
+        cwd="" if options["in_scratch"] else asked.get("cwd", ""),
+    )
+
+
 def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *, upload: bool) -> dict[str, Any]:
     """Returns the fields of the specification that the options, and a new command, change. Errors: click.UsageError."""
     options = ctx.params
@@ -162,16 +174,9 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
     if image and options["image"] is None:
         if project and options["python"] and not (options["project"] or options["no_project"]):
             raise click.UsageError(f"to change the Python of job {job['id']}, give --project too", ctx)
-        options[EARLIER_IMAGE] = msgspec.convert({**image, "platforms": ()}, Image)
     elif project and (options["packages"] or options["python"]) and not (options["project"] or options["no_project"]):
         raise click.UsageError(f"to change the packages or the Python of job {job['id']}, give --project too", ctx)
-    if image and (job["asked"] or {}).get("has_script") and _is_from_0_6_or_later(job):  # Older masters do not tell.
-        options[SKIPPED_ENTRY_POINT] = image.get("skips_entry_point", False)
-    if project and command and command.script and not options["no_project"]:
-        options[EARLIER_PROJECT] = msgspec.convert(project, Project)
-    options[EARLIER_INPUTS] = [clean(name) for name in (job["asked"] or {}).get("inputs", ())]
-    if not options["in_scratch"]:
-        options[EARLIER_CWD] = (job["asked"] or {}).get("cwd", "")
+    earlier = options[EARLIER_JOB] = _inherited(job, options, command)
 
     if upload:
         from depalma.client.routes.storage import spare
@@ -184,7 +189,7 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
         del changes["name"]  # The master keeps a name that was chosen, and replaces a default one.
     if options["in_scratch"]:
         changes["cwd"] = ""
-    if EARLIER_IMAGE in options and changes.get("image") == msgspec.to_builtins(options[EARLIER_IMAGE]):
+    if earlier.image is not None and changes.get("image") == msgspec.to_builtins(earlier.image):
         del changes["image"]  # Masters of 0.5 cannot complete it, but keep an image that is not named.
     if options["image"] == "":
         changes["image"] = None
