@@ -8,6 +8,7 @@ import psutil
 
 from tests.compat.mixed_cluster import MixedCluster, wait_until
 from tests.compat.releases import released, today
+from tests.support.processes import living
 
 
 def monitor_of(job):
@@ -38,7 +39,7 @@ def test_a_monitor_of_an_older_release_is_named_and_then_replaced(tmp_path, tmp_
             assert client.submit(abs, -1).result(60) == 1  # This leaves an idle worker and a fork server.
             of_former = [former, *former.children(recursive=True)]
             finish(first, "first")
-            wait_until(lambda: not any(map(lives, of_former)), what="the end of the former monitor")
+            wait_until(lambda: not living(of_former), what="the end of the former monitor")
 
             assert not is_warned()
             assert client.submit(abs, -2).result(60) == 2
@@ -47,10 +48,3 @@ def test_a_monitor_of_an_older_release_is_named_and_then_replaced(tmp_path, tmp_
             cluster.exchange("h1", today(), signal.SIGUSR1)  # The new monitor can be inherited in its turn.
             assert not is_warned()
             finish(second, "second")
-
-
-def lives(process):
-    try:
-        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False

@@ -13,6 +13,7 @@ from chaos.waiting import guarantee
 from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
+from tests.support.processes import named
 
 #: A process of a session of its own, and one that hides its environment and whose parent is dead.
 HIDING = "setsid sleep 3042 & echo $! >>pids; (env -i sleep 3042 & echo $! >>pids); echo $$ >>pids; wait"
@@ -24,14 +25,7 @@ RETITLED = f"(setsid {_TITLED} &); exec {_TITLED}"
 
 def watchdogs(agent: AgentProcess) -> list[psutil.Process]:
     """Returns the watchdog, or none: it may just be starting."""
-    found = []
-    for child in psutil.Process(agent.pid).children():
-        try:
-            if child.name() == "task-watchdog" and child.status() != psutil.STATUS_ZOMBIE:
-                found.append(child)
-        except psutil.NoSuchProcess:
-            continue
-    return found
+    return named(psutil.Process(agent.pid).children(), "task-watchdog")
 
 
 class Task:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import os
 import select
@@ -21,6 +20,7 @@ import depalma.monitor
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
+from tests.support.processes import living, named
 
 LIMIT = 1000
 PATIENCE_S = 30.0
@@ -84,20 +84,11 @@ class Supervised:
         return os.waitstatus_to_exitcode(ended.status), ended.error
 
     def below(self) -> list[psutil.Process]:
-        living = []
-        for child in psutil.Process(self.process.pid).children(recursive=True):
-            with contextlib.suppress(psutil.NoSuchProcess):
-                if child.status() != psutil.STATUS_ZOMBIE:
-                    living.append(child)
-        return living
+        return living(psutil.Process(self.process.pid).children(recursive=True))
 
     def sleeping(self) -> int:
         """Returns how many processes below it are `sleep`."""
-        names = []
-        for child in self.below():
-            with contextlib.suppress(psutil.NoSuchProcess):
-                names.append(child.name())
-        return names.count("sleep")
+        return len(named(self.below(), "sleep"))
 
     def close(self) -> None:
         self.channel.close()
