@@ -65,8 +65,11 @@ the task's working directory and has the same bytes, and warns otherwise. There,
 
 Python imports from the working directory. A script in another directory runs from its own place too if it imports a
 module beside it, uses `import_module` or Hydra, or if both directories have a module of one name. So import a
-neighbour that only a pickle needs, or use `--project`. A script for `uv run` imports only from its own directory. A
-Slurm script is without its neighbours, as in Slurm, unless the job has a project.
+neighbour that only a pickle needs, or use `--project`. A script with `uv run` after `#!` imports only from its own
+directory. A Slurm script is without its neighbours, as in Slurm, unless the job has a project.
+
+A job warns if the working directory hides an installed package that the script itself imports. A `--cwd` that does not
+contain the script is taken for the hosts' copy of your directory; the job warns if your machine has it too.
 
 ## Environment
 

@@ -46,7 +46,10 @@ def write_files(
     (directory / "script").mkdir()
     (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
     (directory / "script" / name).chmod(0o755)
-    placing = placing_lines(script, name, project, cwd, is_python=is_python(script), is_for_uv=is_for_uv(script))
+    python = next(filter(_PYTHON.search, named_interpreter(script)), "")
+    if python and project:
+        python = _python_of(project)
+    placing = placing_lines(script, name, project, cwd, python=python, is_for_uv=is_for_uv(script))
     lines = [*before, *placing, *_running_lines(script, project), ""]
     (directory / "start").write_bytes(os.fsencode("\n".join(lines)))
 
@@ -61,7 +64,7 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
         if project.interpreter == IMAGE_PYTHON and named != IMAGE_PYTHON:
             yield from _warning_of_other_python(named)
         yield from _warning_of_lost_words(interpreter, is_uv=is_for_uv(script))
-        interpreter = [project.interpreter or "python3", *_flags_of_python(interpreter)]
+        interpreter = [_python_of(project), *_flags_of_python(interpreter)]
     elif not interpreter:
         interpreter = ["bash" if functions else shell_for(script.text)]
         prefers_bash = script.for_slurm and script.path is None and interpreter != ["bash"]
@@ -71,6 +74,10 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
     if prefers_bash:  # An image may have only sh.
         yield f'command -v bash >/dev/null && {shlex.join(start)} bash "$_d_script" "$@"'
     yield f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
+
+
+def _python_of(project: Project) -> str:
+    return project.interpreter or "python3"
 
 
 def _warning_of_other_python(named: str) -> Iterator[str]:

@@ -11,17 +11,14 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import sys
 from collections.abc import Iterator
-from importlib.machinery import all_suffixes
 from pathlib import Path
 
 from depalma.ctl.spec.script import Script
+from depalma.ctl.spec.script_imports import may_import_neighbours, warning_of_hidden_packages
 from depalma.model.jobs import Project
 
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
-_IMPORT = re.compile(r"(?m)(?:^|[;:])[ \t]*(?:from[ \t]+(\w+)|import[ \t]+([\w., \t]+))")
-_COMPUTES_IMPORTS = re.compile(r"import_module|__import__|resolve_name|\b(import|from) hydra\b")
 _RUNS_APART = "in the task's directory the script is missing, edited or in Windows' format, so it runs from a copy"
 #: Small images lack `cmp`. The shell alone is slower, since it may read byte by byte.
 _TAKE_EQUAL_ORIGINAL = """\
@@ -37,16 +34,17 @@ _d_equal "$_d_script" "$_d_original" 2>/dev/null && _d_script=$_d_original"""
 
 
 def placing_lines(
-    script: Script, name: str, project: Project | None, cwd: str, *, is_python: bool, is_for_uv: bool
+    script: Script, name: str, project: Project | None, cwd: str, *, python: str, is_for_uv: bool
 ) -> Iterator[str]:
     """Yields the shell lines that set `_d_script` to the file to run. `name` is that of the sent copy.
 
+    `python` is the interpreter, if it is a Python script.
     A script for uv does not import from the working directory, which could hide the packages that it pins.
     """
     yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
     snapshot = project if project and project.source else None
     if script.path is None or (script.for_slurm and not snapshot):
-        if is_python:
+        if python:
             yield _importing_line("$PWD")
         return
     path = _absolute(script.path)
@@ -58,15 +56,22 @@ def placing_lines(
 
     looks_beside_itself = _LOOKS_BESIDE_ITSELF.search(script.text) and not script.for_slurm
     real = path.resolve()
-    lacks_own_directory = real.parent != start if is_python else is_for_uv
-    imports_neighbours = lacks_own_directory and _may_import_neighbours(script.text, real, start)
+    lacks_own_directory = real.parent != start if python else is_for_uv
+    imports_neighbours = lacks_own_directory and may_import_neighbours(script.text, real, start)
     if snapshot or looks_beside_itself or imports_neighbours:
         yield _TAKE_EQUAL_ORIGINAL
     if looks_beside_itself:
         yield _warning_line("finds no files beside itself")
-    if is_python and snapshot:
+    if not snapshot and _is_elsewhere(cwd, start):
+        needs_modules = (python or is_for_uv) and may_import_neighbours(script.text, real, start)
+        if needs_modules or looks_beside_itself:
+            warning = f"the script is outside of {cwd}, and gets the modules and files there, not those beside it"
+            yield f"echo depalma: warning: {shlex.quote(warning)} >&2"
+    if python:
+        yield from warning_of_hidden_packages(python, script.text, real, start)
+    if python and snapshot:
         yield _importing_line("$PWD:${_d_original%/*}")
-    elif is_python:
+    elif python:
         yield _importing_line("$PWD")
     if imports_neighbours:
         yield _warning_line("finds the modules beside it only by PYTHONPATH, which also holds for its child programs")
@@ -92,45 +97,16 @@ def _warning_line(consequence: str) -> str:
     return f'[ "$_d_script" = "$_d_original" ] || echo {shlex.quote(warning)} >&2'
 
 
-def _may_import_neighbours(text: str, path: Path, start: Path) -> bool:
-    """Returns whether a script may import a module beside it."""
-    if _COMPUTES_IMPORTS.search(text) or _has_rival(path, start):
-        return True
-    for name in set(_imported_names(text)):
-        # A directory without `__init__.py` is a package too, but one that loses against any other of its name.
-        is_package = os.path.isdir(path.parent / name) and name not in sys.stdlib_module_names
-        if _has_module(path.parent, name) or (is_package and not _has_module(start, name)):
-            return True
-    return False
-
-
-def _has_rival(script: Path, start: Path) -> bool:
-    """Returns whether the working directory has a module like one beside the script, which any library may import."""
-    if script.parent == start:
-        return False
-    try:
-        names = {name.removesuffix(".py") for name in os.listdir(script.parent)} - {script.stem}
-    except OSError:
-        return False
-    candidates = (name for name in names if name.isidentifier() and not name.startswith("__"))
-    return any(_has_module(start, name) and _has_module(script.parent, name) for name in candidates)
-
-
-def _has_module(directory: Path, name: str) -> bool:
-    return any(os.path.isfile(directory / f"{name}{ending}") for ending in (*all_suffixes(), "/__init__.py"))
-
-
-def _imported_names(text: str) -> Iterator[str]:
-    """Yields the top-level modules that a text imports. It is not parsed, since it may be for a newer Python."""
-    for source, listed in _IMPORT.findall(text):
-        yield from re.findall(r"(?:^|,)\s*(\w+)", source or listed)
-
-
 def _start_without_snapshot(cwd: str, script: Path) -> Path:
     """Returns the job's directory if the script is within it. Any other is taken for a copy of the current one."""
     if os.path.isabs(cwd) and script.is_relative_to(real := os.path.realpath(cwd)):
         return Path(real)
     return Path.cwd()
+
+
+def _is_elsewhere(cwd: str, start: Path) -> bool:
+    """Returns whether the job's directory is another one of this machine than that from which the script is found."""
+    return os.path.isabs(cwd) and os.path.isdir(cwd) and not os.path.samefile(cwd, start)
 
 
 def _local_start(project: Project, script: Path) -> Path:

@@ -264,6 +264,27 @@ def test_a_script_for_uv_imports_from_no_directory_but_its_own(tmp_path, monkeyp
     assert said.split() == [imported, "site"]
 
 
+@pytest.mark.parametrize("source", [None, Payload(inline=b"tree")])
+@pytest.mark.parametrize(("installed", "warns"), [("site", True), (".", False), ("nowhere", False)])
+def test_a_package_that_the_working_directory_hides_is_named(tmp_path, monkeypatch, capfd, source, installed, warns):
+    monkeypatch.chdir(tmp_path)
+    make_modules("net.py", "site/net.py", "tools/fit.py")
+    Path("tools/fit.py").write_text("import net")
+    project = source and Project(source=source, name=tmp_path.name)
+    assert run(tmp_path / "scratch", Script.read("tools/fit.py"), project=project, PYTHONPATH=installed) == "net.py\n"
+    said = capfd.readouterr().err
+    assert "site/net.py" in said if warns else not said
+
+
+@pytest.mark.parametrize(("text", "warns"), [("import net", True), ("import os", False)])
+def test_a_script_outside_of_its_jobs_directory_says_whose_modules_it_gets(tmp_path, monkeypatch, capfd, text, warns):
+    monkeypatch.chdir(tmp_path)
+    make_modules("net.py", "other/net.py")
+    Path("fit.py").write_text(text)
+    run(tmp_path / "scratch", Script.read("fit.py"), cwd=str(tmp_path / "other"))
+    assert ("not those beside it" in capfd.readouterr().err) == warns
+
+
 def test_a_neighbour_hides_no_library_from_a_child(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     make_modules("tools/net.py", "tools/csv.py")
