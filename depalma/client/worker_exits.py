@@ -55,11 +55,12 @@ class PrivateWorkers:
         self._result_count = 0
         self._is_job_over = False
         self._is_watched = True
+        self._was_retried = False
         self._hosts: set[str] = set()
 
     def take_over(self, earlier: PrivateWorkers) -> None:
         """Replaces the record from before a retry. The results that were retried will not name their hosts again."""
-        earlier.is_settled = True
+        earlier.is_settled = earlier._was_retried = True
         self.name, self.futures = earlier.name, earlier.futures
         with earlier._results_changed:
             self._hosts.update(earlier._hosts)
@@ -112,7 +113,10 @@ class PrivateWorkers:
         with self.connections.temporary(deadline_s) as pool:
             api_call.run(calls.job(self.job), pool.call)  # The long request would wait as long for a dead master.
             call = submissions.end_workers(self.job, self._all_hosts(), self.wait_s, kill_late=kill_late)
-            for problem in dict.fromkeys(api_call.run(call, pool.call)):
+            problems = api_call.run(call, pool.call)
+        # The busy workers of a retry would count as late. True problems are reported again when that ends.
+        if kill_late or not self._was_retried:
+            for problem in dict.fromkeys(problems):
                 self.warn(problem)
 
     def _all_hosts(self) -> list[str]:

@@ -150,6 +150,29 @@ def test_a_map_tells_of_its_workers_without_waiting_for_the_end_of_the_program(c
     wait_until(lambda: "exit code 3" in caplog.text)
 
 
+def test_a_job_that_is_retried_at_once_is_judged_only_at_its_new_end(cluster, tmp_path, wait_until, caplog):
+    def fail_after_retry():
+        (tmp_path / "exiting").touch()
+        while not (tmp_path / "retried").exists():
+            time.sleep(0.05)
+        os._exit(3)
+
+    class Model:
+        def setup(self):
+            atexit.register(fail_after_retry)
+
+        def __call__(self, item):
+            assert (tmp_path / "exiting").exists()
+
+    with cluster.client() as client:
+        job = client.map(Model(), [1], grace_s=60)
+        wait_until((tmp_path / "exiting").exists)
+        job.retry()
+        (tmp_path / "retried").touch()
+        assert job.wait(60).state == "succeeded"
+    assert caplog.text.count(f"workers of job {job.id} ") == 1
+
+
 def test_a_copy_is_not_blamed_for_the_workers_of_its_original(cluster, tmp_path, caplog):
     class Model:
         def setup(self):
