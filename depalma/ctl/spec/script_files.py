@@ -27,7 +27,8 @@ from depalma.model.images import IMAGE_PYTHON
 from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
 
-_PYTHON = re.compile(r"(^|/)(python|pypy)[0-9.]*$")
+#: A word after `#!` that names Python, and is no assignment for `env`.
+_PYTHON = re.compile(r"^(?!\w+=)(.*/)?(python|pypy)[0-9.]*$")
 #: The words of a first line such as `uv run --script` whose work the job's environment does.
 _PLAIN_UV = re.compile(r"(.*/)?(uv|pipx)|run|-[qs]+|--(script|quiet|no-project|locked|frozen)")
 

@@ -25,11 +25,19 @@ for name in sys.argv[1:]:
         os.write(3, os.fsencode(warning + os.linesep))"""
 
 
-def warning_of_hidden_packages(python: str, text: str, path: Path, start: Path) -> Iterator[str]:
-    """Yields a shell line that warns if the working directory hides a package which the script would get at home."""
-    imported = sorted(set(_imported_names(text)))
-    if names := [name for name in imported if _has_module(start, name) and not _has_module(path.parent, name)]:
-        yield f"{shlex.join([python, '-c', _WARN_OF_HIDDEN, *names])} 3>&2 </dev/null >/dev/null 2>&1"
+def warning_of_hidden_packages(python: str, text: str, start: Path, own: Path | None) -> Iterator[str]:
+    """Yields a shell line that warns if the working directory hides a package which the script would get at home.
+
+    `own` is the script's directory, if its modules come first.
+    """
+    names = imported_from(start, text) - (imported_from(own, text) if own else set())
+    if names:
+        yield f"{shlex.join([python, '-c', _WARN_OF_HIDDEN, *sorted(names)])} 3>&2 </dev/null >/dev/null 2>&1"
+
+
+def imported_from(directory: Path, text: str) -> set[str]:
+    """Returns those modules of a directory whose names a script imports."""
+    return {name for name in _imported_names(text) if _has_module(directory, name)}
 
 
 def may_import_neighbours(text: str, path: Path, start: Path) -> bool:

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from depalma.ctl.spec.script import Script
-from depalma.ctl.spec.script_imports import may_import_neighbours, warning_of_hidden_packages
+from depalma.ctl.spec.script_imports import imported_from, may_import_neighbours, warning_of_hidden_packages
 from depalma.model.jobs import Project
 
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
@@ -44,6 +44,8 @@ def placing_lines(
     yield f'_d_script="$DEPALMA_SCRATCH"/.depalma/script/{shlex.quote(name)}'
     snapshot = project if project and project.source else None
     if script.path is None or (script.for_slurm and not snapshot):
+        if python and script.for_slurm:
+            yield from _warnings_for_slurm(python, script, cwd)
         if python:
             yield _importing_line("$PWD")
         return
@@ -68,7 +70,7 @@ def placing_lines(
             warning = f"the script is outside of {cwd}, and gets the modules and files there, not those beside it"
             yield f"echo depalma: warning: {shlex.quote(warning)} >&2"
     if python:
-        yield from warning_of_hidden_packages(python, script.text, real, start)
+        yield from warning_of_hidden_packages(python, script.text, start, real.parent)
     if python and snapshot:
         yield _importing_line("$PWD:${_d_original%/*}")
     elif python:
@@ -78,6 +80,15 @@ def placing_lines(
         beside = os.path.relpath(real.parent, start)
         yield f'_d_beside="$PWD"/{shlex.quote(Path(beside).as_posix())}'
         yield f'[ "$_d_script" = "$_d_original" ] || {_importing_line("$_d_beside")}'
+
+
+def _warnings_for_slurm(python: str, script: Script, cwd: str) -> Iterator[str]:
+    """Yields the shell lines that warn if a Slurm script's working directory hides a package or a neighbour."""
+    start = Path(cwd) if os.path.isabs(cwd) and os.path.isdir(cwd) else Path.cwd()
+    yield from warning_of_hidden_packages(python, script.text, start, None)
+    own = script.path.resolve().parent if script.path else None
+    if own and own != start.resolve() and imported_from(own, script.text) & imported_from(start, script.text):
+        yield "echo depalma: warning: the script imports the modules of its working directory, not those beside it >&2"
 
 
 def _importing_line(directories: str) -> str:

@@ -285,6 +285,16 @@ def test_a_script_outside_of_its_jobs_directory_says_whose_modules_it_gets(tmp_p
     assert ("not those beside it" in capfd.readouterr().err) == warns
 
 
+@pytest.mark.parametrize(("other", "said"), [("site/net.py", "site/net.py"), ("tools/net.py", "not those beside it")])
+def test_a_slurm_script_names_what_its_working_directory_hides(tmp_path, monkeypatch, capfd, other, said) -> None:
+    monkeypatch.chdir(tmp_path)
+    make_modules("net.py", other, "tools/fit.py")
+    Path("tools/fit.py").write_text("#!/usr/bin/env -S X=/opt/python3 python3\n#SBATCH -n1\nimport net")
+    script = Script.read("tools/fit.py")
+    assert run(tmp_path / "scratch", script, PYTHONPATH="site") == "net.py\n"
+    assert said in capfd.readouterr().err
+
+
 def test_a_neighbour_hides_no_library_from_a_child(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     make_modules("tools/net.py", "tools/csv.py")
