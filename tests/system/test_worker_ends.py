@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import atexit
+import gc
+import gzip
 import os
 import signal
 import subprocess
@@ -44,6 +46,27 @@ def test_the_worker_of_a_map_may_save_for_longer_than_its_grace_time(client, tmp
 
     client.map(Model(), [1], grace_s=0.5)
     wait_until((tmp_path / "saved").exists, bool)
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+def test_the_files_of_an_object_in_a_reference_cycle_are_closed_whole(cluster, tmp_path, isolate):
+    forms = {"text": (open, "t", "row"), "gzip": (gzip.open, "b", b"row"), "gzip text": (gzip.open, "t", "row")}
+
+    class Model:
+        def setup(self):
+            gc.collect()  # A collection after the files were opened could put them in a lucky order.
+            self.itself = self
+            self.files = [(opener(tmp_path / name, f"w{mode}"), row) for name, (opener, mode, row) in forms.items()]
+
+        def __call__(self, item):
+            for file, row in self.files:
+                file.write(row)
+
+    with cluster.client() as client:
+        list(client.map(Model(), [1], grace_s=60, isolate=isolate).results())
+    for name, (opener, mode, row) in forms.items():
+        with opener(tmp_path / name, f"r{mode}") as file:
+            assert file.read() == row, name
 
 
 def test_a_program_that_hides_its_origin_may_finish_too(client, tmp_path):

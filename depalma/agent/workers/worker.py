@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import atexit
 import faulthandler
-import gc
 import marshal
 import os
 import pickle
@@ -45,6 +44,7 @@ from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment, add_python_path
 from depalma.agent.workers.forks import new_modules, newest_module
+from depalma.agent.workers.kept_objects import drop_kept_state
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_baseline import ObjectBaseline
@@ -58,7 +58,6 @@ from depalma.model.kept_state import KEEP_STATE
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.shipping import (
     coroutines,
-    initializer,
     loaded_functions,
     loading,
     log_levels,
@@ -587,17 +586,6 @@ def read_item(path: str, item: int) -> bytes:
             raise RuntimeError(f"argument {item} is damaged in its blob: {begin}..{end}")
         file.seek(8 + 8 * (count + 1) + begin)
         return file.read(end - begin)
-
-
-def drop_kept_state() -> None:
-    """Frees the objects that an initializer or `setup` has made, so that their open files are flushed and closed.
-
-    Python does that for modules when it exits, but the globals of the caller's script belong to no module. Left to the
-    garbage collector, a file may be closed before its buffer.
-    """
-    loaded_functions.forget_all()
-    gc.collect()
-    initializer.forget_globals()
 
 
 def prepare(code_dir: str) -> None:

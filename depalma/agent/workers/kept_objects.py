@@ -1,0 +1,46 @@
+"""In a worker that exits: frees what an initializer or `setup` has made, so that its files are flushed and closed.
+
+Python does that for modules when it exits, but the globals of the caller's script belong to no module. They are left to
+the garbage collector, which may close a file before its buffer. So the files are held here while it runs. When they
+are released, reference counting closes each from its outermost layer on.
+"""
+
+from __future__ import annotations
+
+import gc
+from contextlib import suppress
+from io import BufferedRandom, BufferedWriter, FileIO, IOBase, TextIOWrapper
+
+from depalma.shipping import initializer, loaded_functions, script
+
+#: What all files inherit from. A check against `IOBase` itself, an abstract class, is too slow for a large heap.
+_FILE_TYPES = IOBase.__bases__
+
+
+def drop_kept_state() -> None:
+    """Frees the loaded functions and classes and the initializer's globals, without losing what they have written."""
+    # `isinstance` would wake lazy proxies, by asking for their `__class__`.
+    files: list[IOBase] = [each for each in gc.get_objects() if issubclass(type(each), _FILE_TYPES)]
+    loaded_functions.forget_all()
+    script.lasting_classes.clear()
+    gc.collect()
+    initializer.forget_globals()
+    gc.collect()
+
+    # A wrapper may itself be in a cycle, and then has to be collected while the file below it is still held.
+    files = list(filter(_is_plain, files))
+    gc.collect()
+    for file in files:  # A library may keep its owner alive, as `logging` does with a handler.
+        with suppress(OSError, ValueError):  # It is closed, or fails as it would at the exit of any program.
+            if file.seekable():  # A pipe could block.
+                file.flush()
+
+
+def _is_plain(file: object) -> bool:
+    """Returns whether a file is of a kind that `open` returns for writing."""
+    try:
+        if type(file) is TextIOWrapper:
+            return _is_plain(file.buffer)
+        return (type(file) is BufferedWriter or type(file) is BufferedRandom) and type(file.raw) is FileIO
+    except ValueError:  # It has been detached.
+        return False
