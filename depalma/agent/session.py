@@ -21,6 +21,7 @@ import msgspec
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AnyEvent, Connected, Disconnected, HeartbeatSent
+from depalma.agent.core.warnings import warned_members
 from depalma.agent.host.incarnations import Incarnations
 from depalma.agent.leader_finder import ELECTION_S, LeaderFinder, Socket
 from depalma.agent.monitor.clock import boottime
@@ -358,7 +359,6 @@ class LeaderSession:
         now = boottime()
         self._deliver(HeartbeatSent(self._heartbeat, now))
         self._expect_answer(now)
-        self.send(
-            Heartbeat(self._heartbeat, now, self._load(), self._core.free_slots, self._core.stopping, self.health())
-        )
+        core, warned = self._core, warned_members(self._core.attempts.values())
+        self.send(Heartbeat(self._heartbeat, now, self._load(), core.free_slots, core.stopping, self.health(), warned))
         return self._heartbeat

@@ -510,6 +510,8 @@ class AgentSessions:
         session.load = frame.load
         session.free_slots = frame.free_slots
         self.health.told(session, frame.health)
+        for ref, reason in frame.warned_members:
+            self._gang_members.warn_others(session, ref, reason)
         if frame.leaving and not session.leaving:
             session.leaving = True
             self.capacity_version += 1

@@ -1,4 +1,4 @@
-"""The leader's part in jobs over several hosts: it leads the members' rendezvous, and finds the cause of a failure."""
+"""The leader's part in jobs over several hosts: the members' rendezvous, their warning, and the cause of a failure."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ from depalma.state.queue.gangs import gang_of, members
 
 _ANSWER_S = 5.0
 _AGAIN_S = 0.25
+#: How the reason begins with which a warning is passed on. Such a warning is not passed on again.
+_MOVED_ALONG = "its gang has to move"
 
 
 class GangMembers:
@@ -60,6 +62,16 @@ class GangMembers:
         """Returns the unanswered rendezvous offer of a member's current attempt, if it has made one."""
         frame = self._sessions[attempt.host].offers.get(ref) if attempt.host in self._sessions else None
         return frame.offer if frame is not None and frame.fence == attempt.fence else None
+
+    def warn_others(self, session: AgentSession, ref: AttemptRef, reason: str) -> None:
+        """Passes the warning of a member that will be moved on to the rest of its gang, since ranks save together."""
+        live = self._live_members(ref)
+        if ref not in live or live[ref].host != session.host or reason.startswith(_MOVED_ALONG):
+            return
+        reason = f"{_MOVED_ALONG}: task {ref[0]}.{ref[1]} on {session.host}: {reason}"
+        for other, attempt in live.items():
+            if other != ref and attempt.host in self._sessions:
+                self._orders.kill(self._sessions[attempt.host], [other], outcome="moved", reason=reason, warn=True)
 
     def may_be_consequence(self, report: Report) -> bool:
         """Returns whether a report is of a failure that the end of another member may have caused."""

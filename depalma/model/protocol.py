@@ -72,6 +72,8 @@ class Heartbeat(Frame, frozen=True, tag="beat"):
     free_slots: int
     leaving: bool = False  #: the agent stops; it takes no more work, and goes once this is answered
     health: HealthReport | None = None
+    #: Members of jobs over several hosts that were signalled to save, since they will be moved; each with the reason.
+    warned_members: tuple[tuple[AttemptRef, str], ...] = ()
 
 
 class Started(Frame, frozen=True, tag="started"):

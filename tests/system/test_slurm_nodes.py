@@ -212,6 +212,57 @@ srun -r1 flock held echo free
     assert output(call, job)[4:] == ["free"]
 
 
+SAVING_RANKS = """
+cat >rank.py <<'END'
+import os, pathlib, signal, sys, time
+saved, rank = pathlib.Path(os.environ["DEPALMA_CHECKPOINT"], "saved"), os.environ["SLURM_PROCID"]
+if "SLURM_RESTART_COUNT" in os.environ:
+    sys.exit(0 if saved.exists() else "the save is lost")
+def save(*_):
+    if rank == "0":
+        saved.touch()
+    sys.exit()
+for number in signal.SIGTERM, signal.SIGUSR1:
+    signal.signal(number, save)
+pathlib.Path(os.environ["SIGNALS"], rank + "-" + os.environ["DEPALMA_HOST"]).touch()
+while True:
+    time.sleep(0.1)
+END
+srun python -c "$(cat rank.py)"
+echo done
+"""
+
+
+def test_a_save_on_sigterm_is_committed_although_the_step_daemon_ignores_that(call, submit, signals, wait_until):
+    job = submit(SAVING_RANKS, "--checkpoint state --grace 1h")
+    wait_until(lambda: len(list(signals.iterdir())) == 2)
+    call(f"scontrol requeue {job}")
+    call(f"wait --timeout 60 {job}")
+
+
+@pytest.mark.parametrize("rank", [0, 1])
+def test_all_ranks_are_warned_when_one_node_is_drained(call, submit, signals, wait_until, rank):
+    job = submit("#SBATCH --signal=USR1@3600" + SAVING_RANKS, "--checkpoint state")
+    wait_until(lambda: len(list(signals.iterdir())) == 2)
+    host = next(signals.glob(f"{rank}-*")).name.removeprefix(f"{rank}-")
+    call(f"host drain {host} --deadline 1s")
+    try:
+        wait_until(lambda: call("squeue -h -o %t"), "PD".__eq__)
+    finally:
+        call(f"host undrain {host}")
+    call(f"wait {job}")
+
+
+def test_a_script_that_outlasts_its_warning_says_that_its_save_is_dropped(call, submit, signals, wait_until):
+    job = submit("#SBATCH --signal=USR1@1\nsrun true; touch $SIGNALS/$DEPALMA_HOST; sleep 900", "--checkpoint state")
+    (host,) = wait_until(lambda: [path.name for path in signals.iterdir()])
+    call(f"host drain {host} --deadline 1s")
+    try:
+        wait_until(lambda: call(f"show {job}.0"), lambda shown: "checkpoint was not committed" in shown)
+    finally:
+        call(f"host undrain {host}")
+
+
 def test_a_step_daemon_serves_only_the_key_of_its_job(call, submit, signals):
     write_identity(str(signals / "other"), "the secret of another job")
     script = """

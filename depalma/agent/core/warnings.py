@@ -6,11 +6,13 @@ that ends them is the only warning.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import SAVERS
-from depalma.model import Report
+from depalma.model import AttemptRef, Report
 from depalma.model.signals import DEFAULT_WARNING_S
 
 _SIGKILL, _SIGTERM = 9, 15
@@ -44,6 +46,19 @@ def is_near_time_limit(attempt: LocalAttempt, age_s: float) -> bool:
     """Returns whether the warning of its time limit is due."""
     lead_s = time_limit_lead_s(attempt)
     return lead_s > 0 and age_s >= attempt.job.spec.timeout_s - lead_s
+
+
+def warned_members(attempts: Iterable[LocalAttempt]) -> tuple[tuple[AttemptRef, str], ...]:
+    """Returns the members of jobs over several hosts whose signal has warned them of a move, each with the reason.
+
+    Without a signal, the other members might notice no warning, and would be ended while this one still needs them.
+    """
+    return tuple(
+        (attempt.ref, attempt.notice.reason)
+        for attempt in attempts
+        if attempt.notice is not None and attempt.notice.outcome == "moved"
+        if attempt.job.spec.hosts and attempt.job.spec.warn_signal
+    )
 
 
 def _may_stop_early(attempt: LocalAttempt) -> bool:
@@ -103,6 +118,9 @@ def _deciding_exits(attempt: LocalAttempt, report: Report) -> tuple[tuple[str, i
 def exit_problem(attempt: LocalAttempt, report: Report) -> str:
     """Returns which exit prevents a commit, because it may have come in the middle of a save; empty if none does."""
     if not _wants_commit(attempt, report):
+        may_have_saved = attempt.keeps_checkpoints and attempt.notice is not None and attempt.notice.heard
+        if may_have_saved and report.signal and _was_told_to_end(attempt):
+            return f"it died of signal {report.signal} instead of exiting after its warning"
         return ""
     for name, code in _deciding_exits(attempt, report):
         if code == -_SIGKILL:

@@ -187,6 +187,11 @@ def is_launcher(process: TaskProcess) -> bool:
     return process.name in _LAUNCHERS or process.python_program() in _LAUNCHERS
 
 
+def is_step_daemon(process: TaskProcess) -> bool:
+    """Returns whether a process is Depalma's own daemon in a Slurm job with several nodes."""
+    return process.python_program() == "stepd"
+
+
 def _executable(pid: int, stat: process_tree.ProcessStat) -> str:
     """Returns the name of the file that a process runs, without an ending as in `zsh-5.9` or `bash-static`."""
     path = process_tree.link(pid, "exe")

@@ -106,5 +106,8 @@ def _watch(task: SpawnedProcess, processes: list[TaskProcess], number: int, awai
         task.save_watch = SaveWatch(task.pid)
     elif not awaited:
         return  # A signal of the user does not change who is saving.
-    task.save_watch.add(processes, number, awaited)
+    # Beside a script, the step daemon ignores signals and is always killed in the end. That says nothing about a save.
+    daemons = {one for one in processes if one.pid != task.pid and process_roles.is_step_daemon(one)}
+    awaited = [one for one in awaited if one not in daemons]
+    task.save_watch.add([one for one in processes if one not in daemons], number, awaited)
     task.save_watch.pauses.keep_exit_codes([process for process in awaited if process.role is Role.SAVER])
