@@ -45,6 +45,7 @@ class Program:
         self.process = process
         script = process.python_program()  # A script may run several programs that are all called `python`.
         self._name = script if script.endswith(".py") or script == "srun" else process.name
+        self.is_launcher = process_roles.is_launcher(process)
         # A shell starts its background commands with SIGINT and SIGQUIT ignored.
         self.is_in_background = signal.SIGQUIT in process_tree.signals_in(process.pid, b"SigIgn") or any(
             signal.SIGINT in process_tree.signals_in(above.pid, b"SigIgn") for above in process.ancestors()
@@ -55,6 +56,11 @@ class Program:
         #: The samples that saw it beside a foreground program, minus those that saw it without one.
         self.looks_beside_foreground = 0
         self.exit_code: int | None = None  #: negative for a signal
+
+    @property
+    def is_helper(self) -> bool:
+        """Whether it has run in the background, and mostly beside a program in the foreground."""
+        return self.is_in_background and self.looks_beside_foreground > 0
 
     @property
     def fatal_signal(self) -> int:
@@ -75,9 +81,7 @@ class Program:
 
         A background helper that the script stops, as in `helper & train; kill $!`, does not count.
         """
-        is_stopped_helper = (
-            self.is_in_background and self.looks_beside_foreground > 0 and self.fatal_signal in _STOP_SIGNALS
-        )
+        is_stopped_helper = self.is_helper and self.fatal_signal in _STOP_SIGNALS
         return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
 
     def end(self) -> str:
@@ -251,6 +255,8 @@ class CrashWatch:
         A program is left out if another one may be the real writer, or a successful retry.
         """
         suspects = [one for one in self.suspects() if one.has_failed() and self._has_written(one)]
+        # The monitor has killed the others as leftovers or, after a signal, judges their exits itself.
+        suspects = [one for one in suspects if not self._has_outlived_script(one)]
         programs = [*self._ended, *self._by_pidfd.values()]
         return [suspect for suspect in suspects if not any(other.excuses(suspect) for other in programs)]
 
@@ -273,9 +279,13 @@ class CrashWatch:
 
         Changes before the task's last request for a commit do not count, since the request vouches for them.
         """
-        if 0 < self._main_ended_at < program.ended_at:
-            return False  # The monitor has killed it as a leftover or, after a signal, judges its exit itself.
+        # A script may leave its program to be killed, as with `trap 'exit 0' USR1; train & wait`.
+        if self._has_outlived_script(program) and (program.is_launcher or program.is_helper):
+            return False
         return program.has_ended_early() and self._last_change > max(program.seen_at, self._requested_at)
+
+    def _has_outlived_script(self, program: Program) -> bool:
+        return 0 < self._main_ended_at < program.ended_at
 
     def _has_written(self, program: Program) -> bool:
         """Returns whether a program has probably written files that no commit has accepted yet."""

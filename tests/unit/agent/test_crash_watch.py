@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -194,3 +195,25 @@ def test_many_later_writers_do_not_displace_a_warning(tmp_path, monkeypatch):
     monkeypatch.setattr(crash_watch, "_MOST_ENDED", 2)
     line = "./run ckpt/old 3; for each in 1 2 3; do ./run ckpt/plot 0; done"
     assert "exited with 3" in problem_after(line, tmp_path, with_warnings=True)
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_writer_that_is_killed_after_its_script_is_a_suspect(tmp_path, has_written):
+    (tmp_path / "ckpt").mkdir()
+    line = f"{sys.executable} -Suc 'import os, signal; print(os.getpid()); signal.pause()' & read -r _"
+    with (
+        subprocess.Popen(["bash", "-c", line], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as script,
+        contextlib.closing(CrashWatch(script.pid, checkpoint_exit_code=0)) as watch,
+    ):
+        watch.directories.watch(CheckpointDirectory(str(tmp_path), "ckpt").directories())
+        (program,) = programs_among([script.pid, int(script.stdout.readline())])
+        watch.add([program])
+        if has_written:
+            (tmp_path / "ckpt/half").touch()
+        script.stdin.close()
+        script.wait()
+        program.process.send(signal.SIGKILL)
+        while program.exit_code is None:
+            assert select.select([watch], [], [], 60)[0]
+            watch.take_events()
+        assert (watch.suspects(), watch.crashes()) == ([program] if has_written else [], [])
