@@ -217,8 +217,11 @@ cat >rank.py <<'END'
 import os, pathlib, signal, sys, time
 saved, rank = pathlib.Path(os.environ["DEPALMA_CHECKPOINT"], "saved"), os.environ["SLURM_PROCID"]
 if "SLURM_RESTART_COUNT" in os.environ:
-    sys.exit(0 if saved.exists() else "the save is lost")
+    print("resumed" if saved.exists() else "the save is lost")
+    sys.exit()
 def save(*_):
+    time.sleep(2 if sys.argv[1:] else 0)  # This is longer than srun waits for the output of what a task leaves.
+    print("saving", flush=True)
     if rank == "0":
         saved.touch()
     sys.exit()
@@ -233,11 +236,13 @@ echo done
 """
 
 
-def test_a_save_on_sigterm_is_committed_although_the_step_daemon_ignores_that(call, submit, signals, wait_until):
-    job = submit(SAVING_RANKS, "--checkpoint state --grace 1h")
+@pytest.mark.parametrize("wrapper", ["", """sh -c '"$@" wrapped; true' sh"""], ids=["plain", "wrapped"])
+def test_a_save_on_sigterm_is_committed(call, submit, signals, wait_until, wrapper):
+    job = submit(SAVING_RANKS.replace("\nsrun ", f"\nsrun {wrapper} "), "--checkpoint state --grace 1h")
     wait_until(lambda: len(list(signals.iterdir())) == 2)
     call(f"scontrol requeue {job}")
     call(f"wait --timeout 60 {job}")
+    assert "resumed" in call(f"logs {job}.0")
 
 
 @pytest.mark.parametrize("rank", [0, 1])
@@ -251,6 +256,7 @@ def test_all_ranks_are_warned_when_one_node_is_drained(call, submit, signals, wa
     finally:
         call(f"host undrain {host}")
     call(f"wait {job}")
+    assert "resumed" in call(f"logs {job}.0")
 
 
 def test_a_script_that_outlasts_its_warning_says_that_its_save_is_dropped(call, submit, signals, wait_until):
