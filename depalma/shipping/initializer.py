@@ -15,7 +15,7 @@ import os
 import sys
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from types import FunctionType
+from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
 from depalma.shipping import coroutines, preparation, script
@@ -25,6 +25,7 @@ _kept: dict[str, Any] | None = None
 _directory = ""  #: where the initializer has gone
 _read_by_objects: set[str] = set()  #: the globals that the initializer's pickle reads, apart from the initializer
 _warned: set[str] = set()
+_DEFINITIONS_AND_CONSTANTS = (ModuleType, FunctionType, BuiltinFunctionType, type, str, int, float, os.PathLike)
 _SEEN_LATE = (
     "depalma: the global {} was assigned during a call, but the call and what the initializer has made see each "
     "other's assignments only from the next call on; if both use it, pass it as an argument\n"
@@ -65,8 +66,11 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
 
 
 def forget_globals() -> None:
-    """Drops the values that the initializer and the calls have kept."""
+    """Drops the values that the initializer and the calls have kept; last those that a `__del__` may well use."""
     if _kept is not None:
+        for name in reversed(list(_kept)):
+            if not issubclass(type(_kept.get(name)), _DEFINITIONS_AND_CONSTANTS):
+                _kept.pop(name, None)
         _kept.clear()
 
 

@@ -69,6 +69,23 @@ def test_the_files_of_an_object_in_a_reference_cycle_are_closed_whole(cluster, t
             assert file.read() == row, name
 
 
+def test_a_finalizer_finds_the_imports_and_constants_of_its_script(environment, tmp_path):
+    program = """import json, sys, depalma
+PATH = sys.argv[1]
+class Rows(list):
+    def __del__(self):
+        with open(PATH, "w") as file:
+            json.dump(self, file)
+def begin():
+    global rows
+    rows = Rows()
+with depalma.Executor(initializer=begin) as executor:
+    executor.submit(lambda: rows.append(1)).result()
+"""
+    subprocess.run([sys.executable, "-c", program, tmp_path / "rows"], env=environment, timeout=100, check=True)
+    assert (tmp_path / "rows").read_text() == "[1]"
+
+
 def test_a_program_that_hides_its_origin_may_finish_too(client, tmp_path):
     start = partial(subprocess.Popen, f"sleep 1; : >{tmp_path}/saved", shell=True, env={}, start_new_session=True)
     with client.executor(initializer=start, grace_s=60) as executor:
