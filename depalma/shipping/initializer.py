@@ -6,7 +6,7 @@ initializer has set, both pickles have an *anchor*, an empty function that leads
 Values are copied between the two before and after each call. Within a call, an object that the initializer has made
 and the called function therefore do not see each other's assignments, and a warning says so. One dictionary for all
 pickles was rejected: a later `submit` would replace what earlier calls and their threads still use, and the first call
-would have to be unpickled twice.
+would have to be unpickled twice. `changed_globals.py` keeps the other globals that calls change in place.
 """
 
 from __future__ import annotations
@@ -17,11 +17,17 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
+from weakref import WeakSet
 
 from depalma.shipping import coroutines, preparation, script
+from depalma.shipping.changed_globals import ChangedGlobals
 
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
+changed_in_place = ChangedGlobals()
+#: Of the calls whose globals are still in use, as by a finalizer or a thread. Each lives as long as its globals.
+_anchors = WeakSet[FunctionType]()
+_ANCHOR = "__depalma_anchor__"
 _directory = ""  #: where the initializer has gone
 _read_by_objects: set[str] = set()  #: the globals that the initializer's pickle reads, apart from the initializer
 _warned: set[str] = set()
@@ -29,6 +35,10 @@ _DEFINITIONS_AND_CONSTANTS = (ModuleType, FunctionType, BuiltinFunctionType, typ
 _SEEN_LATE = (
     "depalma: the global {} was assigned during a call, but the call and what the initializer has made see each "
     "other's assignments only from the next call on; if both use it, pass it as an argument\n"
+)
+_SENT_ANEW = (
+    "depalma: an earlier call has changed the global {} in place, but this call has brought another value, which "
+    "replaces it; if the worker should keep its own, set that global in the initializer\n"
 )
 
 
@@ -56,13 +66,26 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
     namespace = anchor.__globals__
     # The call keeps its own copies of helper functions: those share its globals.
     namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(namespace.get(name), kept)})
+    _warn(_SENT_ANEW, changed_in_place.restore(namespace, namespace.keys() - _kept.keys()))
+    _anchors.add(namespace.setdefault(_ANCHOR, anchor))
     given, kept_before = dict(namespace), dict(_kept)
     try:
         return coroutines.completed(function(*args, **kwargs))
     finally:
         by_call, by_initializers_code = _assigned(namespace, given), _assigned(_kept, kept_before)
-        _kept.update(by_call)
-        _warn_if_seen_late(by_call, by_initializers_code)
+        _spread(_kept, by_call, deleted=given.keys() - namespace.keys())
+        _warn(_SEEN_LATE, {*_read_by_objects.intersection(by_call), *by_initializers_code})
+
+
+def _spread(kept: dict[str, Any], assigned: dict[str, Any], deleted: Collection[str]) -> None:
+    """Repeats the assignments and deletions of a call in the kept globals, and in those of earlier calls."""
+    if not (assigned or deleted):
+        return
+    changed_in_place.forget([*assigned, *deleted])
+    for namespace in [kept, *(anchor.__globals__ for anchor in _anchors)]:
+        namespace.update(assigned)
+        for name in deleted:
+            namespace.pop(name, None)
 
 
 def forget_globals() -> None:
@@ -80,16 +103,12 @@ def _assigned(namespace: dict[str, Any], before: dict[str, Any]) -> dict[str, An
     return {name: now for name, now in namespace.copy().items() if name not in before or now is not before[name]}
 
 
-def _warn_if_seen_late(by_call: Collection[str], by_initializers_code: Collection[str]) -> None:
-    """Warns once for each global that was assigned during a call, but that the call and the initializer's objects have
-    separate copies of.
-
-    `warnings` is not used, as a filter could fail the call.
-    """
-    for name in {*_read_by_objects.intersection(by_call), *by_initializers_code} - _warned:
-        _warned.add(name)
+def _warn(template: str, names: Iterable[str]) -> None:
+    """Warns once for each of these globals. `warnings` is not used, as a filter could fail the call."""
+    for text in set(map(template.format, names)) - _warned:
+        _warned.add(text)
         with suppress(OSError):  # The function has closed its standard error.
-            os.write(2, _SEEN_LATE.format(name).encode())
+            os.write(2, text.encode())
 
 
 def _is_copy(one: object, other: object) -> bool:

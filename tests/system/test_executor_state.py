@@ -10,6 +10,7 @@ import string
 import subprocess
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -61,6 +62,15 @@ def test_an_initializer_runs_once_in_each_worker_of_its_executor(client: Client)
         assert len({each[:2] for each in found}) == 7
         assert min(each[1] for each in found) == 2
     assert client.submit(main["use"], 0).result(60)[1:4] == (1, None, [])
+
+
+def test_the_callers_new_value_of_a_global_replaces_one_that_calls_have_changed(client, capfd):
+    main = script("rows = [0]\ndef set_up(): pass\ndef add(row): rows.append(row); return rows")
+    with client.executor(max_workers=1, initializer=main["set_up"], echo=True) as executor:
+        assert [executor.submit(partial(main["add"], row)).result(60) for row in (1, 2)] == [[0, 1], [0, 1, 2]]
+        main["rows"] = [9]
+        assert [executor.submit(main["add"], row).result(60) for row in (3, 4)] == [[9, 3], [9, 3, 4]]
+    assert "has changed the global rows in place" in capfd.readouterr().err
 
 
 def test_calls_fail_with_what_their_initializer_raises(client: Client) -> None:

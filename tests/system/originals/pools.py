@@ -9,6 +9,7 @@ import decimal
 import gzip
 import multiprocessing
 import os
+import random
 import sqlite3
 import string
 import sys
@@ -194,6 +195,60 @@ def add_negated_row(number):
 def calls_of_two_functions_change_a_class(_here):
     with pool(initializer=begin_tally) as executor:
         return [executor.submit(add, 1).result() for add in (add_row, add_row, add_negated_row, add_row)]
+
+
+dice, pending, has_finalizer = random.Random(1), [], False
+
+
+def throw(_, sides):
+    return dice.randrange(sides)
+
+
+@program
+def a_partial_changes_a_global_in_place(_here):
+    with pool(initializer=load, initargs=(1,)) as executor:
+        return list(executor.map(partial(throw, sides=1000), range(4)))
+
+
+def write_pending(path):
+    global pending
+    with open(path, "a") as file:
+        print(pending, file=file)
+    pending = []
+
+
+def add_pending(row, path):
+    global has_finalizer
+    if not has_finalizer:
+        has_finalizer = True
+        Finalize(None, write_pending, (path,), exitpriority=1)
+    pending.append(row)
+    if len(pending) == 4:
+        write_pending(path)
+
+
+@program
+def two_functions_and_a_finalizer_share_a_buffer(here):
+    path = Path(here, "rows")
+    with pool(initializer=load, initargs=(1,)) as executor:
+        list(executor.map(add_pending, range(3), [path] * 3))
+        executor.submit(write_pending, path).result()
+        list(executor.map(partial(add_pending, path=path), range(3, 13)))
+    return path.read_text()
+
+
+def load_once(given):
+    return globals().setdefault("loaded", given)
+
+
+def unload():
+    del globals()["loaded"]
+
+
+@program
+def a_call_deletes_a_global(_here):
+    with pool(initializer=load, initargs=(1,)) as executor:
+        return [executor.submit(*call).result() for call in [(load_once, "a"), (unload,), (load_once, "b")]]
 
 
 UNSET = object()
