@@ -46,7 +46,9 @@ def test_a_program_prints_the_same_or_is_listed(lab, name):
     table = TOLD if name in TOLD else OTHERS
     table.judge(name, ours, recorded_answers()[name])
     if table is TOLD:
-        assert re.search(r"(?m)^(warning: |\w+: error: |srun: )", stderr), "the manual promises a warning or an error"
+        assert re.search(r"(?m)^(warning: |\w+: error: |srun: |depalma: )", stderr), (
+            "the manual promises a warning or an error"
+        )
 
 
 @pytest.mark.parametrize("table", [TOLD, OTHERS], ids=["told", "others"])

@@ -45,7 +45,7 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
 def send(task: SpawnedProcess, named: str) -> str:
     """Sends a signal such as `USR1` or `main:USR1` (model/signals.py) to a command, or to the task of a worker.
 
-    Returns a warning for its user if the recipients had to be guessed.
+    Returns a warning for its user if the recipients had to be guessed, or a wrapper has got it for a program.
     """
     target, _, name = named.rpartition(":")
     number = signal.Signals[f"SIG{name}"]
@@ -57,6 +57,8 @@ def send(task: SpawnedProcess, named: str) -> str:
     _watch(task, processes, number, awaited=saving if target == SAVERS else [])
     recipients = _recipients(task, processes, target)
     _send_each(recipients, number)
+    if target == "steps":
+        return _warning_of_wrapper(processes, recipients, name)
     script = next((process for process in processes if process.is_trap_guessed), None)
     if script is None or target not in ("", SAVERS):
         return ""
@@ -65,6 +67,22 @@ def send(task: SpawnedProcess, named: str) -> str:
         f"{'one' if script.handles_signal else 'none'} was found in its text, and it was "
         f"{'sent' if script in recipients else 'not sent'} the signal (main:{name} always goes to the first process)"
     )
+
+
+def _warning_of_wrapper(processes: list[TaskProcess], recipients: list[TaskProcess], name: str) -> str:
+    """Returns a warning if a step's program handles a signal that only the wrapper above it has got.
+
+    Slurm does the same by default, but some of its sites signal all processes of a step.
+    """
+    wrappers = [one for one in recipients if one.is_shell or not one.handles_signal]
+    for program in processes:
+        wrapper = next((above for above in program.ancestors() if above in wrappers), None)
+        if program.role is Role.SAVER and wrapper is not None:
+            return (
+                f"SIG{name} went to {wrapper.name!r}, which srun has started, and not to {program.name!r} below it; "
+                "unless the wrapper passes the signal on, let it start the program with `exec`"
+            )
+    return ""
 
 
 def _recipients(task: SpawnedProcess, processes: list[TaskProcess], target: str) -> list[TaskProcess]:

@@ -30,6 +30,7 @@ class Streams:
         self, options: Mapping[str, str], environ: Mapping[str, str], shares: Sequence[Share], nodes: Sequence[Node]
     ) -> None:
         self._has_labels = "label" in options
+        self._label_width = len(str(sum(len(share.ranks) for share in shares) - 1))
         self._is_unbuffered = "unbuffered" in options and not self._has_labels
         self._are_direct = len(shares) == 1 and not self._has_labels
         self.descriptors: dict[tuple[int, Kind], int] = {}
@@ -78,7 +79,7 @@ class Streams:
     def _write(self, rank: int, kind: Kind, data: bytes) -> None:
         """Writes all of `data` to a task's output file. With --label, each line begins with the task's rank."""
         if data and self._has_labels:
-            label = b"%d: " % rank
+            label = b"%*d: " % (self._label_width, rank)
             data = label + data.removesuffix(b"\n").replace(b"\n", b"\n" + label) + b"\n"
         descriptor = self.descriptors[rank, kind]
         while data:

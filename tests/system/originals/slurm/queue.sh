@@ -193,6 +193,22 @@ END
     ended "$job"
 }
 
+scancel_signal_below_a_wrapper() {
+    cat >job.sh <<'END'
+#!/bin/bash
+echo 'trap "touch got" USR1; touch runs; until [ -e end ]; do sleep 0.1; done' >program.sh
+srun sh -c 'trap "touch signalled" USR1; sh program.sh & wait; wait'
+END
+    submit job.sh
+    eventually test -e runs
+    scancel --signal=USR1 "$job"
+    eventually test -e signalled
+    touch end
+    ended "$job"
+    status test -e got
+    [ -n "$SLURM_CONF" ] || depalmactl logs --stderr "$job" >&2
+}
+
 scancel_term() {
     submit --wrap 'srun sh -c "touch runs; sleep 300"; true'
     eventually test -e runs

@@ -149,6 +149,10 @@ sbatch_uneven_tasks() {
     batch --nodes=2 --ntasks=4 <<<'variables TASKS_PER_NODE JOB_CPUS_PER_NODE CPUS_ON_NODE'
 }
 
+sbatch_tasks_that_do_not_fill_the_nodes() {
+    batch --ntasks=3 --ntasks-per-node=2 <<<'variables TASKS_PER_NODE'
+}
+
 sbatch_range_of_nodes() {
     batch --nodes=1-2 <<<'variables NNODES'
 }

@@ -162,6 +162,10 @@ srun --unbuffered --ntasks=1 --nodes=1 printf 'no end'; echo
 END
 }
 
+step_labels_of_many_tasks() {
+    batch --overcommit --nodes=1 --ntasks=11 <<<'for n in 10 11; do srun --ntasks=$n --label echo x | sort -n | sed "s/^/>/"; done'
+}
+
 step_output_of_one_task() {
     batch --ntasks=2 <<<'srun --output=1 printenv SLURM_PROCID; [ ! -e 1 ]'
 }
