@@ -159,8 +159,13 @@ class TaskMessages:
 
     def kill_requeued_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
         """Tells the agents of these hosts to end the attempts of a job that are to be queued again."""
-        if job.resumption is not None:
-            self._kill_tasks(job, job.resumption.requeuing, "moved", sessions)
+        reasons = job.resumption.requeuing if job.resumption is not None else {}
+        for index, reason in reasons.items():
+            attempt = job.running[index]
+            session, kill = sessions.get(attempt.host), ((job.id, index, attempt.number), "moved")
+            if session is not None and session.killed.get(kill, reason) != reason:
+                del session.killed[kill]  # An eviction has only warned the attempt, which now needs its SIGTERM.
+        self._kill_tasks(job, reasons, "moved", sessions)
 
     def kill_rest_of_gangs(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
         """Tells the agents of these hosts to end the remaining members of gangs that are ending.

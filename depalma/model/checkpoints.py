@@ -6,6 +6,8 @@ from msgspec import Struct
 
 #: How many commits a member may be ahead of the slowest one of its gang. Their archives have to be kept meanwhile.
 MAX_PENDING = 16
+#: In the error of an attempt, this stands before the cause for which its last state is missing.
+NOT_COMMITTED = "its checkpoint was not committed: "
 
 
 class CommitRequest(Struct, frozen=True, tag="commit"):
@@ -22,8 +24,15 @@ class WarningRequest(Struct, frozen=True, tag="warning"):
     attempt: tuple[int, int, int]
 
 
+class EndingRequest(Struct, frozen=True, tag="ending"):
+    """One of our Slurm commands asks whether the grace time of its task has begun. That does not count as polling."""
+
+
+TaskRequest = CommitRequest | WarningRequest | EndingRequest
+
+
 class AgentAnswer(Struct, frozen=True):
-    """The agent's answer to a `CommitRequest` or a `WarningRequest`."""
+    """The agent's answer to a `TaskRequest`."""
 
     problem: str = ""
     should_stop: bool = False

@@ -236,7 +236,14 @@ echo done
 """
 
 
-@pytest.mark.parametrize("wrapper", ["", """sh -c '"$@" wrapped; true' sh"""], ids=["plain", "wrapped"])
+WRAPPERS = {
+    "none": "",
+    "plain": """sh -c '"$@" wrapped; true' sh""",
+    "trap": """sh -c 'trap "exit 0" TERM; "$@" wrapped & wait' sh""",
+}
+
+
+@pytest.mark.parametrize("wrapper", WRAPPERS.values(), ids=WRAPPERS)
 def test_a_save_on_sigterm_is_committed(call, submit, signals, wait_until, wrapper):
     job = submit(SAVING_RANKS.replace("\nsrun ", f"\nsrun {wrapper} "), "--checkpoint state --grace 1h")
     wait_until(lambda: len(list(signals.iterdir())) == 2)
@@ -245,9 +252,44 @@ def test_a_save_on_sigterm_is_committed(call, submit, signals, wait_until, wrapp
     assert "resumed" in call(f"logs {job}.0")
 
 
+def test_srun_does_not_wait_for_what_a_killed_task_leaves_while_the_job_goes_on(call, submit):
+    job = submit("srun sh -c 'sleep 900 & kill $$'; true", "--checkpoint state")
+    call(f"wait --timeout 60 {job}")
+
+
+REQUEUES = {
+    "script": "scontrol requeue $SLURM_JOB_ID; sleep 900",
+    "program": """python -c "import os; os.system('scontrol requeue $SLURM_JOB_ID; sleep 900')"; true""",
+}
+
+
+@pytest.mark.parametrize("requeue", REQUEUES.values(), ids=REQUEUES)
+def test_a_job_that_requeues_itself_keeps_what_it_has_saved(call, submit, requeue):
+    script = f'[ -z "$SLURM_RESTART_COUNT" ] || exec ls $DEPALMA_CHECKPOINT\ntouch $DEPALMA_CHECKPOINT/saved\n{requeue}'
+    job = submit(script, "--checkpoint state")
+    call(f"wait --timeout 60 {job}")
+    assert call(f"logs {job}.0") == "saved"
+
+
+def test_a_requeue_says_why_its_save_was_not_committed(call, submit, signals, wait_until):
+    job = submit(SAVING_RANKS.replace("saved.touch()", "sys.exit(3)"), "--checkpoint state")
+    wait_until(lambda: len(list(signals.iterdir())) == 2)
+    call(f"scontrol requeue {job}")
+    call(f"wait --timeout 60 {job}")
+    assert "checkpoint was not committed: python exited with 3" in call(f"show {job}.0")
+
+
+WARNED = {
+    "steps": "#SBATCH --signal=USR1@3600" + SAVING_RANKS,
+    "script": "#SBATCH --signal=B:USR1@3600\ntrap 'scontrol requeue $SLURM_JOB_ID' USR1"
+    + SAVING_RANKS.replace("\necho done", " & wait"),
+}
+
+
+@pytest.mark.parametrize("script", WARNED.values(), ids=WARNED)
 @pytest.mark.parametrize("rank", [0, 1])
-def test_all_ranks_are_warned_when_one_node_is_drained(call, submit, signals, wait_until, rank):
-    job = submit("#SBATCH --signal=USR1@3600" + SAVING_RANKS, "--checkpoint state")
+def test_all_ranks_are_warned_when_one_node_is_drained(call, submit, signals, wait_until, rank, script):
+    job = submit(script, "--checkpoint state")
     wait_until(lambda: len(list(signals.iterdir())) == 2)
     host = next(signals.glob(f"{rank}-*")).name.removeprefix(f"{rank}-")
     call(f"host drain {host} --deadline 1s")

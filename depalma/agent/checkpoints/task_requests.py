@@ -13,11 +13,11 @@ from depalma.agent.checkpoints.script_crashes import ScriptCrashes
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.task_access import TaskAccessServer, peer_pid
-from depalma.model.checkpoints import AgentAnswer, CommitRequest, WarningRequest
+from depalma.model.checkpoints import AgentAnswer, CommitRequest, EndingRequest, TaskRequest, WarningRequest
 from depalma.model.in_task import SOCKET_SUFFIX
 
 _REQUEST_S, _REQUEST_BYTES = 5.0, 1024
-_decoder: msgspec.json.Decoder[CommitRequest | WarningRequest] = msgspec.json.Decoder(CommitRequest | WarningRequest)
+_decoder: msgspec.json.Decoder[TaskRequest] = msgspec.json.Decoder(TaskRequest)
 
 
 class TaskRequests:
@@ -54,8 +54,11 @@ class TaskRequests:
             answer = await self._answer(request, peer_pid(writer.get_extra_info("socket")))
             writer.write(msgspec.json.encode(answer))
 
-    async def _answer(self, request: CommitRequest | WarningRequest, pid: int) -> AgentAnswer:
-        """Answers a commit request or a `should_stop()` poll. Only the attempt's own processes can have an effect."""
+    async def _answer(self, request: TaskRequest, pid: int) -> AgentAnswer:
+        """Answers a request. Only the attempt's own processes can have an effect."""
+        if isinstance(request, EndingRequest):
+            ref = (await self._access.attempts_by_process()).get(pid)
+            return AgentAnswer(should_stop=ref in self._core.attempts and self._core.attempts[ref].is_being_ended)
         attempt = self._core.attempts.get(request.attempt)
         if isinstance(request, WarningRequest) and attempt is not None and attempt.polls and not attempt.should_stop:
             self._crashes.note_poll(attempt, pid)

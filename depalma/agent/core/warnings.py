@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import SAVERS
 from depalma.model import AttemptRef, Report
+from depalma.model.checkpoints import NOT_COMMITTED
 from depalma.model.signals import DEFAULT_WARNING_S
 
 _SIGKILL, _SIGTERM = 9, 15
@@ -136,7 +137,7 @@ def exit_problem(attempt: LocalAttempt, report: Report) -> str:
 
 def without_commit(report: Report, problem: str) -> Report:
     """Returns the report of an attempt whose last state was not committed. Such an attempt has not succeeded."""
-    error = f"{report.error}; its checkpoint was not committed: {problem}".removeprefix("; ")
+    error = f"{report.error}; {NOT_COMMITTED}{problem}".removeprefix("; ")
     if report.outcome == "succeeded":  # The result is dropped, or it would be taken for the exception of the call.
         return replace(report, outcome="failed", error=error, error_code="bad_outputs", result=None)
     return replace(report, error=error)

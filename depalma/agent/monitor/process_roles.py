@@ -192,6 +192,13 @@ def is_step_daemon(process: TaskProcess) -> bool:
     return process.python_program() == "stepd"
 
 
+def is_requeue(process: TaskProcess) -> bool:
+    """Returns whether a process is Depalma's own `scontrol requeue`."""
+    if process.python_program() not in ("depalma.ctl", "depalmactl"):
+        return False
+    return {b"scontrol", b"requeue"} <= set(process_tree.read(f"/proc/{process.pid}/cmdline").split(b"\0"))
+
+
 def _executable(pid: int, stat: process_tree.ProcessStat) -> str:
     """Returns the name of the file that a process runs, without an ending as in `zsh-5.9` or `bash-static`."""
     path = process_tree.link(pid, "exe")

@@ -16,7 +16,7 @@ import os
 import signal
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.monitor.process_roles import Role, TaskProcess
+from depalma.agent.monitor.process_roles import Role, TaskProcess, is_requeue
 from depalma.agent.monitor.script_pauses import ScriptPauses
 
 #: A shell exits with this plus the number of the signal that has interrupted it.
@@ -32,6 +32,7 @@ class SaveWatch:
         self._main_pid = main_pid
         self._processes: dict[int, TaskProcess] = {}
         self._awaited: list[TaskProcess] = []
+        self._requeuers: set[TaskProcess] = set()  #: a running `scontrol requeue`, and the processes that wait for it
         self._signals: set[int] = set()
         self._pidfds: dict[int, int] = {}
         self._reaped: dict[int, int] = {}  #: wait statuses of the main process, and of those that outlived their parent
@@ -44,6 +45,8 @@ class SaveWatch:
         self._awaited += awaited
         for process in processes:
             self._processes[process.pid] = process
+            if is_requeue(process):
+                self._requeuers.update([process, *process.ancestors()])
             if process.role is Role.SAVER and process.pid not in self._pidfds and len(self._pidfds) < _MOST_PIDFDS:
                 with contextlib.suppress(OSError):
                     self._pidfds[process.pid] = process_tree.open_pidfd(process.pid)
@@ -96,7 +99,8 @@ class SaveWatch:
             return self.is_of_ending_command  # Otherwise it has been given no time to finish.
         if process.role is Role.LAUNCHER or self._is_answered_for(process):
             return False
-        if process.role is Role.SCRIPT:
+        # A program that has asked for the signal, and does not handle it, has saved before.
+        if process.role is Role.SCRIPT or (process.role is Role.OTHER and process in self._requeuers):
             return not self._was_interrupted(process)
         # A process that the signal has killed may be the one that wrote the files, and the saver a mere logger beside
         # it. Only a command that exits with 0 all the same shows that the death was expected.
@@ -114,9 +118,9 @@ class SaveWatch:
                 return True
         return False
 
-    def _was_interrupted(self, shell: TaskProcess) -> bool:
-        """Returns whether a shell died of a signal that was sent, or exited with 128 plus that signal's number."""
-        code = self._code(shell)
+    def _was_interrupted(self, process: TaskProcess) -> bool:
+        """Returns whether a process died of a signal that was sent, or exited with 128 plus that signal's number."""
+        code = self._code(process)
         return -code in self._signals or code - _SHELL_SIGNAL_BASE in self._signals
 
     def _code(self, process: TaskProcess) -> int:

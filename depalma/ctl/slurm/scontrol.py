@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import signal
+import time
 from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 
 import click
 
@@ -14,10 +17,14 @@ from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.notation import clock_text
 from depalma.ctl.slurm.options import OptionTable
 from depalma.ctl.slurm.rows import ACTIVE, CODES, FIELDS, Row, collapsed, moment_text, select
+from depalma.ctl.slurm.steps import job_end
 from depalma.model import MAX_TASKS
+from depalma.model.nesting import own_attempt
 
 OPTIONS = OptionTable("a:all M:clusters= d:details h:help o:oneliner Q:quiet usage v:verbose V:version")
 _OF_WHOLE_JOBS = ("hold", "release", "suspend", "resume")
+#: How long a job that has requeued itself waits for its SIGTERM, and how often it looks.
+_SIGTERM_S, _LOOK_EVERY_S = 30.0, 0.02
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
@@ -67,11 +74,33 @@ def _requeue(lab: Lab, ids: str) -> None:
         rows = _named_rows(lab, text)
         job = rows[0].job
         if any(row.state in ACTIVE for row in rows):
-            lab.requeue([task for row in rows if row.is_on_host for task in row.members])
+            tasks = [task for row in rows if row.is_on_host for task in row.members]
+            is_own = own_attempt(os.environ)[:2] in ([str(task["job"]), str(task["index"])] for task in tasks)
+            with _awaiting_sigterm() if is_own else nullcontext():
+                lab.requeue(tasks)
         elif len(rows) * job.nodes < job.view["tasks"]["total"] or not _retry(lab, job.id):
             raise ValueError(
                 f"{text} has already finished; a finished job can be requeued only as a whole, if it failed"
             )
+
+
+@contextmanager
+def _awaiting_sigterm() -> Iterator[None]:
+    """Waits after the block for the SIGTERM that a job has asked for by its own requeue.
+
+    Otherwise its script could end first, and its programs would be killed without time to save. Because this process
+    handles the signal, the job also counts as one that has saved (agent/monitor/save_watch.py).
+    """
+    received: list[int] = []
+    before = signal.signal(signal.SIGTERM, lambda number, _frame: received.append(number))
+    try:
+        has_had_sigterm = job_end.is_being_ended()
+        yield
+        deadline_s = time.monotonic() + _SIGTERM_S
+        while not (has_had_sigterm or received) and time.monotonic() < deadline_s:
+            time.sleep(_LOOK_EVERY_S)
+    finally:
+        signal.signal(signal.SIGTERM, before)
 
 
 def _retry(lab: Lab, job: int) -> bool:

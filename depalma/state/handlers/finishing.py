@@ -18,6 +18,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from depalma.model import AttemptRef, Report
+from depalma.model.checkpoints import NOT_COMMITTED
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, FinishOutcome, FinishTasks, LogCommandRejected
@@ -121,6 +122,9 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
         if job.resumption is not None and report.task in job.resumption.requeuing:
             # A program that asks to be queued again often exits at once, before its agent has heard of that.
             reason = job.resumption.requeuing[report.task]
+            _, _, problem = report.error.partition(NOT_COMMITTED)
+            if problem and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
+                reason = f"{reason}; {NOT_COMMITTED}{problem}"
             report = replace(report, outcome="moved", error=reason, error_code="", result=None, outputs=None)
         if job.resumption is not None:
             report = checkpoints.with_earlier_warnings(job, attempt, report)

@@ -11,7 +11,7 @@ import time
 from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from depalma.ctl.slurm.steps import variables
+from depalma.ctl.slurm.steps import job_end, variables
 from depalma.ctl.slurm.steps.channel import Channel, Kind
 from depalma.ctl.slurm.steps.children import Children
 
@@ -43,7 +43,6 @@ class NodeTasks:
     def __init__(self, launch: Launch, channel: Channel, children: Children) -> None:
         self._launch, self._channel, self._children = launch, channel, children
         self._pids: list[int] = []
-        self._has_sent_sigterm = False
         self._inputs: dict[int, asyncio.Queue[bytes]] = {}
         self._pmi: dict[int, asyncio.StreamWriter] = {}
         self._work: list[asyncio.Task[None]] = []
@@ -115,7 +114,6 @@ class NodeTasks:
         return self._work[-1]
 
     def _signal(self, number: int) -> None:
-        self._has_sent_sigterm |= number == signal.SIGTERM
         for pid in self._pids:
             self._children.signal(pid, number)
 
@@ -125,7 +123,6 @@ class NodeTasks:
         if name and int(at) > time.time():
             await asyncio.sleep(int(at) - time.time())
             number = int(name) if name.isdecimal() else signal.Signals[f"SIG{name}"]
-            self._has_sent_sigterm |= number == signal.SIGTERM
             for pid in self._pids:
                 self._children.signal(pid, number, with_group=False)
 
@@ -135,14 +132,14 @@ class NodeTasks:
         """Sends a task's exit code to srun after its last output.
 
         A process that the task has left behind may hold the pipes open, so `is_over` stops the copiers after
-        `_LINGER_S`. The exception is a program that may be saving, after a SIGTERM from outside has killed the script
-        around it. In an eviction, the agent ends that wait after the grace time.
+        `_LINGER_S`. While the job is being ended, that process may be a program that saves and has outlived its
+        script. It then keeps its output until the agent ends the grace time.
         """
         exit_code = await ending
         if copiers:
-            is_evicted = exit_code == -signal.SIGTERM and not self._has_sent_sigterm
-            may_be_saving = is_evicted and "DEPALMA_CHECKPOINT" in self._launch.environ
-            await asyncio.wait(copiers, timeout=None if may_be_saving else _LINGER_S)
+            _, still_open = await asyncio.wait(copiers, timeout=_LINGER_S)
+            if still_open and job_end.is_being_ended():  # It is not asked in a thread, since this process forks.
+                await asyncio.wait(still_open)
             is_over.set_result(None)
             await asyncio.wait(copiers)
         self._channel.send(Kind.EXIT, rank, b"%d" % exit_code)
