@@ -271,6 +271,15 @@ def test_a_job_that_requeues_itself_keeps_what_it_has_saved(call, submit, requeu
     assert call(f"logs {job}.0") == "saved"
 
 
+@pytest.mark.parametrize("requeue", REQUEUES.values(), ids=REQUEUES)
+def test_a_job_that_requeues_itself_within_a_save_commits_nothing(call, submit, requeue):
+    script = '[ -z "$SLURM_RESTART_COUNT" ] || exec ls $DEPALMA_CHECKPOINT\nexec 3>$DEPALMA_CHECKPOINT/half\n'
+    job = submit(script + requeue.replace("python", "exec python"), "--checkpoint state")
+    call(f"wait --timeout 60 {job}")
+    assert call(f"logs {job}.0") == ""
+    assert "checkpoint was not committed" in call(f"show {job}.0")
+
+
 def test_a_requeue_says_why_its_save_was_not_committed(call, submit, signals, wait_until):
     job = submit(SAVING_RANKS.replace("saved.touch()", "sys.exit(3)"), "--checkpoint state")
     wait_until(lambda: len(list(signals.iterdir())) == 2)

@@ -16,6 +16,7 @@ import time
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Set
 from functools import cache
+from stat import S_IWUSR
 from typing import NamedTuple
 
 from depalma.agent.monitor.namespaces import call
@@ -131,6 +132,16 @@ def link(pid: int, entry: str) -> str:
         return os.readlink(f"/proc/{pid}/{entry}").removesuffix(" (deleted)")
     except OSError:
         return ""
+
+
+def may_write_in(pid: int, directory_name: str) -> bool:
+    """Returns whether a process has a file open for writing below any directory of this name; True if in doubt."""
+    try:
+        entries = [f"fd/{number}" for number in os.listdir(f"/proc/{pid}/fd")]
+        below = [entry for entry in entries if f"/{directory_name}/" in link(pid, entry)]
+        return any(os.lstat(f"/proc/{pid}/{entry}").st_mode & S_IWUSR for entry in below)
+    except OSError:
+        return True
 
 
 def stat(pid: int) -> ProcessStat | None:

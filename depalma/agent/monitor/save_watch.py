@@ -16,7 +16,7 @@ import os
 import signal
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.monitor.process_roles import Role, TaskProcess, is_requeue
+from depalma.agent.monitor.process_roles import Role, TaskProcess, requeuers
 from depalma.agent.monitor.script_pauses import ScriptPauses
 
 #: A shell exits with this plus the number of the signal that has interrupted it.
@@ -32,7 +32,7 @@ class SaveWatch:
         self._main_pid = main_pid
         self._processes: dict[int, TaskProcess] = {}
         self._awaited: list[TaskProcess] = []
-        self._requeuers: set[TaskProcess] = set()  #: a running `scontrol requeue`, and the processes that wait for it
+        self._requeuers: dict[TaskProcess, bool] = {}  #: those that have asked for the signal; True if they write
         self._signals: set[int] = set()
         self._pidfds: dict[int, int] = {}
         self._reaped: dict[int, int] = {}  #: wait statuses of the main process, and of those that outlived their parent
@@ -45,8 +45,7 @@ class SaveWatch:
         self._awaited += awaited
         for process in processes:
             self._processes[process.pid] = process
-            if is_requeue(process):
-                self._requeuers.update([process, *process.ancestors()])
+            self._requeuers.update(requeuers(process))
             if process.role is Role.SAVER and process.pid not in self._pidfds and len(self._pidfds) < _MOST_PIDFDS:
                 with contextlib.suppress(OSError):
                     self._pidfds[process.pid] = process_tree.open_pidfd(process.pid)
@@ -99,12 +98,21 @@ class SaveWatch:
             return self.is_of_ending_command  # Otherwise it has been given no time to finish.
         if process.role is Role.LAUNCHER or self._is_answered_for(process):
             return False
-        # A program that has asked for the signal, and does not handle it, has saved before.
-        if process.role is Role.SCRIPT or (process.role is Role.OTHER and process in self._requeuers):
+        if self._had_to_save_first(process):
+            is_writing = self._requeuers[process]
+            return is_writing or not self._was_interrupted(process)
+        if process.role is Role.SCRIPT:
             return not self._was_interrupted(process)
         # A process that the signal has killed may be the one that wrote the files, and the saver a mere logger beside
         # it. Only a command that exits with 0 all the same shows that the death was expected.
         return process.role is Role.SAVER or self._reaped[self._main_pid] != 0
+
+    def _had_to_save_first(self, process: TaskProcess) -> bool:
+        """Returns whether a process has asked for the signal, and so had to save before it came."""
+        if process not in self._requeuers:
+            return False
+        is_scontrol_only_saver = sum(one.role is Role.SAVER for one in self._processes.values()) == 1
+        return process.role is Role.OTHER or (process.role is Role.SCRIPT and is_scontrol_only_saver)
 
     def _is_answered_for(self, process: TaskProcess) -> bool:
         """Returns whether an ancestor has handled the signal, so that the ancestor's exit code counts instead."""
