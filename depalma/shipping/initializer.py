@@ -6,7 +6,7 @@ initializer has set, both pickles have an *anchor*, an empty function that leads
 Values are copied between the two before and after each call. Within a call, an object that the initializer has made
 and the called function therefore do not see each other's assignments, and a warning says so. One dictionary for all
 pickles was rejected: a later `submit` would replace what earlier calls and their threads still use, and the first call
-would have to be unpickled twice. `changed_globals.py` keeps the other globals that calls change in place.
+would have to be unpickled twice. `lost_changes.py` warns of the changes that this loses.
 """
 
 from __future__ import annotations
@@ -14,17 +14,16 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakSet
 
 from depalma.shipping import coroutines, preparation, script
-from depalma.shipping.changed_globals import ChangedGlobals
+from depalma.shipping.lost_changes import LostChanges
 
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
-changed_in_place = ChangedGlobals()
+lost_changes = LostChanges()
 #: Of the calls whose globals are still in use, as by a finalizer or a thread. Each lives as long as its globals.
 _anchors = WeakSet[FunctionType]()
 _ANCHOR = "__depalma_anchor__"
@@ -33,12 +32,12 @@ _read_by_objects: set[str] = set()  #: the globals that the initializer's pickle
 _warned: set[str] = set()
 _DEFINITIONS_AND_CONSTANTS = (ModuleType, FunctionType, BuiltinFunctionType, type, str, int, float, os.PathLike)
 _SEEN_LATE = (
-    "depalma: the global {} was assigned during a call, but the call and what the initializer has made see each "
-    "other's assignments only from the next call on; if both use it, pass it as an argument\n"
+    "the global {} was assigned during a call, but the call and what the initializer has made see each "
+    "other's assignments only from the next call on; if both use it, pass it as an argument"
 )
 _SENT_ANEW = (
-    "depalma: an earlier call has changed the global {} in place, but this call has brought another value, which "
-    "replaces it; if the worker should keep its own, set that global in the initializer\n"
+    "a call has changed {} in place, but a later call has brought a new copy without that change; if calls should "
+    "share such state, keep it in a global that the initializer sets"
 )
 
 
@@ -66,7 +65,7 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
     namespace = anchor.__globals__
     # The call keeps its own copies of helper functions: those share its globals.
     namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(namespace.get(name), kept)})
-    _warn(_SENT_ANEW, changed_in_place.restore(namespace, namespace.keys() - _kept.keys()))
+    _warn(_SENT_ANEW, lost_changes.note(_sent_values(namespace, _kept)))
     _anchors.add(namespace.setdefault(_ANCHOR, anchor))
     given, kept_before = dict(namespace), dict(_kept)
     try:
@@ -77,11 +76,20 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
         _warn(_SEEN_LATE, {*_read_by_objects.intersection(by_call), *by_initializers_code})
 
 
+def _sent_values(namespace: dict[str, Any], kept: dict[str, Any]) -> dict[str, object]:
+    """Returns the globals and class attributes that a call has as they were sent, and not as the worker's own."""
+    values = {name: value for name, value in namespace.copy().items() if value is not kept.get(name)}
+    for class_id in script.current_or_new().classes.keys() & script.lasting_classes.keys():
+        cls, sent, _ = script.lasting_classes[class_id]
+        values |= {f"{cls.__qualname__}.{name}": value for name, value in sent.items() if vars(cls).get(name) is value}
+    return values
+
+
 def _spread(kept: dict[str, Any], assigned: dict[str, Any], deleted: Collection[str]) -> None:
     """Repeats the assignments and deletions of a call in the kept globals, and in those of earlier calls."""
     if not (assigned or deleted):
         return
-    changed_in_place.forget([*assigned, *deleted])
+    lost_changes.forget([*assigned, *deleted])
     for namespace in [kept, *(anchor.__globals__ for anchor in _anchors)]:
         namespace.update(assigned)
         for name in deleted:
@@ -104,11 +112,10 @@ def _assigned(namespace: dict[str, Any], before: dict[str, Any]) -> dict[str, An
 
 
 def _warn(template: str, names: Iterable[str]) -> None:
-    """Warns once for each of these globals. `warnings` is not used, as a filter could fail the call."""
+    """Warns once for each of these globals."""
     for text in set(map(template.format, names)) - _warned:
         _warned.add(text)
-        with suppress(OSError):  # The function has closed its standard error.
-            os.write(2, text.encode())
+        preparation.warn(text)
 
 
 def _is_copy(one: object, other: object) -> bool:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 
 #: Set by the worker, which has to know when a preparation of this name begins, and how it ends.
 watch: Callable[[str], AbstractContextManager[object]] = nullcontext
+#: Set by the worker, which adds a text to the warnings of the running task.
+warn: Callable[[str], object] = warnings.warn
 
 
 def run(name: str, prepare: Callable[[], object]) -> None:

@@ -1,6 +1,7 @@
-"""Fingerprints that are equal for two copies of one value in a worker.
+"""Fingerprints of values that a worker has been sent, which change when a value is changed in place.
 
-Unlike those of `class_changes.py`, which compare an object with itself, they cover only what a pickle would send.
+Unlike those of `class_changes.py`, they cover only what a pickle would send. So they are quick enough for every call,
+and do not take the caches of libraries for changes.
 """
 
 from __future__ import annotations
@@ -56,9 +57,9 @@ class _Fingerprinter(cloudpickle.Pickler):  # type: ignore[misc]
         # Details are written as the state of an empty list, since only the state may refer back to `value`.
         kind = type(value)
         if kind is FunctionType and (value.__module__ == "__main__" or "<" in value.__qualname__):
-            return list, (), (hash(value.__code__), value.__defaults__, value.__kwdefaults__, value.__closure__)
+            return list, (), (id(value), vars(value), value.__defaults__, value.__kwdefaults__, value.__closure__)
         if issubclass(kind, ModuleType | FunctionType | type) and value is not list:
-            return list, (), id(value)  # The worker has each of these only once.
+            return list, (), id(value)
         if kind in PER_PROCESS:
             return list, (), getattr(value, "__dict__", None)
         return NotImplemented

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import os
 import random
+import re
 import sqlite3
 import string
 import subprocess
@@ -64,13 +65,23 @@ def test_an_initializer_runs_once_in_each_worker_of_its_executor(client: Client)
     assert client.submit(main["use"], 0).result(60)[1:4] == (1, None, [])
 
 
-def test_the_callers_new_value_of_a_global_replaces_one_that_calls_have_changed(client, capfd):
-    main = script("rows = [0]\ndef set_up(): pass\ndef add(row): rows.append(row); return rows")
-    with client.executor(max_workers=1, initializer=main["set_up"], echo=True) as executor:
-        assert [executor.submit(partial(main["add"], row)).result(60) for row in (1, 2)] == [[0, 1], [0, 1, 2]]
-        main["rows"] = [9]
-        assert [executor.submit(main["add"], row).result(60) for row in (3, 4)] == [[9, 3], [9, 3, 4]]
-    assert "has changed the global rows in place" in capfd.readouterr().err
+@pytest.mark.parametrize(
+    ("body", "lost"),
+    [
+        ("rows.append(row)", "rows"),
+        ("Log.rows.append(row)", "Log.rows"),
+        ("default.append(row)", "add"),
+        ("own.append(row)", None),
+        ("Log.rows.append(row); Log.rows = []", None),
+        ("return rows, Log.rows", None),
+    ],
+)
+def test_the_caller_is_warned_of_a_lost_change_in_place(client, caplog, body, lost):
+    lines = ["rows = []", "class Log: rows = []", "def set_up(): global own; own = []"]
+    main = script("\n".join([*lines, f"def add(row, default=[]): {body}", "def run(row): add(row)"]))
+    with client.executor(max_workers=1, initializer=main["set_up"]) as executor:
+        list(executor.map(partial(main["run"]), range(3)))
+    assert re.findall(r"has changed (\S+) in place", caplog.text) == ([lost] if lost else [])
 
 
 def test_calls_fail_with_what_their_initializer_raises(client: Client) -> None:

@@ -22,7 +22,7 @@ def drop_kept_state() -> None:
     # `isinstance` would wake lazy proxies, by asking for their `__class__`.
     files: list[IOBase] = [each for each in gc.get_objects() if issubclass(type(each), _FILE_TYPES)]
     loaded_functions.forget_all()
-    initializer.changed_in_place.forget_all()
+    initializer.lost_changes.forget_all()
     script.lasting_classes.clear()
     gc.collect()
     initializer.forget_globals()

@@ -367,6 +367,7 @@ class Worker:
         script.begin_task(job.function, keeps_state=bool(job.environment.get(KEEP_STATE)))
         if not job.is_cleaned_up:
             preparation.watch = partial(self._preparing, task)
+            preparation.warn = partial(self._warn, task, kind="warning")
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):

@@ -210,6 +210,21 @@ def a_partial_changes_a_global_in_place(_here):
         return list(executor.map(partial(throw, sides=1000), range(4)))
 
 
+def throw_default(source=dice):
+    return source.randrange(1000)
+
+
+def seed_and_throw(seed):
+    dice.seed(seed)
+    return throw_default()
+
+
+@program
+def a_default_is_the_global_that_calls_change(_here):
+    with pool(initializer=load, initargs=(1,)) as executor:
+        return list(executor.map(partial(seed_and_throw), range(4)))
+
+
 def write_pending(path):
     global pending
     with open(path, "a") as file:
@@ -230,7 +245,7 @@ def add_pending(row, path):
 @program
 def two_functions_and_a_finalizer_share_a_buffer(here):
     path = Path(here, "rows")
-    with pool(initializer=load, initargs=(1,)) as executor:
+    with pool(initializer=write_pending, initargs=(path,)) as executor:
         list(executor.map(add_pending, range(3), [path] * 3))
         executor.submit(write_pending, path).result()
         list(executor.map(partial(add_pending, path=path), range(3, 13)))

@@ -1,4 +1,4 @@
-"""Which copy of a global the next call of a worker gets."""
+"""Which changes in place a worker notices."""
 
 import random
 import sys
@@ -8,7 +8,7 @@ from collections import defaultdict
 import numpy as np
 import pytest
 
-from depalma.shipping.changed_globals import ChangedGlobals
+from depalma.shipping.lost_changes import LostChanges
 
 #: How each kind of value is made, and how a call changes it.
 KINDS = {
@@ -23,20 +23,13 @@ KINDS = {
 }
 
 
-def given_to_call(changes, sent):
-    namespace = {"value": sent}
-    assert changes.restore(namespace, namespace) == []
-    return namespace["value"]
-
-
+@pytest.mark.parametrize("is_changed", [False, True])
 @pytest.mark.parametrize(("make", "change"), KINDS.values(), ids=KINDS)
-def test_a_changed_copy_stays(make, change):
-    changes, first = ChangedGlobals(), make()
-    change(given_to_call(changes, first))
-    assert all(given_to_call(changes, make()) is first for _ in range(3))
-
-
-@pytest.mark.parametrize("make", [make for make, _ in KINDS.values()], ids=KINDS)
-def test_an_unchanged_copy_is_replaced(make):
-    changes = ChangedGlobals()
-    assert all(given_to_call(changes, sent) is sent for sent in (make(), make(), make()))
+def test_a_change_is_lost_when_a_new_copy_comes(make, change, is_changed):
+    changes, first = LostChanges(), make()
+    changes.note({"value": first})
+    if is_changed:
+        change(first)
+    assert changes.note({"value": first}) == []
+    assert changes.note({"value": make()}) == (["value"] if is_changed else [])
+    assert changes.note({"value": make()}) == []
