@@ -19,7 +19,8 @@ from contextvars import ContextVar
 from types import FunctionType, MappingProxyType, ModuleType
 from typing import Any
 
-from depalma.shipping.script import CHANGED_HERE, lasting_classes
+from depalma.shipping.pickle_hooks import has_unknown_hook
+from depalma.shipping.script import CHANGED_HERE, initializers_classes, lasting_classes
 
 _UNSET = object()
 
@@ -30,7 +31,8 @@ def keeping_changes() -> Iterator[None]:
 
     The pickles of later calls then do not replace it.
     """
-    before = [(one, name, _fingerprint(value)) for one in lasting_classes.values() for name, value in one.sent.items()]
+    used = [lasting for class_id, lasting in lasting_classes.items() if class_id in initializers_classes]
+    before = [(one, name, _fingerprint(value)) for one in used for name, value in one.sent.items()]
     yield
     for lasting, name, earlier in before:
         if _may_have_changed(name, lasting.sent[name], earlier):
@@ -80,11 +82,13 @@ class _Fingerprinter(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         """Makes the pickler write all of an object's state, even what the object's own pickle would leave out."""
+        if has_unknown_hook(type(value)):
+            raise pickle.PicklingError("the object might not survive being pickled")
         # The contents take the place of the state, which is the only part of a reduction that may refer to `value`.
-        return list, (), [_contents(value), _items(value), object.__getstate__(value)]
+        return list, (), [_contents(value), items_of(value), object.__getstate__(value)]
 
 
-def _items(value: object) -> list[object]:
+def items_of(value: object) -> list[object]:
     """Returns the items of a subclass of a built-in container, whose own reduction may leave them out."""
     if isinstance(value, dict):
         return list(dict.items(value))

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 #: Above the second, none is.
 _SMALL_BYTES, _MOST_BYTES = 16 << 10, 256 << 20
 _IMMUTABLE = (str, bytes, int, float, bool, type(None))
+#: The endings of names whose values Python itself changes. A flag notes there each combination of its members.
+_OF_PYTHON = ("__", "._value2member_map_")
 
 
 class LostChanges:
@@ -36,7 +38,7 @@ class LostChanges:
         lost = []
         for name, value in values.items():
             former, as_sent = self._copies.get(name, (None, None))
-            if value is former or name in self._not_followed or name.endswith("__") or not _has_state(value):
+            if value is former or name in self._not_followed or name.endswith(_OF_PYTHON) or not _has_state(value):
                 continue
             self.forget([name])
             if as_sent is not None and fingerprint(former, as_sent.size_bytes) != as_sent:

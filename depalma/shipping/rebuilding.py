@@ -253,6 +253,8 @@ def _make_class(default: Default, class_id: str, is_named: bool, outline: tuple[
             script_classes.track(class_id, cls)
         return cls
     cls = _class_of_task(load, class_id, class_building.Outline(*outline))
+    if load.role == "initializer":
+        script.initializers_classes.add(class_id)
     if is_named:
         _define(load, cls.__qualname__, cls)
     return cls

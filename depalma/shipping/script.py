@@ -89,6 +89,7 @@ running_load: ContextVar[Load | None] = ContextVar("running_load", default=None)
 CHANGED_HERE = object()
 lasting_classes: dict[str, LastingClass] = {}
 initializers_code: list[CodeType] = []  #: of all functions that the initializer's pickle has brought
+initializers_classes: set[str] = set()  #: the ids of the classes that it has brought
 _task: Task | None = None
 
 

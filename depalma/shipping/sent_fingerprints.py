@@ -1,7 +1,7 @@
 """Fingerprints of values that a worker has been sent, which change when a value is changed in place.
 
-Unlike those of `class_changes.py`, they cover only what a pickle would send. So they are quick enough for every call,
-and do not take the caches of libraries for changes.
+Unlike those of `class_changes.py`, they cover only what a pickle would send, wherever it is safe to make one. So they
+are quick enough for every call, and do not take the caches of pandas for changes.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from typing import Any, NamedTuple
 
 import cloudpickle
 
+from depalma.shipping.class_changes import items_of
+from depalma.shipping.pickle_hooks import has_unknown_hook
 from depalma.shipping.standard_objects import PER_PROCESS
 
 
@@ -62,4 +64,6 @@ class _Fingerprinter(cloudpickle.Pickler):  # type: ignore[misc]
             return list, (), id(value)
         if kind in PER_PROCESS:
             return list, (), getattr(value, "__dict__", None)
+        if has_unknown_hook(kind):
+            return list, (), (object.__getstate__(value), items_of(value))
         return NotImplemented

@@ -74,10 +74,12 @@ def test_an_initializer_runs_once_in_each_worker_of_its_executor(client: Client)
         ("own.append(row)", None),
         ("Log.rows.append(row); Log.rows = []", None),
         ("return rows, Log.rows", None),
+        ("Mode.A | Mode.B", None),
     ],
 )
 def test_the_caller_is_warned_of_a_lost_change_in_place(client, caplog, body, lost):
     lines = ["rows = []", "class Log: rows = []", "def set_up(): global own; own = []"]
+    lines += ["import enum", "class Mode(enum.Flag): A = 1; B = 2"]
     main = script("\n".join([*lines, f"def add(row, default=[]): {body}", "def run(row): add(row)"]))
     with client.executor(max_workers=1, initializer=main["set_up"]) as executor:
         list(executor.map(partial(main["run"]), range(3)))

@@ -225,6 +225,36 @@ def a_default_is_the_global_that_calls_change(_here):
         return list(executor.map(partial(seed_and_throw), range(4)))
 
 
+class Stemmer:
+    """Pickling strips the object itself, as some classes close their files then."""
+
+    def __init__(self):
+        self.ending = "s"
+
+    def __getstate__(self):
+        self.ending = ""
+        return vars(self)
+
+    def __setstate__(self, _state):
+        self.__init__()
+
+
+class Tools:
+    stemmer = Stemmer()
+
+
+stemmer = Stemmer()
+
+
+def stem(word):
+    return word.removesuffix(stemmer.ending), word.removesuffix(Tools.stemmer.ending)
+
+
+@program
+def pickling_changes_an_object(_here):
+    return [once(stem, "cats", initializer=initializer) for initializer in (int, Tools)]
+
+
 def write_pending(path):
     global pending
     with open(path, "a") as file:
