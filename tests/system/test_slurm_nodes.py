@@ -264,11 +264,14 @@ REQUEUES = {
 
 
 @pytest.mark.parametrize("requeue", REQUEUES.values(), ids=REQUEUES)
-def test_a_job_that_requeues_itself_keeps_what_it_has_saved(call, submit, requeue):
+@pytest.mark.parametrize("commit", ["", "depalmactl checkpoint; "], ids=["uncommitted", "committed"])
+def test_a_job_that_requeues_itself_keeps_what_it_has_saved(call, submit, requeue, commit):
+    requeue = commit + requeue
     script = f'[ -z "$SLURM_RESTART_COUNT" ] || exec ls $DEPALMA_CHECKPOINT\ntouch $DEPALMA_CHECKPOINT/saved\n{requeue}'
     job = submit(script, "--checkpoint state")
     call(f"wait --timeout 60 {job}")
     assert call(f"logs {job}.0") == "saved"
+    assert ("the checkpoint is committed, but" in call(f"show {job}")) == (not commit)
 
 
 @pytest.mark.parametrize("requeue", REQUEUES.values(), ids=REQUEUES)
@@ -277,7 +280,7 @@ def test_a_job_that_requeues_itself_within_a_save_commits_nothing(call, submit, 
     job = submit(script + requeue.replace("python", "exec python"), "--checkpoint state")
     call(f"wait --timeout 60 {job}")
     assert call(f"logs {job}.0") == ""
-    assert "checkpoint was not committed" in call(f"show {job}.0")
+    assert "what attempt 1 had written since its last commit was dropped" in call(f"show {job}")
 
 
 def test_a_requeue_says_why_its_save_was_not_committed(call, submit, signals, wait_until):

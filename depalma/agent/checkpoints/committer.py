@@ -34,6 +34,7 @@ from depalma.agent.core.events import (
     LocalAttempt,
     WarnUser,
 )
+from depalma.agent.core.warnings import REQUEUE_ADVICE, has_died_of_own_requeue
 from depalma.agent.host.host_facts import printable
 from depalma.agent.runner import Runner
 from depalma.agent.scratch.staging import StagingDirectory, name_of
@@ -131,6 +132,7 @@ class Committer(AttemptListener):
                 self._crashes.warn_of_suspects(ref)
             else:
                 await self._check_no_crash(attempt, directory, has_succeeded=report.outcome == "succeeded")
+            await self._warn_of_own_requeue(attempt, directory)
             await self._commit(attempt, directory, _now_ns(), at_exit=True)
         except CheckpointFailed as error:
             return printable(str(error))
@@ -147,6 +149,14 @@ class Committer(AttemptListener):
         elif self._crashes.has_suspects(attempt.ref):
             present = {file.name for file in await asyncio.to_thread(directory.listing)}
             self._crashes.check_last_state(attempt, self._staging.committed_names(attempt.ref), present)
+
+    async def _warn_of_own_requeue(self, attempt: LocalAttempt, directory: CheckpointDirectory) -> None:
+        """Warns that a signal handler may have requeued the job between two files of one save."""
+        if not has_died_of_own_requeue(attempt) or DOUBTFUL_CHECKPOINT in attempt.warnings:
+            return
+        if await self._has_uncommitted_files(attempt.ref, directory):
+            text = f"the checkpoint is committed, but a requeue may have interrupted its save; {REQUEUE_ADVICE}"
+            self._runner.emit(WarnUser(attempt.ref, DOUBTFUL_CHECKPOINT, text))
 
     async def check_other_rank(self, ref: AttemptRef) -> None:
         """Warns if an ended attempt of a rank other than 0 has left checkpoint files."""

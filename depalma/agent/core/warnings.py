@@ -11,12 +11,13 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.monitor.messages import SAVERS
+from depalma.agent.monitor.messages import OWN_REQUEUE, SAVERS
 from depalma.model import AttemptRef, Report
 from depalma.model.checkpoints import NOT_COMMITTED
 from depalma.model.signals import DEFAULT_WARNING_S
 
 _SIGKILL, _SIGTERM = 9, 15
+REQUEUE_ADVICE = "a save is safe if `depalmactl checkpoint` runs between it and the job's own `scontrol requeue`"
 
 
 def signal_of(attempt: LocalAttempt) -> str:
@@ -116,6 +117,11 @@ def _deciding_exits(attempt: LocalAttempt, report: Report) -> tuple[tuple[str, i
     return attempt.deciding_exits or (() if report.exit_code is None else (("the command", report.exit_code),))
 
 
+def has_died_of_own_requeue(attempt: LocalAttempt) -> bool:
+    """Returns whether a command has requeued itself, and was ended before it could tell by an exit how it had saved."""
+    return not isinstance(attempt.deciding_exits, bool) and OWN_REQUEUE in attempt.deciding_exits
+
+
 def exit_problem(attempt: LocalAttempt, report: Report) -> str:
     """Returns which exit prevents a commit, because it may have come in the middle of a save; empty if none does."""
     if not _wants_commit(attempt, report):
@@ -129,6 +135,8 @@ def exit_problem(attempt: LocalAttempt, report: Report) -> str:
         # A command that went on to its own end after a signal of its user has dealt with the failures of its programs.
         if code in (0, attempt.job.spec.checkpoint_exit_code) or not _was_told_to_end(attempt):
             continue
+        if has_died_of_own_requeue(attempt):
+            return f"{name} may still have been writing; {REQUEUE_ADVICE}"
         if code == -_SIGTERM:
             return f"{name} died of SIGTERM (--signal USR1 warns only the processes that handle that signal)"
         return f"{name} died of signal {-code}" if code < 0 else f"{name} exited with {code}, not with 0"

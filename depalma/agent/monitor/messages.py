@@ -139,6 +139,8 @@ LEASE_OVER = "lease_over"
 #: The target of the warning of a task with a checkpoint, as in `savers:USR1`. The signal goes where it would without a
 #: target, also under a monitor of 0.4, and the task lasts until those that handle the signal have ended.
 SAVERS = "savers"
+#: Among the `deciding_exits` of a command, this says that a process has died of the SIGTERM that it had asked for.
+OWN_REQUEUE = ("the job's own scontrol requeue", 0)
 #: `poller=PID:CONT` says that `should_stop()` warns this process, named by its id in its own namespace. No signal is
 #: sent. A monitor of 0.5 or before sends SIGCONT, which does nothing to a running task.
 POLLER = "poller="

@@ -16,6 +16,7 @@ import os
 import signal
 
 from depalma.agent.monitor import process_tree
+from depalma.agent.monitor.messages import OWN_REQUEUE
 from depalma.agent.monitor.process_roles import Role, TaskProcess, requeuers
 from depalma.agent.monitor.script_pauses import ScriptPauses
 
@@ -85,7 +86,10 @@ class SaveWatch:
             return ()
         self._reaped[self._main_pid] = main_status
         innermost_first = reversed(self._processes.values())  # The failure of a program explains that of its script.
-        return tuple(dict.fromkeys((one.name, self._code(one)) for one in innermost_first if self._decides(one)))
+        exits = [(one.name, self._code(one)) for one in innermost_first if self._decides(one)]
+        if any(self._had_to_save_first(one) and self._was_interrupted(one) for one in self._processes.values()):
+            exits.append(OWN_REQUEUE)
+        return tuple(dict.fromkeys(exits))
 
     def close(self) -> None:
         """Closes the pidfds."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from depalma.model import Report
-from depalma.model.checkpoints import MAX_PENDING
+from depalma.model.checkpoints import MAX_PENDING, NOT_COMMITTED
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommitCheckpoint, LogCommandRejected
@@ -85,6 +85,17 @@ def with_earlier_warnings(job: Job, attempt: Attempt, report: Report) -> Report:
     texts = [warning.text for warning in kept.warnings_before(attempt.fence)] if kept else []
     earlier = [f"in an earlier attempt: {text}" for text in texts if text not in report.warnings]
     return replace(report, warnings=(*earlier, *report.warnings)) if earlier else report
+
+
+def with_earlier_refusal(job: Job, report: Report) -> Report:
+    """Adds a warning about the latest of a task's earlier attempts whose last state was not committed."""
+    history = job.histories.get(report.task - job.first)
+    for past in reversed(history.attempts if history is not None else []):
+        _, _, problem = past.reason.partition(NOT_COMMITTED)
+        if problem:
+            text = f"what attempt {past.number} had written since its last commit was dropped: {problem}"
+            return replace(report, warnings=(text, *report.warnings))
+    return report
 
 
 def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None:

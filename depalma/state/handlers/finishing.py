@@ -128,6 +128,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             report = replace(report, outcome="moved", error=reason, error_code="", result=None, outputs=None)
         if job.resumption is not None:
             report = checkpoints.with_earlier_warnings(job, attempt, report)
+        if job.spec.checkpoint and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
+            report = checkpoints.with_earlier_refusal(job, report)
         if report.outcome == "succeeded" and not job.gangs:  # by far the most
             job.finish_task(report.task, SUCCEEDED, attempt, report, at)
             ended.append(ref)
