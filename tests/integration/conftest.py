@@ -64,6 +64,13 @@ async def pair(
 
 
 @pytest_asyncio.fixture(loop_scope="module")
+async def leader_of_new_agent(tmp_path_factory, agent_settings, fork_server) -> AsyncIterator[FakeLeader]:
+    """For tests that count on one worker. The agent of `pair` may replace one that lacks an earlier test's imports."""
+    async with FakeLeader() as fake, running(fake, tmp_path_factory.mktemp("agent"), agent_settings, fork_server):
+        yield fake
+
+
+@pytest_asyncio.fixture(loop_scope="module")
 async def renewed(pair: tuple[FakeLeader, AgentProcess]) -> FakeLeader:
     """The leader of `pair`, whose agent has nothing of earlier tests: the same attempts come again in every one."""
     leader, process = pair

@@ -250,10 +250,9 @@ def visited(directory: str) -> list[str]:
 
 
 @pytest.mark.parametrize("limits", [{}, {"max_files": 99}], ids=["warm", "apart"])
-async def test_of_a_function(
-    leader: FakeLeader, pair: tuple[FakeLeader, AgentProcess], tmp_path: Path, limits: dict[str, Any]
-) -> None:
+async def test_of_a_function(leader_of_new_agent: FakeLeader, tmp_path: Path, limits: dict[str, Any]) -> None:
     """And the next task of the same worker begins without the visitor, in an empty directory."""
+    leader = leader_of_new_agent
     cloudpickle.register_pickle_by_value(__import__(__name__, fromlist=["x"]))
     pickled = Payload(inline=cloudpickle.dumps(visited))
     leader.job(1, JobSpec(kind="function", function_pickle=pickled, env={"COLOUR": "red"}, **limits))
@@ -281,8 +280,9 @@ async def test_of_a_function(
     assert results[1] == [directory, "red", "9"]
 
 
-async def test_a_file_written_after_the_end_of_a_function_does_not_reach_the_next(leader, tmp_path):
+async def test_a_file_written_after_the_end_of_a_function_does_not_reach_the_next(leader_of_new_agent, tmp_path):
     """A session may write, be killed and be forgotten before a slow worker looks for its marker."""
+    leader = leader_of_new_agent
     cloudpickle.register_pickle_by_value(__import__(__name__, fromlist=["x"]))
     pickled = Payload(inline=cloudpickle.dumps(visited))
     leader.job(1, JobSpec(kind="function", function_pickle=pickled, env={"COLOUR": "red"}))
