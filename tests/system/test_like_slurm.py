@@ -19,6 +19,8 @@ from tests.support.turns import in_turn
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 TOLD = Differences("slurm.md", "Differences that give a warning or an error")
 OTHERS = Differences("slurm.md", "Other differences")
+WARNING_OR_ERROR = r"(?m)^(warning: |\w+: error: |srun: )"
+AGENT_WARNINGS = {"scancel_signal_below_a_wrapper": "(?m)^depalma: SIGUSR1 went to 'sh'"}
 TURNS = 5
 NAMES = [name for turn in in_turn(range(TURNS)) for name in sorted(PROGRAMS)[turn::TURNS]]
 
@@ -46,7 +48,7 @@ def test_a_program_prints_the_same_or_is_listed(lab, name):
     table = TOLD if name in TOLD else OTHERS
     table.judge(name, ours, recorded_answers()[name])
     if table is TOLD:
-        assert re.search(r"(?m)^(warning: |\w+: error: |srun: |depalma: )", stderr), (
+        assert re.search(AGENT_WARNINGS.get(name, WARNING_OR_ERROR), stderr), (
             "the manual promises a warning or an error"
         )
 
