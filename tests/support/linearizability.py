@@ -20,7 +20,11 @@ LIMIT = 2_000_000
 
 
 class Model(Protocol):
-    """A sequential machine for one key, with hashable states."""
+    """A sequential machine for one key, with hashable states.
+
+    The machine must never go back: an answered operation that leaves a state unchanged also leaves unchanged every
+    later state in which it gives that answer. This holds for a job, which stays closed, but not for a register.
+    """
 
     def initial(self, key: str) -> Hashable:
         """The initial state."""
@@ -120,11 +124,7 @@ class _Search:
 
     def _moves(self, done: int, state: Hashable) -> Iterator[tuple[int, int, Hashable]]:
         """Yield the operations that may be next, each with the configuration that it leads to."""
-        for i in self._candidates(done):
-            operation = self._history[i]
-            after = self._model.step(state, operation)
-            if after is None or (after == state and not operation.known):
-                continue
+        for i, after in self._steps(done, state):
             config = (done | 1 << i, after)
             if config in self.seen:
                 continue
@@ -132,6 +132,22 @@ class _Search:
                 raise SearchTooLong(f"{self._key}: {len(self._history)} operations")
             self.seen.add(config)
             yield i, *config
+
+    def _steps(self, done: int, state: Hashable) -> list[tuple[int, Hashable]]:
+        """The operations that are worth trying next, each with the state after it."""
+        steps: list[tuple[int, Hashable]] = []
+        for i in self._candidates(done):
+            operation = self._history[i]
+            after = self._model.step(state, operation)
+            if after is None:
+                continue
+            if after != state:
+                steps.append((i, after))
+            elif operation.known:
+                # Any valid order stays valid if this operation is moved here (see `Model`), so no other is tried.
+                # Otherwise the search would visit every subset of the reads and refusals that overlap.
+                return [(i, after)]
+        return steps
 
     def _candidates(self, done: int) -> list[int]:
         """The remaining operations that began before any remaining one had ended."""

@@ -234,6 +234,29 @@ def test_one_busy_key_is_checked_too() -> None:
     assert verdict_of(history)
 
 
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_many_clients_at_once_on_a_closed_job_get_a_verdict(is_stale: bool) -> None:
+    """The close was sent first, so the search tries it first, and must come back for the read of the open job."""
+    submit = Operation("a", "submit", "j", (1, False), 0, 1, True)
+    close = Operation("a", "close", "j", None, 2, 5, True)
+    read_while_open = Operation("b", "read", "j", None, 6 if is_stale else 3, 7, (1, True, ""))
+    answers = [("read", None, (1, False, "")), ("add", 3, (REFUSED, "job_closed")), ("close", None, True)] * 16
+    crowd = [Operation(f"c{i}", kind, "j", asked, 4, 9, answer) for i, (kind, asked, answer) in enumerate(answers)]
+
+    assert verdict_of([submit, close, read_while_open, *crowd]) is not is_stale
+
+
+def test_histories_of_as_many_clients_as_a_trial_has_get_a_verdict() -> None:
+    for seed in range(100):
+        random = Random(seed)
+        history = simulate(random, keys=1, each=48, clients=48)
+        assert verdict_of(history), f"seed {seed}"
+
+        cancelled_and_alive(random, history)
+
+        assert not verdict_of(history), f"seed {seed}"
+
+
 def test_a_search_without_end_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(linearizability, "LIMIT", 10)
 
