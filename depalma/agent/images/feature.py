@@ -85,6 +85,7 @@ class ImageFeature(Feature):
             entry_point=_entry_point(spec, image),
             has_own_entry_point=bool(spec.entrypoint),
             has_image_command=lacks_command and not spec.entrypoint,
+            project=plan.scratch if spec.project and spec.project.source and process.role is Role.COMMAND else "",
             outputs=spec.outputs,
             outside_directories=[(outside_prefix(path) + path, path) for path in outside if os.path.isabs(path)],
             submit_directory=submit_directory,

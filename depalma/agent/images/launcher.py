@@ -24,6 +24,7 @@ from typing import NamedTuple, NoReturn
 from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import ApplicationFiles, left_behind
 from depalma.agent.images.etc_files import EtcFiles, home_of
+from depalma.agent.images.rival_modules import rival_warnings
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
@@ -78,6 +79,7 @@ class Launch(NamedTuple):
     submit_directory_id: str = ""
     has_gpus: bool = False
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
+    project: str = ""  #: a command's copy of its project snapshot
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line that runs a program inside. It needs `environment`."""
@@ -337,6 +339,10 @@ def main(command: list[str]) -> NoReturn:
                         f"the task starts in the image's {cwd}, so relative paths lead to the image's files; a job's "
                         "project and inputs are in $DEPALMA_SCRATCH, and its checkpoint is in $DEPALMA_CHECKPOINT"
                     )
+            if launch.project:
+                of_entry_point = _application_directory(launch) if launch.entry_point else ""
+                for warning in rival_warnings(launch.project, variables, of_entry_point):
+                    _warn(warning)
             command = _with_entry_point(launch, command, variables)
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))
             _note(launch, PID_NOTE, str(os.getpid()))

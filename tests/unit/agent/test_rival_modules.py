@@ -1,0 +1,42 @@
+"""The ways in which an image that was built from a project can hold a copy of its code."""
+
+import pytest
+
+from depalma.agent.images.rival_modules import rival_warnings
+
+SITE = "venv/lib/python3.12/site-packages"
+FINDER = f"{SITE}/__editable___lab_1_finder.py"
+
+
+@pytest.mark.parametrize(
+    ("own", "image", "python_path", "is_named"),
+    [
+        ("lab/net.py", {"app/lab/net.py": "old"}, "IMAGE/app", True),
+        ("lab/net.py", {"app/lab/net.py": "new"}, "IMAGE/app", False),
+        ("lab/net.py", {"app/lab/other.py": "old"}, "IMAGE/app", False),
+        ("lab/net.py", {"app/lab/net.py": "old"}, "", False),
+        ("lab/net.py", {"app/lab/net.py": "old"}, ".:IMAGE/app", False),
+        ("lab/net.py", {"app/lab/net.py": "old"}, "IMAGE/app:.", True),
+        ("lab/net.py", {"app/lab/net.py": "old"}, ":IMAGE/app", False),
+        ("lib/net.py", {"app/lib/net.py": "old"}, ".:IMAGE/app/lib", True),
+        ("lab/net.py", {f"{SITE}/lab/net.py": "old"}, "", True),
+        ("python/lab/net.py", {f"{SITE}/lab/net.py": "old"}, "", True),
+        ("src/lab/net.py", {f"{SITE}/lab/net.py": "old"}, "src", False),
+        ("tests/conftest.py", {f"{SITE}/tests/conftest.py": "old"}, "", False),
+        ("lab/net.py", {"app/lab/net.py": "old", f"{SITE}/lab.pth": "import os\nIMAGE/app\n"}, "", True),
+        ("lab/net.py", {"app/lab/net.py": "old", FINDER: "MAPPING = {'lab': 'IMAGE/app/lab'}"}, "", True),
+    ],
+)
+def test_a_copy_is_named_if_it_differs_and_may_win(own, image, python_path, is_named, tmp_path, monkeypatch):
+    project, root = tmp_path / "project", tmp_path / "image"
+    for path, text in {project / own: "new", **{root / name: text for name, text in image.items()}}.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text.replace("IMAGE", str(root)))
+    monkeypatch.chdir(project)
+    variables = {"PATH": f"{root}/venv/bin", "PYTHONPATH": python_path.replace("IMAGE", str(root))}
+
+    warnings = list(rival_warnings(str(project), variables, ""))
+
+    assert [own in warning for warning in warnings] == ([True] if is_named else [])
+    if "app/lab/net.py" in image and image["app/lab/net.py"] == "old":
+        assert len(list(rival_warnings(str(project), variables, f"{root}/app"))) == 1, "an entry point may prefer it"
