@@ -77,7 +77,8 @@ def _requirement(name: str, given: object, directory: Path) -> str:
     markers = [f"({table['markers']})"] if "markers" in table else []
     markers += [_platform_marker(table["platform"])] if table.get("platform", "") not in ("", "*") else []
     for operator, version in _comparisons(table.get("python", "*")):
-        markers.append(f"python{'_full' if version.count('.') > 1 else ''}_version {operator} '{version}'")
+        is_full = version.count(".") > 1 or operator in (">", "<=", "!=")  # To Poetry, 3.11.2 is above 3.11.
+        markers.append(f"python{'_full' if is_full else ''}_version {operator} '{version}'")
     text = f"{name}{extras}{wanted}" + (f" ; {' and '.join(markers)}" if markers else "")
     return str(Requirement(text))
 

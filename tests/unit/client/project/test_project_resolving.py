@@ -13,12 +13,14 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 
 from depalma.client.project.cache import Resolution, cache_entry
 from depalma.client.project.fetching import Fetcher
 from depalma.client.project.lock import read_lock
 from depalma.client.project.managers.poetry import as_specifiers
+from depalma.client.project.managers.poetry_groups import installed_groups
 from depalma.client.project.request import ProjectError, ProjectRequest, layered, request_of, script_metadata
 from depalma.client.project.resolving import resolve
 from depalma.errors import ConfigError
@@ -475,6 +477,18 @@ def test_a_project_of_poetry_without_a_lock_has_the_groups_that_poetry_installs(
     write(root, {"pyproject.toml": pyproject("lab") + groups})
     resolution = resolved()
     assert (versions(resolution), resolution.warnings) == (expected, [])
+
+
+@pytest.mark.parametrize(
+    ("python", "is_installed"),
+    [(">3.11", True), ("<=3.11", False), ("!=3.11", True), ("3.11", True), ("<3.11", False), ("!=3.11.*", False)],
+)
+def test_a_bound_on_python_means_what_it_does_to_poetry(python, is_installed, root):
+    """The answers are those of Poetry 2.5 for Python 3.11.2."""
+    project = {"tool": {"poetry": {"dev-dependencies": {"pie": {"python": python}}}}}
+    (requirement,) = installed_groups(project, root).requirements
+    running = {"python_version": "3.11", "python_full_version": "3.11.2"}
+    assert Requirement(requirement).marker.evaluate(running) is is_installed
 
 
 @pytest.mark.parametrize("given", ["{version = '*', source = 'lab'}", "'^1 || ^3'", "3", "'latest'"])
