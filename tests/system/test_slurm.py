@@ -96,6 +96,14 @@ def test_pipes_functions_and_srun_from_a_shell(bash):
     assert said == "in script\nin run\n0: in piped\n3\n"
 
 
+def test_variables_of_slurm_that_are_not_read_are_named(bash):
+    said = bash(
+        "SLURM_NPROCS=2 SLURM_TASK_PROLOG=x SLURM_TIMELIMIT=5 SLURM_LABELIO=1 depalmactl srun true < /dev/null 2>&1\n"
+        "SLURM_UMASK=0077 depalmactl sbatch --wait --wrap true 2>&1\n"
+    )
+    assert re.findall(r"SLURM_(\w+) is ignored", said) == ["NPROCS", "TASK_PROLOG", "UMASK"]
+
+
 def test_an_array_with_gaps_from_submission_to_accounting(call):
     Path("job.sh").write_text(
         "#!/bin/bash\n#SBATCH -J gaps -a 2,3,10,11 -H -p short --mem-per-cpu=200 -c 2 -o logs/%x.%3a.%j\n"

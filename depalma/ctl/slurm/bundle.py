@@ -9,7 +9,7 @@ _HERE = Path(__file__).parent
 ON_HOST = _HERE / "on_host"
 _PACKAGES = ("depalma", "depalma/ctl", "depalma/ctl/slurm")
 #: What steps/ imports from here.
-_SHARED = ("options.py", "host_lists.py")
+_SHARED = ("options.py", "host_lists.py", "ignored_variables.py")
 
 
 def write_bundle(directory: Path) -> None:

@@ -11,6 +11,7 @@ import click
 
 from depalma.client.routes import submissions
 from depalma.ctl.commands.submit import submit
+from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.translation import COMMAND_LINE, Given, add_options
@@ -29,6 +30,8 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     script = Script(options["wrap"], name="wrap") if "wrap" in options else Script.read(words[0] if words else "-")
     given = script.sbatch
     add_options(given, COMMAND_LINE, SBATCH.in_environment(os.environ))
+    for warning in ignored_variables.warnings_of(ignored_variables.OF_SBATCH, os.environ):
+        lab.session.warn(warning)
     given.setdefault("output", Given(0, "slurm-%A_%a.out" if "array" in {*given, *options} else "slurm-%j.out"))
     spec = job_of(lab, script, options, words[1:])
     if spec is None:

@@ -11,6 +11,7 @@ from pathlib import PurePath
 
 from depalma.ctl.commands.run import attend
 from depalma.ctl.interruptions import attending
+from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN
 from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, STREAM_OPTIONS, mount_variables, start_of, stream_word
@@ -38,6 +39,8 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         if options.keys() & _ASK_FOR_GPUS:
             of_variables = {name: value for name, value in of_variables.items() if name not in _ASK_FOR_GPUS}
         options = of_variables | options
+        for warning in ignored_variables.warnings_of(ignored_variables.OF_SRUN, os.environ):
+            session.warn(warning)
     given, options = options, {name: value for name, value in options.items() if name not in _OF_THE_STEP}
     if "pty" in given and (dropped := given.keys() - options.keys() - {"unbuffered"}):
         session.warn(f"--pty starts one task on your terminal, so --{', --'.join(sorted(dropped))} has no effect")

@@ -50,6 +50,10 @@ def test_the_export_of_a_job(text, expected):
         (FOUR_GPUS, {"gpus-per-task": "1", "ntasks": "4"}, ""),
         (FOUR_GPUS, {"gpus": "2", "gpus-per-node": "1"}, ""),
         (TWO_NODES, {"export": 'ALL,A="x,y"'}, "quotes"),
+        (TWO_NODES | {"SLURM_TASK_EPILOG": "save"}, {}, "SLURM_TASK_EPILOG is ignored"),
+        (TWO_NODES | {"SLURM_WORKING_DIR": "/data"}, {}, "SLURM_WORKING_DIR is ignored"),
+        (TWO_NODES | {"SLURM_CPU_BIND": "cores"}, {}, "SLURM_CPU_BIND is ignored"),
+        (TWO_NODES | {"SLURM_CPU_BIND": "none", "SLURM_MEM_PER_GPU": "100"}, {}, ""),
     ],
 )
 def test_a_step(job, options, expected):
