@@ -86,6 +86,41 @@ def test_the_caller_is_warned_of_a_lost_change_in_place(client, caplog, body, lo
     assert re.findall(r"has changed (\S+) in place", caplog.text) == ([lost] if lost else [])
 
 
+@pytest.mark.parametrize("base", ["object", "WithHook"])
+def test_an_initializer_changes_a_class_that_it_finds_in_a_registry(client, base):
+    main = script(f"""
+import string
+class WithHook:
+    def __getstate__(self): return vars(self)
+class Words({base}): count = 0
+class Plugin(string.Formatter):
+    words = Words()
+    def __call__(self, _): return self.words.count
+def load_all():
+    for plugin in string.Formatter.__subclasses__(): plugin.words.count = 2
+""")
+    with client.executor(max_workers=1, initializer=main["load_all"]) as executor:
+        assert list(executor.map(main["Plugin"](), range(3))) == [2, 2, 2]
+
+
+@pytest.mark.parametrize("is_harmful", [False, True])
+def test_a_library_object_that_the_check_for_changes_has_stripped_is_named(client, tmp_path, is_harmful):
+    library = tmp_path / "site-packages"
+    library.mkdir()
+    (library / "stemming.py").write_text(f"""
+class Stemmer:
+    def __init__(self): self.ending = "s"
+    def __getstate__(self):
+        state = vars(self) if {is_harmful} else vars(self).copy()
+        state["ending"] = None
+        return state
+""")
+    (tmp_path / "words.py").write_text("import stemming\nown = stemming.Stemmer()\ndef ending(_): return own.ending")
+    job = client.map("words:ending", [0], env={"PYTHONPATH": f"{library}:{tmp_path}"})
+    (task,) = job.wait(60).tasks()
+    assert ("stemming.Stemmer" in " ".join(task.warnings)) is is_harmful
+
+
 def test_calls_fail_with_what_their_initializer_raises(client: Client) -> None:
     with client.executor(initializer=int, initargs=("x",)) as executor:
         for _ in range(3):

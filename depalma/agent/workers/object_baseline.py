@@ -23,6 +23,7 @@ from operator import call
 from types import CellType, FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
+from depalma.agent.workers.harmful_hooks import WatchingPickler
 from depalma.agent.workers.library_globals import changed_names, is_user_module
 from depalma.agent.workers.time_budget import TimeBudget
 
@@ -132,7 +133,7 @@ class _Contents:
         """Registers a library's object by the checksum of its pickle, if it pickles to the same bytes twice."""
         most_bytes = self._left * _BYTES_AN_ITEM
         reader = partial(_pickle_checksum, value, most_bytes)
-        size_bytes, checksum = reader()
+        size_bytes, checksum = reader(WatchingPickler)
         if size_bytes > most_bytes:
             self.left_out.append(value)
         elif checksum is not None and (size_bytes, checksum) == reader():
@@ -198,7 +199,9 @@ def _checksum(buffer: Any, before: int = 0) -> int:
         return zlib.crc32(buffer.tobytes(), before)
 
 
-def _pickle_checksum(value: object, most_bytes: int) -> tuple[int, int | None]:
+def _pickle_checksum(
+    value: object, most_bytes: int, kind: type[pickle.Pickler] = pickle.Pickler
+) -> tuple[int, int | None]:
     """Returns length and checksum of a value's pickle. There is no checksum on an error, or beyond `most_bytes`."""
     size_bytes = checksum = 0
 
@@ -209,7 +212,7 @@ def _pickle_checksum(value: object, most_bytes: int) -> tuple[int, int | None]:
             raise OverflowError
         checksum = _checksum(part, checksum)
 
-    pickler = pickle.Pickler(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL)
+    pickler = kind(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL)
     pickler.fast = True  # without the memo, equal values give equal bytes
     try:
         pickler.dump(value)

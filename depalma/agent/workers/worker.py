@@ -39,7 +39,7 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.agent.workers import background_work, import_hook
+from depalma.agent.workers import background_work, harmful_hooks, import_hook
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment, add_python_path
@@ -382,6 +382,8 @@ class Worker:
             if job.is_cleaned_up and (loaded := script.current()) is not None:
                 self._old_subclasses.note(loaded)
             script.end_task()
+            for warning in tuple(harmful_hooks.warnings):
+                self._warn(task, warning, "warning")
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:
                 reporting.end_task()
