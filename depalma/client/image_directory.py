@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from depalma.model.images import HOST_CWD, JOB_IMAGE, REQUIRED_CWD
+from depalma.model.images import HOST_CWD, REQUIRED_CWD
+from depalma.model.nesting import JOB_IMAGE
 
 
 def host_cwd_variables(cwd: str, *, was_relative: bool) -> dict[str, str]:

@@ -16,8 +16,6 @@ MAX_LAYER_BYTES = 64 << 30
 #: The limit for the JSON of an `Image`, which is part of its job and has to fit into one environment variable.
 MAX_DESCRIPTION_BYTES = 96 << 10
 DIGEST = r"sha256:[0-9a-f]{64}"
-#: The variable from which a task's own submissions take its image.
-JOB_IMAGE = "DEPALMA_JOB_IMAGE"
 #: If this variable of a job equals its `cwd`, the host's directory is preferred to the image's of the same path.
 #: It is no field of the job, so that masters and agents of 0.5 still take the job.
 HOST_CWD = "DEPALMA_HOST_CWD"

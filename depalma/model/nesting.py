@@ -28,6 +28,8 @@ DEADLOCK = "deadlock: "
 TASK_ID = "DEPALMA_TASK_ID"
 #: Of a task: the JSON of its job's `Project`, which the jobs that it submits get too.
 JOB_PROJECT = "DEPALMA_JOB_PROJECT"
+#: Of a task: likewise its `Image`.
+JOB_IMAGE = "DEPALMA_JOB_IMAGE"
 
 
 def own_attempt(environ: Mapping[str, str]) -> list[str]:

@@ -210,7 +210,7 @@ def test_the_root_is_writable_counted_and_thrown_away(ann, app, cluster):
     assert job.wait(60).tasks()[0].error_code == "scratch_limit"
 
 
-def test_an_older_copy_of_the_project_in_the_image_gives_way_or_is_named(ctl, ann, layout, registry, tmp_path):
+def test_an_older_copy_of_the_project_in_the_image_is_named(ctl, ann, layout, registry, tmp_path, caplog):
     modules = "model.py", "src/lab.py"
     older = tar_of(*(member(f"code/{path}", b"def age(): return 'old'") for path in modules))
     layout.add("copy", older, base="debian", config=("env=PYTHONPATH=/code:/code/src",))
@@ -224,14 +224,16 @@ def test_an_older_copy_of_the_project_in_the_image_gives_way_or_is_named(ctl, an
     def train(*options):
         return ctl("run", "--image", image, "--project", ".", *options, "--", "python3", "scripts/train.py")
 
-    done = train()
-    assert done.stdout == "new old\n"
-    assert "the image's /code/model.py in place of the project's model.py" in done.stderr
-    done = train("--env", "PYTHONPATH=.:/code")
+    rivals = "/code/src/lab.py for src/lab.py"
+    done = train("--input", "model.py=given")
+    assert (done.stdout, rivals in done.stderr, "/code/model.py" in done.stderr) == ("old old\n", True, True)
+    done = train("--env", "PYTHONPATH=.:src:/code")
     assert (done.stdout, "in place of" in done.stderr) == ("new new\n", False)
-    assert train("--env", "PYTHONPATH=/code/src:.").stdout == "old new\n"
-    with ann.executor(image=image, project=str(tmp_path)) as executor:
-        assert [executor.submit(f"{name}:age").result(120) for name in ("lab", "model")] == ["new", "new"]
+    for env, age in [({}, "old"), ({"PYTHONPATH": ".:src:/code"}, "new")]:
+        caplog.clear()
+        with ann.executor(image=image, project=str(tmp_path), env=env) as executor:
+            assert executor.submit("lab:age").result(120) == age
+        assert (rivals in caplog.text) is (age == "old")
 
 
 def test_the_command_line_has_project_data_files_and_progress(ctl, value, ann, app, registry, tmp_path):

@@ -16,10 +16,10 @@ from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
+from depalma.agent.workers.project_copy import SOURCE_TREE
 from depalma.model.images import (
     HOST_CWD,
     IMAGE_COMMAND,
-    JOB_IMAGE,
     OUTSIDE_DIRECTORIES,
     OUTSIDE_SUBMIT_DIR,
     REQUIRED_CWD,
@@ -28,6 +28,7 @@ from depalma.model.images import (
 )
 from depalma.model.jobs import JOB_SLOT, JobSpec, may_get_gpus
 from depalma.model.map_words import words_of_task
+from depalma.model.nesting import JOB_IMAGE
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 
 
@@ -85,7 +86,7 @@ class ImageFeature(Feature):
             entry_point=_entry_point(spec, image),
             has_own_entry_point=bool(spec.entrypoint),
             has_image_command=lacks_command and not spec.entrypoint,
-            project=plan.scratch if spec.project and spec.project.source and process.role is Role.COMMAND else "",
+            project_snapshot=variables.get(SOURCE_TREE, ""),
             outputs=spec.outputs,
             outside_directories=[(outside_prefix(path) + path, path) for path in outside if os.path.isabs(path)],
             submit_directory=submit_directory,

@@ -24,7 +24,7 @@ from typing import NamedTuple, NoReturn
 from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import ApplicationFiles, left_behind
 from depalma.agent.images.etc_files import EtcFiles, home_of
-from depalma.agent.images.rival_modules import rival_warnings
+from depalma.agent.images.rival_modules import rival_warning
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
@@ -79,7 +79,7 @@ class Launch(NamedTuple):
     submit_directory_id: str = ""
     has_gpus: bool = False
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
-    project: str = ""  #: a command's copy of its project snapshot
+    project_snapshot: str = ""  #: the directory with the host's copy of it
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line that runs a program inside. It needs `environment`."""
@@ -278,6 +278,14 @@ def _warn_of_other_start(launch: Launch) -> None:
         _warn(f"the task starts outside of the image's {directory}, so relative paths do not lead to its {names}")
 
 
+def _warn_of_rival_modules(launch: Launch, variables: dict[str, str]) -> None:
+    """Warns a command if the image has modules of the same names as its project."""
+    scratch = launch.changes.removesuffix(ROOT_SUFFIX)
+    of_entry_point = _application_directory(launch) if launch.entry_point else ""
+    if warning := rival_warning(launch.project_snapshot, [scratch], variables, of_entry_point):
+        _warn(warning)
+
+
 def _application_directory(launch: Launch) -> str:
     """Returns the path of the image's working directory, which is another one if a host directory covers it."""
     return _UNCOVERED if os.path.isdir(_UNCOVERED) else os.path.realpath(launch.working_directory)
@@ -339,10 +347,8 @@ def main(command: list[str]) -> NoReturn:
                         f"the task starts in the image's {cwd}, so relative paths lead to the image's files; a job's "
                         "project and inputs are in $DEPALMA_SCRATCH, and its checkpoint is in $DEPALMA_CHECKPOINT"
                     )
-            if launch.project:
-                of_entry_point = _application_directory(launch) if launch.entry_point else ""
-                for warning in rival_warnings(launch.project, variables, of_entry_point):
-                    _warn(warning)
+            if launch.is_command and launch.project_snapshot:
+                _warn_of_rival_modules(launch, variables)
             command = _with_entry_point(launch, command, variables)
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))
             _note(launch, PID_NOTE, str(os.getpid()))

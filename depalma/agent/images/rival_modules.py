@@ -1,10 +1,10 @@
-"""Warns if a command may import an image's copy of a module that its project has in another version.
+"""Warns if a task may import an image's module in place of one that its project has under the same name.
 
-Labs build images from their own repositories, and go on editing. A project is not installed into an image, so a script
-in `scripts/` does not find the package beside that directory, and gets the one from the time of the build. Which
-directories a program will search is not known before it runs, so this only warns.
+Labs build images from their own repositories, and go on editing. A project is not installed into an image, so a program
+may get the code from the time of the build. Putting the project first would be wrong as often: its `utils.py` would
+hide that of a library on the image's PYTHONPATH. Contents are not compared, since equal modules may read unequal files.
 
-This runs in the launcher, inside the image and in the task's working directory.
+This runs inside the image and in the task's working directory: in the launcher for commands, and in workers.
 """
 
 from __future__ import annotations
@@ -12,38 +12,75 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator, Mapping
+from typing import NamedTuple
 
-#: Where projects keep their packages, besides their top directory.
-_USUAL_PLACES = ("src", "lib", "python")
 #: Many libraries install these by accident.
 _NOT_IMPORTED = frozenset({"tests", "test", "docs", "examples", "setup.py", "__init__.py"})
+_MOST_NAMED = 3
 
 
-def rival_warnings(project: str, variables: Mapping[str, str], of_entry_point: str) -> Iterator[str]:
-    """Yields a warning for each directory of the project whose modules may lose against the image's.
+class _Module(NamedTuple):
+    """A Python file of the project, as it could be imported."""
 
-    `of_entry_point` is a directory that the image's entry point may put before all others, or empty.
+    directory: str  #: what would have to be on Python's path, relative to the project
+    file: str  #: relative to that
+
+
+def rival_warning(snapshot: str, own_copies: list[str], variables: Mapping[str, str], of_entry_point: str = "") -> str:
+    """Returns the warning for a task, or an empty string.
+
+    The project's files are listed in the host's `snapshot`, since the task's `own_copies` may also hold large inputs.
+    `of_entry_point` is a directory that the image's entry point may put before all others.
     """
-    project = os.path.realpath(project)
-    search_path = [f"{of_entry_point}/{place}" for place in ("", *_USUAL_PLACES)] if of_entry_point else []
-    if python_path := variables.get("PYTHONPATH"):
-        search_path += python_path.split(":")  # An empty entry stands for the working directory.
-    for site in _site_directories(variables):
-        search_path += [site, *_editable_directories(site)]
+    own_prefixes = tuple(f"{os.path.realpath(path)}/" for path in own_copies)
+    undecided = _modules_by_top_name(snapshot)
+    rivals = []
+    for directory in dict.fromkeys(map(os.path.realpath, _search_path(variables, of_entry_point))):
+        is_own = f"{directory}/".startswith(own_prefixes)
+        for name in sorted(undecided.keys() & _entries(directory)):
+            module = next((one for one in undecided[name] if os.path.isfile(f"{directory}/{one.file}")), None)
+            if module is not None:
+                del undecided[name]
+                if not is_own:
+                    rivals.append(f"{os.path.join(directory, name)} for {os.path.join(module.directory, name)}")
+    if not rivals:
+        return ""
+    more = f" and {len(rivals) - _MOST_NAMED} more" if rivals[_MOST_NAMED:] else ""
+    return (
+        f"Python may import the image's modules in place of the project's: {', '.join(rivals[:_MOST_NAMED])}{more}; "
+        "if you mean the project's, put the directories that contain them first in PYTHONPATH"
+    )
 
-    settled: set[str] = set()  # directories of the project that come earlier, or that have had their warning
-    for directory in dict.fromkeys(map(os.path.realpath, search_path)):
-        if os.path.commonpath([project, directory]) == project:
-            settled.add(directory)
-            continue
-        for own in sorted(_counterparts(directory, project) - settled):
-            if module := _differing_module(own, directory, _NOT_IMPORTED):
-                settled.add(own)
-                yield (
-                    f"Python may import the image's {os.path.join(directory, module)} in place of the project's "
-                    f"{os.path.relpath(f'{own}/{module}', project)}, which differs; to be sure of the project's "
-                    f"modules, put '{os.path.relpath(own)}' first in PYTHONPATH"
-                )
+
+def _modules_by_top_name(snapshot: str) -> dict[str, list[_Module]]:
+    """Returns the project's modules by the first part of their `file`, such as `lab` or `model.py`.
+
+    Any directory that is no package may be meant for Python's path, as in a workspace or with a vendored library.
+    """
+    found: dict[str, list[_Module]] = {}
+    packages = set()
+    for path, _, files in os.walk(snapshot):
+        parts = path.removeprefix(snapshot).split("/")[1:]
+        if "__init__.py" in files and parts and parts[-1] != "src":
+            packages.add("/".join(parts))
+        for name in (name for name in files if name.endswith(".py")):
+            for depth, top_name in enumerate([*parts, name]):
+                directory = "/".join(parts[:depth])
+                if directory not in packages and top_name not in _NOT_IMPORTED:
+                    found.setdefault(top_name, []).append(_Module(directory, "/".join([*parts[depth:], name])))
+    return found
+
+
+def _search_path(variables: Mapping[str, str], of_entry_point: str) -> Iterator[str]:
+    """Yields the directories from which the task's Python may import, in their order."""
+    if of_entry_point:
+        yield of_entry_point
+        yield f"{of_entry_point}/src"
+    if python_path := variables.get("PYTHONPATH"):
+        yield from python_path.split(":")  # An empty entry stands for the working directory.
+    for site in _site_directories(variables):
+        yield site
+        yield from _editable_directories(site)
 
 
 def _site_directories(variables: Mapping[str, str]) -> Iterator[str]:
@@ -64,25 +101,6 @@ def _editable_directories(site: str) -> Iterator[str]:
             yield from (line for line in lines if os.path.isabs(line) and os.path.isdir(line))
         elif name.startswith("__editable__"):
             yield from map(os.path.dirname, re.findall(r"': '(/[^']+)'", _text(f"{site}/{name}")))
-
-
-def _counterparts(directory: str, project: str) -> set[str]:
-    """Returns the project's directories of which one in the image may be a copy: for `/app/libs/a` also `libs/a`."""
-    parts = directory.split("/")[1:]
-    endings = ["/".join(parts[start:]) for start in range(len(parts))]
-    return {os.path.realpath(f"{project}/{path}") for path in ("", *_USUAL_PLACES, *endings)}
-
-
-def _differing_module(own: str, rival: str, skipped: frozenset[str] = frozenset()) -> str:
-    """Returns the relative path of a Python file that both directories have with other contents; else it is empty."""
-    names = _entries(own) - skipped
-    for name in sorted(names & _entries(rival) if names else ()):
-        one, other = f"{own}/{name}", f"{rival}/{name}"
-        if name.endswith(".py") and _text(one) != _text(other):
-            return name
-        if name.isidentifier() and not os.path.islink(one) and (module := _differing_module(one, other)):
-            return f"{name}/{module}"
-    return ""
 
 
 def _entries(directory: str) -> set[str]:

@@ -91,8 +91,5 @@ class ProjectFeature(Feature):
             # The directory of the caller was on the caller's path too.
             top, import_paths = workers_copy, (project.directory, *import_paths)
         if import_paths:
-            # The user's own PYTHONPATH comes first, as at home. An image's may lead to an older copy of the project.
-            is_of_image = plan.has_own_root and "PYTHONPATH" not in plan.spec.env
-            extend = variables.prepend if is_of_image else variables.append
-            extend(Source.TASK, "PYTHONPATH", *(os.path.normpath(f"{top}/{path}") for path in import_paths))
+            variables.append(Source.TASK, "PYTHONPATH", *(os.path.normpath(f"{top}/{path}") for path in import_paths))
             variables.prepend(Source.TASK, "PATH", f"{top}/{OWN_PACKAGES}/bin")

@@ -7,11 +7,13 @@ is moved to its scratch directory afterwards, where it is treated like the files
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Container, Mapping
 from time import process_time
 from typing import TYPE_CHECKING
 
-from depalma.model.nesting import JOB_PROJECT
+from depalma.agent.images.rival_modules import rival_warning
+from depalma.model.nesting import JOB_IMAGE, JOB_PROJECT
 
 if TYPE_CHECKING:
     from depalma.files.walker import Found
@@ -49,6 +51,21 @@ class ProjectCopy:
         self._look_s = process_time() - began_s
         shutil.rmtree(self.top, ignore_errors=True)  # of a worker with this number that ended with its lease
         self._restore(self._originals)
+        self._rival_warning: str | None = None
+        self._warned_job: int | None = None
+
+    def warning_for(self, job: int) -> str:
+        """Returns, once for each job, the warning of an image's modules that may win over the project's; or nothing.
+
+        The task's variables and working directory must be set.
+        """
+        if job == self._warned_job or JOB_IMAGE not in os.environ:
+            return ""
+        self._warned_job = job
+        if self._rival_warning is None:  # All jobs of a worker have the same image and PYTHONPATH.
+            variables = {**os.environ, "PATH": os.path.dirname(sys.executable)}
+            self._rival_warning = rival_warning(self._tree, [self.top, self._scratch], variables)
+        return self._rival_warning
 
     def clean(self, took_s: float) -> None:
         """Moves new and changed files to the scratch directory, and puts the originals back. Errors: OSError.

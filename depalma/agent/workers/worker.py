@@ -392,6 +392,8 @@ class Worker:
         """Sets up a task's environment, loads its argument and function, and calls it. A coroutine is awaited."""
         job, argument = self.jobs[task.job_key], task.argument
         self._enter_task(task, job)
+        if self._project is not None and (warning := self._project.warning_for(task.job)):
+            self._warn(task, warning, "warning")
         source_results.begin_task(task.source_results)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)

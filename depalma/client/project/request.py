@@ -16,9 +16,9 @@ import msgspec
 
 from depalma.errors import ConfigError
 from depalma.model import saved_text
-from depalma.model.images import IMAGE_PYTHON, JOB_IMAGE, Image
+from depalma.model.images import IMAGE_PYTHON, Image
 from depalma.model.jobs import Project
-from depalma.model.nesting import JOB_PROJECT
+from depalma.model.nesting import JOB_IMAGE, JOB_PROJECT
 
 #: Instead of a directory: the packages of the caller's own environment.
 INSTALLED = "installed"

@@ -18,7 +18,7 @@ from depalma.ctl.slurm.translation import COMMAND_LINE, Given, add_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.script import Script
 from depalma.ctl.spec.script_job import script_spec
-from depalma.model.images import JOB_IMAGE
+from depalma.model.nesting import JOB_IMAGE
 
 OPTIONS = SBATCH
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from depalma.agent.images.rival_modules import rival_warnings
+from depalma.agent.images.rival_modules import rival_warning
 
 SITE = "venv/lib/python3.12/site-packages"
 FINDER = f"{SITE}/__editable___lab_1_finder.py"
@@ -12,7 +12,10 @@ FINDER = f"{SITE}/__editable___lab_1_finder.py"
     ("own", "image", "python_path", "is_named"),
     [
         ("lab/net.py", {"app/lab/net.py": "old"}, "IMAGE/app", True),
-        ("lab/net.py", {"app/lab/net.py": "new"}, "IMAGE/app", False),
+        ("lab/net.py", {"app/lab/net.py": "new"}, "IMAGE/app", True),
+        ("backend/lab/net.py", {"app/lab/net.py": "old"}, "IMAGE/app", True),
+        ("packages/one/src/lab/net.py", {f"{SITE}/lab/net.py": "old"}, "", True),
+        ("src/lab/net.py", {"app/src/lab/net.py": "old"}, "IMAGE/app/src:src", True),
         ("lab/net.py", {"app/lab/other.py": "old"}, "IMAGE/app", False),
         ("lab/net.py", {"app/lab/net.py": "old"}, "", False),
         ("lab/net.py", {"app/lab/net.py": "old"}, ".:IMAGE/app", False),
@@ -27,7 +30,7 @@ FINDER = f"{SITE}/__editable___lab_1_finder.py"
         ("lab/net.py", {"app/lab/net.py": "old", FINDER: "MAPPING = {'lab': 'IMAGE/app/lab'}"}, "", True),
     ],
 )
-def test_a_copy_is_named_if_it_differs_and_may_win(own, image, python_path, is_named, tmp_path, monkeypatch):
+def test_a_copy_is_named_if_it_may_win(own, image, python_path, is_named, tmp_path, monkeypatch):
     project, root = tmp_path / "project", tmp_path / "image"
     for path, text in {project / own: "new", **{root / name: text for name, text in image.items()}}.items():
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -35,8 +38,7 @@ def test_a_copy_is_named_if_it_differs_and_may_win(own, image, python_path, is_n
     monkeypatch.chdir(project)
     variables = {"PATH": f"{root}/venv/bin", "PYTHONPATH": python_path.replace("IMAGE", str(root))}
 
-    warnings = list(rival_warnings(str(project), variables, ""))
-
-    assert [own in warning for warning in warnings] == ([True] if is_named else [])
-    if "app/lab/net.py" in image and image["app/lab/net.py"] == "old":
-        assert len(list(rival_warnings(str(project), variables, f"{root}/app"))) == 1, "an entry point may prefer it"
+    assert bool(rival_warning(str(project), [str(project)], variables)) is is_named
+    if "app/lab/net.py" in image:
+        behind_entry_point = rival_warning(str(project), [str(project)], variables, f"{root}/app")
+        assert f"{root}/app/lab for {own.removesuffix('/net.py')};" in behind_entry_point
