@@ -31,18 +31,15 @@ def keeping_changes() -> Iterator[None]:
 
     The pickles of later calls then do not replace it.
     """
-    before = []
-    for class_id, lasting in list(lasting_classes.items()):
-        # An initializer may also change a class that it does not name, by way of a registry.
-        pickler = _StrictFingerprinter if class_id in initializers_classes else _Fingerprinter
-        before += [(lasting, name, pickler, _fingerprint(value, pickler)) for name, value in lasting.sent.items()]
+    used = [lasting for class_id, lasting in lasting_classes.items() if class_id in initializers_classes]
+    before = [(one, name, _fingerprint(value)) for one in used for name, value in one.sent.items()]
     yield
-    for lasting, name, pickler, earlier in before:
-        if _may_have_changed(name, lasting.sent[name], pickler, earlier):
+    for lasting, name, earlier in before:
+        if _may_have_changed(name, lasting.sent[name], earlier):
             lasting.sent[name] = CHANGED_HERE
 
 
-def _may_have_changed(name: str, value: object, pickler: type[_Fingerprinter], earlier: bytes | None) -> bool:
+def _may_have_changed(name: str, value: object, earlier: bytes | None) -> bool:
     """Returns whether a class attribute differs from its `earlier` fingerprint.
 
     One without a fingerprint counts as changed, unless it is a method or a special attribute.
@@ -50,14 +47,14 @@ def _may_have_changed(name: str, value: object, pickler: type[_Fingerprinter], e
     if earlier is None:
         is_method_or_special = hasattr(type(value), "__get__") or name.startswith("__")
         return not is_method_or_special
-    return _fingerprint(value, pickler, most_bytes=len(earlier)) != earlier
+    return _fingerprint(value, most_bytes=len(earlier)) != earlier
 
 
-def _fingerprint(value: object, pickler: type[_Fingerprinter], most_bytes: int = sys.maxsize) -> bytes | None:
+def _fingerprint(value: object, most_bytes: int = sys.maxsize) -> bytes | None:
     """Returns bytes that change when a value is changed in place; None if they cannot be made or are too many."""
     buffer = _LimitedBuffer(most_bytes)
     try:
-        pickler(buffer).dump(value)
+        _Fingerprinter(buffer).dump(value)
     except Exception:
         return None
     return buffer.getvalue()
@@ -85,18 +82,10 @@ class _Fingerprinter(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         """Makes the pickler write all of an object's state, even what the object's own pickle would leave out."""
-        contents = id(value) if has_unknown_hook(type(value)) else _contents(value)
-        # The contents take the place of the state, which is the only part of a reduction that may refer to `value`.
-        return list, (), [contents, items_of(value), object.__getstate__(value)]
-
-
-class _StrictFingerprinter(_Fingerprinter):
-    """Fails on an object with its own pickling hook, since its attributes may not show all of its state."""
-
-    def reducer_override(self, value: Any) -> Any:
         if has_unknown_hook(type(value)):
             raise pickle.PicklingError("the object might not survive being pickled")
-        return super().reducer_override(value)
+        # The contents take the place of the state, which is the only part of a reduction that may refer to `value`.
+        return list, (), [_contents(value), items_of(value), object.__getstate__(value)]
 
 
 def items_of(value: object) -> list[object]:

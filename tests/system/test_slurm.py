@@ -100,8 +100,24 @@ def test_variables_of_slurm_that_are_not_read_are_named(bash):
     said = bash(
         "SLURM_NPROCS=2 SLURM_TASK_PROLOG=x SLURM_TIMELIMIT=5 SLURM_LABELIO=1 depalmactl srun true < /dev/null 2>&1\n"
         "SLURM_UMASK=0077 depalmactl sbatch --wait --wrap true 2>&1\n"
+        "SRUN_EXPORT_ENV=NONE SLURM_EXPORT_ENV=ALL depalmactl srun true < /dev/null 2>&1\n"
+        "SLURM_CLUSTERS=other SQUEUE_LICENSES=matlab depalmactl squeue 2>&1\n"
     )
-    assert re.findall(r"SLURM_(\w+) is ignored", said) == ["NPROCS", "TASK_PROLOG", "UMASK"]
+    of_jobs = ["SLURM_NPROCS", "SLURM_TASK_PROLOG", "SLURM_UMASK", "SRUN_EXPORT_ENV"]
+    assert re.findall(r"(\S+) is ignored", said) == [*of_jobs, "--clusters=other", "SQUEUE_LICENSES"]
+
+
+def test_scancel_spares_a_job_about_which_slurm_would_ask(bash):
+    said = bash(
+        "job=$(depalmactl sbatch --parsable --hold --wrap true)\n"
+        "SCANCEL_INTERACTIVE=true depalmactl scancel $job 2>&1 || depalmactl squeue -h -j $job -o %T\n"
+        "SCANCEL_INTERACTIVE=false depalmactl scancel $job\n"
+    )
+    assert said.endswith("nothing was cancelled; unset it\nPENDING\n")
+
+
+def test_sinfo_takes_its_partition_from_a_variable(bash):
+    assert bash("depalmactl sinfo -h") != bash("SINFO_PARTITION=nowhere depalmactl sinfo -h")
 
 
 def test_an_array_with_gaps_from_submission_to_accounting(call):

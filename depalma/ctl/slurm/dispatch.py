@@ -11,6 +11,7 @@ from types import ModuleType
 import click
 
 from depalma import __version__
+from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SLURM_RELEASE, UnknownOption
 from depalma.errors import DepalmaError
@@ -44,7 +45,9 @@ class SlurmCommand(click.Command):
                     of_variables = module.OPTIONS.in_environment(os.environ).items()
                     # The command line keeps its order, which decides between --me and --user.
                     options = {name: value for name, value in of_variables if name not in options} | options
-                    _warn_of_other_clusters(lab, options.get("clusters", "all"))
+                    _warn_of_other_clusters(lab, options.get("clusters") or os.environ.get("SLURM_CLUSTERS") or "all")
+                    for warning in ignored_variables.warnings_of(str(self.name), os.environ):
+                        lab.session.warn(warning)
                 return int(module.main(lab, options, words))
         except BrokenPipeError:
             raise

@@ -1,24 +1,41 @@
-"""The input variables in Slurm's manual that can change a result, and that Depalma does not read. [pure]
+"""The input variables in Slurm's manuals that can change a result, and that Depalma does not read. [pure]
 
-Those that it reads are in the tables of options.py, and in steps/request.py. The names here lack their `SLURM_`.
+Those that it reads are in each command's `OptionTable`, and in steps/request.py.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-OF_SBATCH = "CLUSTERS EXIT_ERROR HINT UMASK"
-#: Of `srun` outside of a job. Its step gets the caller's variables, and names the rest.
-OF_SRUN = """BURST_BUFFER CLUSTERS CORE_SPEC CPUS_PER_GPU EXPORT_ENV JOB_NUM_NODES MEM_PER_GPU NO_KILL NPROCS
-    NTASKS_PER_CORE NTASKS_PER_GPU NTASKS_PER_SOCKET OVERCOMMIT SPREAD_JOB THREAD_SPEC THREADS_PER_CORE"""
-OF_STEPS = """BCAST CPU_BIND CPU_FREQ_REQ EPILOG EXIT_ERROR EXIT_IMMEDIATE GPU_BIND GPU_FREQ HINT MEM_BIND PROLOG
-    REMOTE_CWD RESV_PORTS SIGNAL STEP_GRES TASK_EPILOG TASK_PROLOG UMASK WORKING_DIR"""
+_BY_COMMAND = {
+    "sbatch": "SLURM_CLUSTERS SLURM_EXIT_ERROR SLURM_HINT SLURM_UMASK",
+    "squeue": "SQUEUE_LICENSES SQUEUE_PRIORITY",
+    # Outside of a job. Its step gets the caller's variables, and names the rest.
+    "srun": """SLURM_BURST_BUFFER SLURM_CLUSTERS SLURM_CORE_SPEC SLURM_CPUS_PER_GPU SLURM_EXPORT_ENV SLURM_JOB_NUM_NODES
+        SLURM_MEM_PER_GPU SLURM_NO_KILL SLURM_NPROCS SLURM_NTASKS_PER_CORE SLURM_NTASKS_PER_GPU SLURM_NTASKS_PER_SOCKET
+        SLURM_OVERCOMMIT SLURM_SPREAD_JOB SLURM_THREAD_SPEC SLURM_THREADS_PER_CORE SRUN_EXPORT_ENV""",
+    "step": """SLURM_BCAST SLURM_CPU_BIND SLURM_CPU_FREQ_REQ SLURM_EPILOG SLURM_EXIT_ERROR SLURM_EXIT_IMMEDIATE
+        SLURM_GPU_BIND SLURM_GPU_FREQ SLURM_HINT SLURM_MEM_BIND SLURM_PROLOG SLURM_REMOTE_CWD SLURM_RESV_PORTS
+        SLURM_SIGNAL SLURM_STEP_GRES SLURM_TASK_EPILOG SLURM_TASK_PROLOG SLURM_UMASK SLURM_WORKING_DIR
+        SRUN_CONTAINER""",
+}
 
 
-def warnings_of(names: str, environ: Mapping[str, str]) -> Iterator[str]:
-    """Yields a sentence for each of these variables that is set."""
-    for name in names.split():
-        value = environ.get(f"SLURM_{name}", "")
+def warnings_of(command: str, environ: Mapping[str, str]) -> Iterator[str]:
+    """Yields a sentence for each such variable that is set. The command `step` is `srun` within a job."""
+    for name in _BY_COMMAND.get(command, "").split():
+        value = environ.get(name, "")
         asks_for_no_binding = name.endswith("_BIND") and "none" in value.split(",")
-        if value and not asks_for_no_binding:
-            yield f"SLURM_{name} is ignored: Depalma does not read this variable"
+        exports_all = name.endswith("_EXPORT_ENV") and value.upper() == "ALL"
+        if value and not (asks_for_no_binding or exports_all):
+            yield f"{name} is ignored: Depalma does not read this variable"
+
+
+def check_for_scancel(environ: Mapping[str, str]) -> None:
+    """Refuses the variables with which Slurm might spare a job, since a warning would come too late.
+
+    Errors: ValueError.
+    """
+    for name in ("SCANCEL_INTERACTIVE", "SCANCEL_WCKEY"):
+        if environ.get(name, "").lower() not in ("", "f", "false"):
+            raise ValueError(f"{name} is not supported, so nothing was cancelled; unset it")

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
+
 import click
 
 from depalma.client.routes import job_control
+from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.filters import FILTERS
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
@@ -28,6 +31,7 @@ _TARGETS = {"full": "all", "batch": "main"}
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     """Cancel or signal jobs (42), tasks of arrays (42_7, 42_[1-3]), or those of your jobs that the options choose."""
+    ignored_variables.check_for_scancel(os.environ)
     try:
         signal = signal_named(options.get("signal", "KILL"))
     except ValueError as error:

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
 
 OPTIONS = OptionTable(
     """a:all M:clusters= d:dead e:exact o:format= O:Format= help R:list-reasons local l:long noconvert N:Node n:nodes=
-    h:noheader p:partition= r:responding S:sort= t:states= s:summarize usage V:version"""
+    h:noheader p:partition= r:responding S:sort= t:states= s:summarize usage V:version""",
+    variables="SINFO_PARTITION=partition SINFO_SORT=sort",
 )
 _FORMATS = {
     ("list-reasons",): "%20E %9u %19H %N",

@@ -39,7 +39,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         if options.keys() & _ASK_FOR_GPUS:
             of_variables = {name: value for name, value in of_variables.items() if name not in _ASK_FOR_GPUS}
         options = of_variables | options
-        for warning in ignored_variables.warnings_of(ignored_variables.OF_SRUN, os.environ):
+        for warning in ignored_variables.warnings_of("srun", os.environ):
             session.warn(warning)
     given, options = options, {name: value for name, value in options.items() if name not in _OF_THE_STEP}
     if "pty" in given and (dropped := given.keys() - options.keys() - {"unbuffered"}):

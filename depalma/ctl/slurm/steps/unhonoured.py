@@ -44,7 +44,7 @@ def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input
         yield f"--distribution={request.distribution} is ignored: neighbouring tasks share a node"
     if "SLURM_HOSTFILE" in environ:
         yield "SLURM_HOSTFILE is ignored: choose nodes with --nodelist"
-    yield from ignored_variables.warnings_of(ignored_variables.OF_STEPS, environ)
+    yield from ignored_variables.warnings_of("step", environ)
     if _keeps_chosen_gpus(request, environ):
         yield "the tasks keep the CUDA_VISIBLE_DEVICES that the script has set, whereas Slurm gives them the job's GPUs"
     if _has_other_gpus_per_node(request, environ):
