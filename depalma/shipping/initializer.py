@@ -36,8 +36,8 @@ _SEEN_LATE = (
     "other's assignments only from the next call on; if both use it, pass it as an argument"
 )
 _SENT_ANEW = (
-    "a call has changed {} in place, but a later call has brought a new copy without that change; if calls should "
-    "share such state, keep it in a global that the initializer sets"
+    "a call or the initializer has changed {} in place, but a later call has brought a new copy without that change; "
+    "if calls should share such state, keep it in a global that the initializer sets"
 )
 
 
@@ -58,11 +58,11 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
     function before the call, and those that it assigns are copied back.
     """
     global _kept
+    namespace = anchor.__globals__
     if _kept is None:
-        _kept = _initialize(*script.load(setup, "initializer"))
+        _kept = _initialize(namespace, *script.load(setup, "initializer"))
     if _directory:
         os.chdir(_directory)
-    namespace = anchor.__globals__
     # The call keeps its own copies of helper functions: those share its globals.
     namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(namespace.get(name), kept)})
     _warn(_SENT_ANEW, lost_changes.note(_sent_values(namespace, _kept)))
@@ -123,9 +123,11 @@ def _is_copy(one: object, other: object) -> bool:
     return isinstance(one, FunctionType) and isinstance(other, FunctionType) and one.__code__ == other.__code__
 
 
-def _initialize(anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]) -> dict[str, Any]:
+def _initialize(
+    of_call: dict[str, Any], anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]
+) -> dict[str, Any]:
     """Runs the initializer, notes whether it has changed the working directory, and returns the globals that it has set
-    up.
+    up. `of_call` are the globals of the worker's first call.
     """
     from depalma.shipping import class_changes, code_scan  # Only workers that need them pay for them.
 
@@ -133,6 +135,9 @@ def _initialize(anchor: FunctionType, initializer: Callable[..., object], argume
     before = os.getcwd()
     parts = {part for code in script.initializers_code for part in code_scan.nested_code(code)}
     _read_by_objects.update(*map(code_scan.globals_read, parts - {getattr(initializer, "__code__", None)}))
+    # By way of a registry, it may change what it does not name. Later calls replace that, and then have to warn.
+    unnamed = {name: value for name, value in of_call.items() if name not in anchor.__globals__}
+    lost_changes.note(_sent_values(unnamed, {}))
     with class_changes.keeping_changes():
         preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
     _directory = os.getcwd() if os.getcwd() != before else ""

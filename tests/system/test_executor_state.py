@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import logging
 import os
 import random
 import re
@@ -87,7 +88,7 @@ def test_the_caller_is_warned_of_a_lost_change_in_place(client, caplog, body, lo
 
 
 @pytest.mark.parametrize("base", ["object", "WithHook"])
-def test_an_initializer_changes_a_class_that_it_finds_in_a_registry(client, base):
+def test_an_initializers_change_of_a_class_from_a_registry_is_kept_or_named(client, caplog, base):
     main = script(f"""
 import string
 class WithHook:
@@ -96,11 +97,24 @@ class Words({base}): count = 0
 class Plugin(string.Formatter):
     words = Words()
     def __call__(self, _): return self.words.count
-def load_all():
+def load_all(*_):
     for plugin in string.Formatter.__subclasses__(): plugin.words.count = 2
 """)
-    with client.executor(max_workers=1, initializer=main["load_all"]) as executor:
+    with client.executor(max_workers=1, initializer=main["load_all"], initargs=(main["Plugin"],)) as executor:
         assert list(executor.map(main["Plugin"](), range(3))) == [2, 2, 2]
+    assert "in place" not in caplog.text
+    with client.executor(max_workers=1, initializer=main["load_all"]) as executor:
+        list(executor.map(main["Plugin"](), range(3)))
+    assert "has changed Plugin.words in place" in caplog.text
+
+
+def test_setting_up_logging_does_not_freeze_class_data_that_holds_a_logger(client, caplog):
+    main = script("class Sweep: model = None\ndef rate(): return Sweep.model[0]")
+    with client.executor(max_workers=1, initializer=logging.basicConfig) as executor:
+        for rate in range(3):
+            main["Sweep"].model = rate, logging.getLogger("model")
+            assert executor.submit(main["rate"]).result(60) == rate
+    assert "in place" not in caplog.text
 
 
 @pytest.mark.parametrize("is_harmful", [False, True])
