@@ -213,12 +213,14 @@ def test_the_root_is_writable_counted_and_thrown_away(ann, app, cluster):
 def test_an_older_copy_of_the_project_in_the_image_is_named(ctl, ann, layout, registry, tmp_path, caplog):
     modules = "model.py", "src/lab.py"
     older = tar_of(*(member(f"code/{path}", b"def age(): return 'old'") for path in modules))
-    layout.add("copy", older, base="debian", config=("env=PYTHONPATH=/code:/code/src",))
+    installed = "usr/local/lib/python3.11/dist-packages/tool.py"
+    layout.add("copy", older, tar_of(member(installed)), base="debian", config=("env=PYTHONPATH=/code:/code/src",))
     image = registry.push(layout, "copy")
     for directory in ("src", "scripts"):
         (tmp_path / directory).mkdir()
     for path in modules:
         (tmp_path / path).write_text("def age(): return 'new'")
+    (tmp_path / "scripts/tool.py").touch()
     (tmp_path / "scripts/train.py").write_text("import lab, model; print(lab.age(), model.age())")
 
     def train(*options):
@@ -227,13 +229,14 @@ def test_an_older_copy_of_the_project_in_the_image_is_named(ctl, ann, layout, re
     rivals = "/code/src/lab.py for src/lab.py"
     done = train("--input", "model.py=given")
     assert (done.stdout, rivals in done.stderr, "/code/model.py" in done.stderr) == ("old old\n", True, True)
-    done = train("--env", "PYTHONPATH=.:src:/code")
+    done = train("--env", "PYTHONPATH=.:src:scripts:/code")
     assert (done.stdout, "in place of" in done.stderr) == ("new new\n", False)
     for env, age in [({}, "old"), ({"PYTHONPATH": ".:src:/code"}, "new")]:
         caplog.clear()
         with ann.executor(image=image, project=str(tmp_path), env=env) as executor:
             assert executor.submit("lab:age").result(120) == age
         assert (rivals in caplog.text) is (age == "old")
+    assert installed in caplog.text
 
 
 def test_the_command_line_has_project_data_files_and_progress(ctl, value, ann, app, registry, tmp_path):

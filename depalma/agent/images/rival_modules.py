@@ -86,6 +86,8 @@ def _search_path(variables: Mapping[str, str], of_entry_point: str) -> Iterator[
 def _site_directories(variables: Mapping[str, str]) -> Iterator[str]:
     """Yields the directories that may hold the packages of the user, and of the Pythons on PATH."""
     programs = variables.get("PATH", "").split(":")
+    if {"/bin", "/usr/bin"}.intersection(programs):
+        programs.append("/usr/local/bin")  # pip installs there for the system's Python.
     prefixes = [f"{variables.get('HOME', '')}/.local", *(os.path.dirname(path.rstrip("/")) for path in programs)]
     for prefix in dict.fromkeys(prefixes):
         for name in sorted(name for name in _entries(f"{prefix}/lib") if name.startswith("python3")):
