@@ -236,7 +236,13 @@ def test_an_older_copy_of_the_project_in_the_image_is_named(ctl, ann, layout, re
         with ann.executor(image=image, project=str(tmp_path), env=env) as executor:
             assert executor.submit("lab:age").result(120) == age
         assert (rivals in caplog.text) is (age == "old")
+        assert ("still imports from the image's PYTHONPATH" in caplog.text) is bool(env)
     assert installed in caplog.text
+
+    caplog.clear()
+    with ann.executor(image=image, project=str(tmp_path), env={"PYTHONPATH": ":/code:/code/src"}) as executor:
+        assert executor.submit("model:age").result(120) == "new"
+    assert "for model.py" not in caplog.text
 
 
 def test_the_command_line_has_project_data_files_and_progress(ctl, value, ann, app, registry, tmp_path):

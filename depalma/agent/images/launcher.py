@@ -24,7 +24,7 @@ from typing import NamedTuple, NoReturn
 from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import ApplicationFiles, left_behind
 from depalma.agent.images.etc_files import EtcFiles, home_of
-from depalma.agent.images.rival_modules import rival_warning
+from depalma.agent.images.rival_modules import rival_warning, search_path_of
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
@@ -278,11 +278,12 @@ def _warn_of_other_start(launch: Launch) -> None:
         _warn(f"the task starts outside of the image's {directory}, so relative paths do not lead to its {names}")
 
 
-def _warn_of_rival_modules(launch: Launch, variables: dict[str, str]) -> None:
+def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[str, str]) -> None:
     """Warns a command if the image has modules of the same names as its project."""
     scratch = launch.changes.removesuffix(ROOT_SUFFIX)
     of_entry_point = _application_directory(launch) if launch.entry_point else ""
-    if warning := rival_warning(launch.project_snapshot, [scratch], variables, of_entry_point):
+    search_path = search_path_of(command[0] if command else "", variables, of_entry_point)
+    if warning := rival_warning(launch.project_snapshot, [scratch], search_path):
         _warn(warning)
 
 
@@ -348,7 +349,7 @@ def main(command: list[str]) -> NoReturn:
                         "project and inputs are in $DEPALMA_SCRATCH, and its checkpoint is in $DEPALMA_CHECKPOINT"
                     )
             if launch.is_command and launch.project_snapshot:
-                _warn_of_rival_modules(launch, variables)
+                _warn_of_rival_modules(launch, command, variables)
             command = _with_entry_point(launch, command, variables)
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))
             _note(launch, PID_NOTE, str(os.getpid()))

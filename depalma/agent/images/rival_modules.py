@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+import zipimport
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 #: Many libraries install these by accident.
@@ -26,29 +27,26 @@ class _Module(NamedTuple):
     file: str  #: relative to that
 
 
-def rival_warning(snapshot: str, own_copies: list[str], variables: Mapping[str, str], of_entry_point: str = "") -> str:
+def rival_warning(snapshot: str, own_copies: list[str], search_path: Iterable[str]) -> str:
     """Returns the warning for a task, or an empty string.
 
     The project's files are listed in the host's `snapshot`, since the task's `own_copies` may also hold large inputs.
-    `of_entry_point` is a directory that the image's entry point may put before all others.
     """
     own_prefixes = tuple(f"{os.path.realpath(path)}/" for path in own_copies)
     undecided = _modules_by_top_name(snapshot)
     rivals = []
-    for directory in dict.fromkeys(map(os.path.realpath, _search_path(variables, of_entry_point))):
+    for directory in dict.fromkeys(map(os.path.realpath, _with_installed(search_path))):
         is_own = f"{directory}/".startswith(own_prefixes)
-        for name in sorted(undecided.keys() & _entries(directory)):
-            module = next((one for one in undecided[name] if os.path.isfile(f"{directory}/{one.file}")), None)
-            if module is not None:
-                del undecided[name]
-                if not is_own:
-                    rivals.append(f"{os.path.join(directory, name)} for {os.path.join(module.directory, name)}")
+        for name, module in sorted(_namesakes_in(directory, undecided)):
+            del undecided[name]
+            if not is_own:
+                rivals.append(f"{os.path.join(directory, name)} for {os.path.join(module.directory, name)}")
     if not rivals:
         return ""
     more = f" and {len(rivals) - _MOST_NAMED} more" if rivals[_MOST_NAMED:] else ""
     return (
         f"Python may import the image's modules in place of the project's: {', '.join(rivals[:_MOST_NAMED])}{more}; "
-        "if you mean the project's, put the directories that contain them first in PYTHONPATH"
+        "if you mean the project's, begin PYTHONPATH with the absolute paths of their directories"
     )
 
 
@@ -71,16 +69,44 @@ def _modules_by_top_name(snapshot: str) -> dict[str, list[_Module]]:
     return found
 
 
-def _search_path(variables: Mapping[str, str], of_entry_point: str) -> Iterator[str]:
-    """Yields the directories from which the task's Python may import, in their order."""
+def _namesakes_in(directory: str, modules: Mapping[str, list[_Module]]) -> Iterator[tuple[str, _Module]]:
+    """Yields the top names under which a directory or a zipped egg has one of these modules, and that module."""
+    if os.path.isfile(directory):
+        yield from ((name, own[0]) for name, own in modules.items() if _is_in_egg(directory, name))
+    for name in modules.keys() & _entries(directory):
+        if module := next((one for one in modules[name] if os.path.isfile(f"{directory}/{one.file}")), None):
+            yield name, module
+
+
+def _is_in_egg(egg: str, name: str) -> bool:
+    try:
+        zipimport.zipimporter(egg).is_package(name.removesuffix(".py"))
+    except (ImportError, EOFError):  # It lacks the module, or is no archive.
+        return False
+    return True
+
+
+def search_path_of(program: str, variables: Mapping[str, str], of_entry_point: str = "") -> Iterator[str]:
+    """Yields the directories from which a command's Python may import, in their order.
+
+    `of_entry_point` is a directory that the image's entry point may put before all others.
+    """
     if of_entry_point:
         yield of_entry_point
         yield f"{of_entry_point}/src"
     if python_path := variables.get("PYTHONPATH"):
-        yield from python_path.split(":")  # An empty entry stands for the working directory.
-    for site in _site_directories(variables):
-        yield site
-        yield from _editable_directories(site)
+        # Any other program may change its directory before it starts Python, and with that what `.` means.
+        is_python = os.path.basename(program).startswith("python")
+        yield from (entry for entry in python_path.split(":") if is_python or os.path.isabs(entry))
+    yield from _site_directories(variables)
+
+
+def _with_installed(search_path: Iterable[str]) -> Iterator[str]:
+    """Yields a search path together with what its directories of packages lead to."""
+    for directory in search_path:
+        yield directory
+        if directory.endswith("-packages"):
+            yield from _editable_directories(directory)
 
 
 def _site_directories(variables: Mapping[str, str]) -> Iterator[str]:
@@ -96,11 +122,11 @@ def _site_directories(variables: Mapping[str, str]) -> Iterator[str]:
 
 
 def _editable_directories(site: str) -> Iterator[str]:
-    """Yields the directories to which `pip install -e` has led a Python, by a path file or by setuptools' finder."""
+    """Yields the editable installations and eggs that path files and setuptools' finders name."""
     for name in sorted(_entries(site)):
         if name.endswith(".pth"):
             lines = _text(f"{site}/{name}").splitlines()
-            yield from (line for line in lines if os.path.isabs(line) and os.path.isdir(line))
+            yield from filter(os.path.exists, (os.path.join(site, line) for line in lines))
         elif name.startswith("__editable__"):
             yield from map(os.path.dirname, re.findall(r"': '(/[^']+)'", _text(f"{site}/{name}")))
 

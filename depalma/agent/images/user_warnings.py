@@ -1,7 +1,8 @@
-"""Warns each attempt in an image of replaced packages, and of a driver that is older than the image's CUDA."""
+"""Warns each attempt in an image of replaced packages, of a PYTHONPATH that stays, and of a too old driver."""
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -9,9 +10,11 @@ from pathlib import Path
 from depalma.agent.attempt_listener import AttemptListener
 from depalma.agent.core import events as ev
 from depalma.agent.images.directory import ImageDirectory
+from depalma.agent.images.runtime import variables_of
 from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.model.driver_requirements import compatibility_warning
 from depalma.model.environments import image_key
+from depalma.model.images import Image
 
 #: The file that says which packages of an image were replaced. It is part of the layer with the added packages, and so
 #: reaches every host. It lies directly in the root, so that no link of the image is on the way to it.
@@ -43,7 +46,7 @@ class ImageWarnings(AttemptListener):
                 attempt.warnings.update(by_job[key])
 
     def _warnings(self, attempt: ev.LocalAttempt) -> dict[str, str]:
-        """Returns an attempt's warnings by topic: of packages replaced in its image, and of a too old GPU driver."""
+        """Returns an attempt's warnings by topic."""
         spec, cards = attempt.job.spec, attempt.argument.cards
         warnings = {}
         if spec.image is not None and spec.image.packages:
@@ -51,7 +54,23 @@ class ImageWarnings(AttemptListener):
             warnings["replaced packages"] = _replacement_warning(root / REPLACED_PACKAGES)
         if spec.image is not None and cards and cards[0].driver is not None:
             warnings["older driver"] = compatibility_warning(spec.image, spec.env, cards[0].driver)
+        if spec.image is not None and spec.kind == "function" and "PYTHONPATH" in spec.env:
+            warnings["image's path"] = _python_path_warning(spec.image, spec.env["PYTHONPATH"])
         return {topic: text for topic, text in warnings.items() if text}
+
+
+def _python_path_warning(image: Image, of_job: str) -> str:
+    """Returns the warning that a worker keeps directories of its image's PYTHONPATH which the job's leaves out.
+
+    A worker starts with them, and functions that were written for 0.5 may rely on that.
+    """
+    try:
+        of_image = variables_of(image).get("PYTHONPATH", "")
+    except OSError:  # The image is for another processor, so the attempt fails anyway.
+        return ""
+    if set(filter(os.path.isabs, of_image.split(":"))) <= set(of_job.split(":")):
+        return ""
+    return "unlike a command, a function still imports from the image's PYTHONPATH, after the job's own"
 
 
 def _replacement_warning(report: Path) -> str:

@@ -63,8 +63,10 @@ class ProjectCopy:
             return ""
         self._warned_job = job
         if self._rival_warning is None:  # All jobs of a worker have the same image and PYTHONPATH.
-            variables = {**os.environ, "PATH": os.path.dirname(sys.executable)}
-            self._rival_warning = rival_warning(self._tree, [self.top, self._scratch], variables)
+            # The modules that came with a call lie beside the scratch directory, and may be only part of a package.
+            shipped = f"{os.path.dirname(self._scratch)}/shipped/"
+            search_path = [entry for entry in sys.path[1:] if not entry.startswith(shipped)]
+            self._rival_warning = rival_warning(self._tree, [self.top, self._scratch], search_path)
         return self._rival_warning
 
     def clean(self, took_s: float) -> None:

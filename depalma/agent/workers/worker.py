@@ -453,7 +453,9 @@ class Worker:
         self._environment.replace(self._task_variables, {})
         self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
         if self._entered is None:  # All jobs of a worker have the same PYTHONPATH.
-            add_python_path(f"{job.python_path}:{attempt_packages.site_of(self.scratch)}", relative=False)
+            # A Dockerfile's `PYTHONPATH=$PYTHONPATH:/app` leaves an empty entry, which means the working directory.
+            first = self._project.start if self._project and job.python_path.startswith(":") else ""
+            add_python_path(f"{first}{job.python_path}:{attempt_packages.site_of(self.scratch)}", relative=False)
         loading.enter(self.root, job.user_code, of_user=job.of_user)
         self._entered, self._task_variables = job, {}
         if self._dropped is not None:
