@@ -19,7 +19,7 @@ from typing import Any
 from weakref import WeakSet
 
 from depalma.shipping import coroutines, preparation, script
-from depalma.shipping.lost_changes import LostChanges
+from depalma.shipping.lost_changes import LostChanges, has_state
 
 #: In a worker, which serves one executor: the globals of the script, once the initializer has returned.
 _kept: dict[str, Any] | None = None
@@ -29,6 +29,7 @@ _anchors = WeakSet[FunctionType]()
 _ANCHOR = "__depalma_anchor__"
 _directory = ""  #: where the initializer has gone
 _read_by_objects: set[str] = set()  #: the globals that the initializer's pickle reads, apart from the initializer
+_reassigned: set[str] = set()  #: the globals that the initializer or a call has assigned
 _warned: set[str] = set()
 _DEFINITIONS_AND_CONSTANTS = (ModuleType, FunctionType, BuiltinFunctionType, type, str, int, float, os.PathLike)
 _SEEN_LATE = (
@@ -64,7 +65,7 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
     if _directory:
         os.chdir(_directory)
     # The call keeps its own copies of helper functions: those share its globals.
-    namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(namespace.get(name), kept)})
+    namespace.update({name: kept for name, kept in _kept.items() if not _is_copy(name, namespace.get(name), kept)})
     _warn(_SENT_ANEW, lost_changes.note(_sent_values(namespace, _kept)))
     _anchors.add(namespace.setdefault(_ANCHOR, anchor))
     given, kept_before = dict(namespace), dict(_kept)
@@ -72,6 +73,7 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
         return coroutines.completed(function(*args, **kwargs))
     finally:
         by_call, by_initializers_code = _assigned(namespace, given), _assigned(_kept, kept_before)
+        _reassigned.update(by_call, by_initializers_code)
         _spread(_kept, by_call, deleted=given.keys() - namespace.keys())
         _warn(_SEEN_LATE, {*_read_by_objects.intersection(by_call), *by_initializers_code})
 
@@ -118,9 +120,12 @@ def _warn(template: str, names: Iterable[str]) -> None:
         preparation.warn(text)
 
 
-def _is_copy(one: object, other: object) -> bool:
-    """Returns whether two values are functions with equal code, such as copies of one function from two pickles."""
-    return isinstance(one, FunctionType) and isinstance(other, FunctionType) and one.__code__ == other.__code__
+def _is_copy(name: str, sent: object, kept: object) -> bool:
+    """Returns whether two values of a global are copies of one function from two pickles."""
+    if not (isinstance(sent, FunctionType) and isinstance(kept, FunctionType) and sent.__code__ == kept.__code__):
+        return False
+    # All closures of one factory have the same code, and so have all wrappers of one decorator.
+    return name not in _reassigned or not has_state(kept)
 
 
 def _initialize(
@@ -138,7 +143,9 @@ def _initialize(
     # By way of a registry, it may change what it does not name. Later calls replace that, and then have to warn.
     unnamed = {name: value for name, value in of_call.items() if name not in anchor.__globals__}
     lost_changes.note(_sent_values(unnamed, {}))
+    as_sent = dict(anchor.__globals__)
     with class_changes.keeping_changes():
         preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
+    _reassigned.update(_assigned(anchor.__globals__, as_sent))
     _directory = os.getcwd() if os.getcwd() != before else ""
     return anchor.__globals__

@@ -38,7 +38,7 @@ class LostChanges:
         lost = []
         for name, value in values.items():
             former, as_sent = self._copies.get(name, (None, None))
-            if value is former or name in self._not_followed or name.endswith(_OF_PYTHON) or not _has_state(value):
+            if value is former or name in self._not_followed or name.endswith(_OF_PYTHON) or not has_state(value):
                 continue
             self.forget([name])
             if as_sent is not None and fingerprint(former, as_sent.size_bytes) != as_sent:
@@ -60,7 +60,7 @@ class LostChanges:
         self._copies.clear()
 
 
-def _has_state(value: object) -> bool:
+def has_state(value: object) -> bool:
     """Returns whether a value can be changed in place. The attributes of classes are followed by their own names."""
     if type(value) is FunctionType:
         return bool(value.__defaults__ or value.__kwdefaults__ or value.__closure__ or vars(value))

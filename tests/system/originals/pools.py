@@ -372,6 +372,30 @@ def scale_by_attribute(number):
     return number * getattr(scale_by_attribute, "scale", 1)
 
 
+def multiplier(factor):
+    return lambda number: factor * number
+
+
+multiply = multiplier(1)
+
+
+def choose_factor(factor):
+    global multiply
+    multiply = multiplier(factor)
+
+
+def use_factor(number):
+    return multiply(number)
+
+
+@program
+def a_global_gets_another_closure_of_the_same_code(_here):
+    by_initializer = once(use_factor, 2, initializer=choose_factor, initargs=(10,))
+    with pool(initializer=int) as executor:
+        executor.submit(choose_factor, 100).result()
+        return by_initializer, executor.submit(use_factor, 2).result()
+
+
 @program
 def the_initializer_changes_a_default(_here):
     return once(scale_by_default, 2, initializer=load_sampler)
