@@ -47,9 +47,14 @@ class OptionTable:
         return sorted(self._kinds)
 
     def in_environment(self, environ: Mapping[str, str]) -> dict[str, str]:
-        """Returns the options that variables set. A variable for an option without a value only has to be set."""
-        given = {name: environ[variable] for variable, name in self.variables.items() if environ.get(variable)}
-        return {name: value if self._kinds[name] else "" for name, value in given.items()}
+        """Returns the options that variables set."""
+        options = {}
+        for variable, name in self.variables.items():
+            if self._kinds[name] and environ.get(variable):
+                options[name] = environ[variable]
+            elif not self._kinds[name] and variable in environ and _turns_flag_on(variable, environ[variable]):
+                options[name] = ""
+        return options
 
     def with_letters(self) -> str:
         """Returns the options that also have a letter, as a list for the help."""
@@ -111,6 +116,16 @@ class OptionTable:
             raise ValueError(f"--{name}: a value is missing")
         follows = self._kinds[name] in ("=", "+") or (name == "nice" and rest and rest[0].lstrip("-").isdecimal())
         return rest.popleft() if follows else ""
+
+
+def _turns_flag_on(variable: str, value: str) -> bool:
+    """Returns whether a variable sets its option without a value. Slurm's commands have three rules for that."""
+    if variable.startswith("SQUEUE_"):
+        return True
+    if variable.startswith("SCANCEL_"):
+        return value.lower() in ("t", "true")
+    is_nonzero_number = re.fullmatch(r"[-+]?0*[1-9][0-9]*", value) is not None
+    return is_nonzero_number or value.lower() in ("", "yes")
 
 
 def export_entries(text: str) -> list[str]:

@@ -82,3 +82,16 @@ def test_each_variable_stands_for_an_option(command):
 
 def test_slurm_has_answered_each_program_as_it_is_now():
     assert PROGRAMS.keys() - recorded_answers().keys() == set(), "run bin/record_slurm.py"
+
+
+@pytest.mark.parametrize(
+    ("command", "variable", "on", "off"),
+    [
+        ("sbatch", "SBATCH_WAIT", ["", "1", "-1", "YES"], ["0", "no", "true", "on"]),
+        ("step", "SLURM_LABELIO", ["", "2", "yes"], ["0", "no", "false"]),
+        ("scancel", "SCANCEL_BATCH", ["true", "T"], ["", "1", "yes", "false"]),
+        ("squeue", "SQUEUE_ARRAY", ["", "0", "no", "1"], []),
+    ],
+)
+def test_a_variable_turns_a_flag_on_as_in_slurm_22_05(command, variable, on, off):
+    assert [value for value in on + off if TABLES[command].in_environment({variable: value})] == on
