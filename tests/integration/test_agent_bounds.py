@@ -12,6 +12,7 @@ from depalma.files.archive import pack
 from depalma.model import JobSpec
 from depalma.model.code_tree import CodeEntry
 from depalma.model.protocol import Assignment
+from tests.support.directories import paths_below
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 
@@ -34,7 +35,7 @@ async def test_old_code_goes_unless_it_is_used_and_comes_back_when_needed(
     for index in range(3, 4 + CACHED_CODE_TREES):
         await add(index)
 
-    (code,) = (path.parent for path in tmp_path.rglob("trees"))
+    (code,) = (path.parent for path in paths_below(tmp_path) if path.name == "trees")
     await wait_until(lambda: len(os.listdir(code / "store")) == 2 * (CACHED_CODE_TREES + 1), "the end of old archives")
     assert sorted(map(int, os.listdir(code / "trees"))) == [0, 2, *range(4, 4 + CACHED_CODE_TREES)]
     await leader.assign(Assignment(1, 1, 1, 1))

@@ -15,6 +15,7 @@ import pytest_asyncio
 
 from depalma.model import ERROR_CODES, JobSpec, Payload
 from depalma.model.protocol import Assignment
+from tests.support.directories import paths_below
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -194,6 +195,8 @@ async def test_no_limit_leaves_a_process_or_a_group_behind(
     monitor = pair[1].monitor_pid()
 
     def groups() -> list[Path]:
-        return [one for one in Path("/sys/fs/cgroup").glob(f"**/depalma-{monitor}/k*") if one.is_dir()]
+        return [
+            one for one in paths_below(Path("/sys/fs/cgroup")) if one.match(f"depalma-{monitor}/k*") and one.is_dir()
+        ]
 
     assert len(groups()) <= 3

@@ -17,6 +17,7 @@ import pytest
 from depalma.files import task_files
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.protocol import Assignment
+from tests.support.directories import paths_below
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -191,7 +192,7 @@ async def test_hostile_inputs_end_the_task_and_write_nothing(
     assert (report.outcome, report.error_code) == ("failed", "bad_inputs")
     assert report.error.startswith("the input files cannot be used: ")
     assert sorted(path.name for path in agent.root.iterdir()) == before
-    assert not [path for path in (agent.root / "staged").rglob("*") if path.is_file()]
+    assert not [path for path in paths_below(agent.root / "staged") if path.is_file()]
 
 
 async def test_inputs_that_no_master_has_send_the_task_back(leader: FakeLeader) -> None:

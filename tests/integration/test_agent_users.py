@@ -29,6 +29,7 @@ from depalma.model import protocol as wire
 from depalma.model.isolation import Isolation
 from depalma.model.jobs import Project
 from depalma.model.projects import Environment
+from tests.support.directories import paths_below
 from tests.support.fake_leader import TOKEN, AgentProcess, FakeLeader, wait_until
 from tests.support.package_server import lock_of, serving
 
@@ -162,7 +163,7 @@ async def test_no_secret_is_in_reach_of_commands_functions_and_exec_sessions(hos
     blob = Payload(digest=host.leader.put(b"secret-blob"), size_bytes=11)
     assert await host.output("ann", shell("cat", stdin=blob)) == "secret-blob"
     ann, process = await host.sleeper("ann", "echo secret-file | tee file", env={"DB": "secret-password"})
-    files = [str(path) for path in host.home.rglob("*") if path.is_file() and "/bob/" not in str(path)]
+    files = [str(path) for path in paths_below(host.home) if path.is_file() and "/bob/" not in str(path)]
     files += [f"/proc/{process.pid}/{name}" for name in ("environ", "cwd/file")]
     files += [f"/proc/{host.agent.pid}/{name}" for name in ("environ", "cwd/secrets/agent.token")]
     script = f"env; cat {' '.join(files)} 2>/dev/null; true"

@@ -17,6 +17,11 @@ def write_files(root: Path, files: dict[str, bytes]) -> Path:
     return root
 
 
+def paths_below(root: Path) -> list[Path]:
+    """Lists a tree that is in use. `rglob` of Python 3.11 fails if a directory is removed meanwhile."""
+    return [Path(top, name) for top, directories, files in os.walk(root) for name in directories + files]
+
+
 def contents_of(root: Path) -> dict[str, object]:
     """Returns by name: the text of a link, None for a directory, or a file's bytes and whether it is executable."""
     found: dict[str, object] = {}

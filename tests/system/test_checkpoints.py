@@ -280,7 +280,7 @@ def test_a_function_fails_too_if_its_final_state_cannot_be_committed(client):
 def test_only_the_files_that_the_host_still_has_are_offered(ctl, client, cluster, tmp_path):
     line = "echo 1 >ckpt/a; depalmactl checkpoint; echo 2 >epoch2; ln -s epoch2 best; echo 3 >litter; exit 1"
     job = shell(client, line, outputs=["best", "ckpt/a", "never-written"], on_host="h1").wait(60)
-    (directory,) = cluster.directory.rglob(f"output/{job.id}/0.1.files")
+    (directory,) = cluster.directory.glob(f"*/output/{job.id}/0.1.files")
     leftover_files.remove_unnamed(directory)
     assert "only those that --output names" in ctl("show", f"{job.id}.0").stdout
     ctl("result", str(job.id), "--output", "got")

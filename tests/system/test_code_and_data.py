@@ -172,7 +172,7 @@ def test_the_program_of_the_manual(run: Run) -> None:
 
 
 def stored_bytes(cluster: LocalCluster) -> int:
-    return sum(path.stat().st_size for path in Path(cluster.directory).glob("**/blobs/*/*"))
+    return sum(path.stat().st_size for path in Path(cluster.directory).glob("*/blobs/*/*"))
 
 
 def test_a_large_closure_is_stored_once_a_machine(cluster: LocalCluster, client: Client) -> None:
@@ -230,7 +230,7 @@ def test_a_handle_outlives_the_leader_and_the_masters_copies(fresh_cluster: Call
         assert list(held.results()) == [MIB]
 
         handle = client.put(bytes(2 * MIB))
-        copies = [path for path in Path(cluster.directory).glob("**/blobs/*/*") if path.parent.name != "cache"]
+        copies = [path for path in Path(cluster.directory).glob("*/blobs/*/*") if path.parent.name != "cache"]
         assert copies
         for path in copies:
             path.unlink()

@@ -18,6 +18,7 @@ from depalma.client.hub import library
 from depalma.client.routes import plain
 from depalma.files.package_files import run_tool, uv_program
 from depalma.model.hub import repository_of
+from tests.support.directories import paths_below
 from tests.support.hub_server import TOKEN, Hub, running_hub
 from tests.support.separate_hosts import SeparateHosts, separate_hosts
 
@@ -197,7 +198,7 @@ def test_a_gated_model_and_its_token_stay_with_their_user(lab, hub, ann, bob, cl
         bob.client._run(plain.send("POST", "/v1/jobs", {"kind": "command", "argv": ["true"], "data": data}))
     assert "No such file" in bob.refused("run", "--on-host", job.tasks()[0].host, "--", "cat", f"{path}/weights")
 
-    contents = [file.read_bytes() for file in lab.directory.rglob("*") if file.is_file()]
+    contents = [file.read_bytes() for file in paths_below(lab.directory) if file.is_file()]
     assert any(b"hf://lab/gated" in each for each in contents)
     assert not any(TOKEN.encode() in each for each in contents)
 

@@ -24,6 +24,7 @@ from depalma import Client, HostMismatch, JobFailed, JobHandle, LocalCluster
 from depalma.client.routes import plain
 from depalma.errors import ConfigError, Rejected
 from tests import workstation
+from tests.support.directories import paths_below
 from tests.support.gpus import Device, Nvml
 from tests.support.images import (
     LOGIN,
@@ -125,7 +126,7 @@ def own(start_cluster, top, tmp_path) -> Iterator[LocalCluster]:
 def restart_without_root(cluster: LocalCluster, host: str, kind: str = "namespaces") -> None:
     top, entry = cluster.directory.parent, next(each for each in cluster.processes if each.id == host)
     cluster.kill(host, signal.SIGTERM)
-    for path in (cluster.directory, *cluster.directory.rglob("*")):
+    for path in (cluster.directory, *paths_below(cluster.directory)):
         with suppress(FileNotFoundError):
             os.lchown(path, workstation.AGENT, workstation.AGENT)
     wrapper = [sys.executable, workstation.__file__, kind, str(top), "/usr/bin/env", f"LD_LIBRARY_PATH={top}/driver"]

@@ -46,7 +46,7 @@ def ann(cluster) -> Iterator[Client]:
 
 @pytest.fixture
 def agent_directory(cluster) -> Path:
-    return next(Path(cluster.directory).glob("**/staged")).parent
+    return next(Path(cluster.directory).glob("*/staged")).parent
 
 
 def files(directory: Path) -> dict[str, bytes]:

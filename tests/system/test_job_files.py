@@ -57,7 +57,7 @@ def run(client: Client, line: str, **options: Any) -> str:
 
 
 def left_by(cluster: LocalCluster, job: int) -> Path:
-    (directory,) = Path(cluster.directory).glob(f"**/output/{job}/*.files")
+    (directory,) = Path(cluster.directory).glob(f"*/output/{job}/*.files")
     return directory
 
 

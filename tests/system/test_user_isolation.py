@@ -54,7 +54,7 @@ def test_a_user_replaces_nothing_that_others_import(
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"def name(_): return {name[:3]!r}")
     with start_cluster(masters=1, agents=1, slots=1, settings={"lease_s": 30}) as cluster, cluster.client() as shared:
-        (environments,) = Path(cluster.token_file).parents[1].rglob("code/envs")
+        (environments,) = Path(cluster.token_file).parents[1].glob("*/code/envs")
         (environments / "one/lib/python3.11/site-packages/solver").mkdir(parents=True)
         monkeypatch.syspath_prepend(tmp_path / "ann")
         ann, bob = (Client(cluster.masters, token=shared.add_user(who).token, ca=cluster.ca) for who in ("ann", "bob"))
