@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from depalma.agent.images.rival_modules import rival_warning
 from depalma.model.nesting import JOB_IMAGE, JOB_PROJECT
+from depalma.shipping import loading
 
 if TYPE_CHECKING:
     from depalma.files.walker import Found
@@ -63,9 +64,8 @@ class ProjectCopy:
             return ""
         self._warned_job = job
         if self._rival_warning is None:  # All jobs of a worker have the same image and PYTHONPATH.
-            # The modules that came with a call lie beside the scratch directory, and may be only part of a package.
-            shipped = f"{os.path.dirname(self._scratch)}/shipped/"
-            search_path = [entry for entry in sys.path[1:] if not entry.startswith(shipped)]
+            # The modules that came with a call may be only part of a package.
+            search_path = [entry for entry in sys.path[1:] if entry not in loading.directories]
             self._rival_warning = rival_warning(self._tree, [self.top, self._scratch], search_path)
         return self._rival_warning
 
