@@ -29,7 +29,7 @@ _anchors = WeakSet[FunctionType]()
 _ANCHOR = "__depalma_anchor__"
 _directory = ""  #: where the initializer has gone
 _read_by_objects: set[str] = set()  #: the globals that the initializer's pickle reads, apart from the initializer
-_reassigned: set[str] = set()  #: the globals that the initializer or a call has assigned
+_reassigned: set[str] = set()  #: the globals that no longer hold a function as it was sent, or never did
 _warned: set[str] = set()
 _DEFINITIONS_AND_CONSTANTS = (ModuleType, FunctionType, BuiltinFunctionType, type, str, int, float, os.PathLike)
 _SEEN_LATE = (
@@ -143,9 +143,10 @@ def _initialize(
     # By way of a registry, it may change what it does not name. Later calls replace that, and then have to warn.
     unnamed = {name: value for name, value in of_call.items() if name not in anchor.__globals__}
     lost_changes.note(_sent_values(unnamed, {}))
-    as_sent = dict(anchor.__globals__)
+    # Only the functions are held, so that a large value is freed as soon as the initializer replaces it.
+    sent_functions = {name: value for name, value in anchor.__globals__.items() if type(value) is FunctionType}
     with class_changes.keeping_changes():
         preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
-    _reassigned.update(_assigned(anchor.__globals__, as_sent))
+    _reassigned.update(_assigned(anchor.__globals__, sent_functions))
     _directory = os.getcwd() if os.getcwd() != before else ""
     return anchor.__globals__

@@ -736,6 +736,23 @@ def recursion_limit(_):
     return sys.getrecursionlimit()
 
 
+PRECISION = "single"
+
+
+def set_precision(value):
+    global PRECISION
+    PRECISION = value
+
+
+def precision(_):
+    return PRECISION
+
+
+@program
+def joblib_initializer_assigns_a_global(_here):
+    return parallel(initializer=set_precision, initargs=("double",))(calls(precision, range(3)))
+
+
 @program
 def joblib_unknown_argument(_here):
     return outcome(lambda: parallel(colour="red")(calls(abs, [1])))
