@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from depalma.ctl.slurm.options import asks_for_no_binding
+
 _BY_COMMAND = {
     "sbatch": "SLURM_CLUSTERS SLURM_EXIT_ERROR SLURM_HINT SLURM_UMASK",
     "squeue": "SQUEUE_LICENSES SQUEUE_PRIORITY",
@@ -25,9 +27,9 @@ def warnings_of(command: str, environ: Mapping[str, str]) -> Iterator[str]:
     """Yields a sentence for each such variable that is set. The command `step` is `srun` within a job."""
     for name in _BY_COMMAND.get(command, "").split():
         value = environ.get(name, "")
-        asks_for_no_binding = name.endswith("_BIND") and "none" in value.split(",")
+        is_unbound = name.endswith("_BIND") and asks_for_no_binding(value)
         exports_all = name.endswith("_EXPORT_ENV") and value.upper() == "ALL"
-        if value and not (asks_for_no_binding or exports_all):
+        if value and not (is_unbound or exports_all):
             yield f"{name} is ignored: Depalma does not read this variable"
 
 

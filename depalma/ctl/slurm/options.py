@@ -12,6 +12,7 @@ SLURM_RELEASE = "22.05.8"
 _EXPORT_ENTRY = re.compile(r"""(?:"[^"]*"|'[^']*'|[^,])+""")
 #: An entry that is in quotes, or whose value is.
 _QUOTED_ENTRY = re.compile(r"""(?s)^(?P<start>\w+=)?(?P<quote>["'])(?P<text>.*)(?P=quote)$""")
+_WORDS_FOR_NO = re.compile(r"(?i)[-+]?0+|no?|f(alse)?|off")
 
 
 class UnknownOption(ValueError):
@@ -52,9 +53,17 @@ class OptionTable:
         for variable, name in self.variables.items():
             if self._kinds[name] and environ.get(variable):
                 options[name] = environ[variable]
-            elif not self._kinds[name] and variable in environ and _turns_flag_on(variable, environ[variable]):
-                options[name] = ""
+            elif not self._kinds[name] and variable in environ:
+                value = environ[variable]
+                if _sets_flag_in_slurm(variable, value) or _sets_flag_only_here(variable, value):
+                    options[name] = ""
         return options
+
+    def warnings_of_flags(self, environ: Mapping[str, str]) -> Iterator[str]:
+        """Yields a sentence for each variable that sets a flag, although Slurm would ignore it."""
+        for variable, name in self.variables.items():
+            if not self._kinds[name] and variable in environ and _sets_flag_only_here(variable, environ[variable]):
+                yield f"{variable}={environ[variable]} sets --{name}, but Slurm ignores that value; both take 1 and 0"
 
     def with_letters(self) -> str:
         """Returns the options that also have a letter, as a list for the help."""
@@ -118,7 +127,14 @@ class OptionTable:
         return rest.popleft() if follows else ""
 
 
-def _turns_flag_on(variable: str, value: str) -> bool:
+def _sets_flag_only_here(variable: str, value: str) -> bool:
+    """Returns whether a value such as `true` sets a flag of `sbatch` only because programs for 0.5 may rely on it."""
+    return variable.startswith("SBATCH_") and not (
+        _sets_flag_in_slurm(variable, value) or _WORDS_FOR_NO.fullmatch(value)
+    )
+
+
+def _sets_flag_in_slurm(variable: str, value: str) -> bool:
     """Returns whether a variable sets its option without a value. Slurm's commands have three rules for that."""
     if variable.startswith("SQUEUE_"):
         return True
@@ -126,6 +142,11 @@ def _turns_flag_on(variable: str, value: str) -> bool:
         return value.lower() in ("t", "true")
     is_nonzero_number = re.fullmatch(r"[-+]?0*[1-9][0-9]*", value) is not None
     return is_nonzero_number or value.lower() in ("", "yes")
+
+
+def asks_for_no_binding(text: str) -> bool:
+    """Returns whether the value of --cpu-bind or its like leaves the tasks unbound, as Depalma does."""
+    return set(text.split(",")) <= {"no", "none", "q", "quiet", "v", "verbose"}
 
 
 def export_entries(text: str) -> list[str]:

@@ -30,7 +30,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     script = Script(options["wrap"], name="wrap") if "wrap" in options else Script.read(words[0] if words else "-")
     given = script.sbatch
     add_options(given, COMMAND_LINE, SBATCH.in_environment(os.environ))
-    for warning in ignored_variables.warnings_of("sbatch", os.environ):
+    for warning in (*SBATCH.warnings_of_flags(os.environ), *ignored_variables.warnings_of("sbatch", os.environ)):
         lab.session.warn(warning)
     given.setdefault("output", Given(0, "slurm-%A_%a.out" if "array" in {*given, *options} else "slurm-%j.out"))
     spec = job_of(lab, script, options, words[1:])

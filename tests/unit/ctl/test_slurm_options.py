@@ -87,11 +87,20 @@ def test_slurm_has_answered_each_program_as_it_is_now():
 @pytest.mark.parametrize(
     ("command", "variable", "on", "off"),
     [
-        ("sbatch", "SBATCH_WAIT", ["", "1", "-1", "YES"], ["0", "no", "true", "on"]),
-        ("step", "SLURM_LABELIO", ["", "2", "yes"], ["0", "no", "false"]),
+        ("sbatch", "SBATCH_WAIT", ["", "1", "-1", "YES"], ["0", "no", "false", "off"]),
+        ("step", "SLURM_LABELIO", ["", "2", "yes"], ["0", "no", "false", "true"]),
         ("scancel", "SCANCEL_BATCH", ["true", "T"], ["", "1", "yes", "false"]),
         ("squeue", "SQUEUE_ARRAY", ["", "0", "no", "1"], []),
     ],
 )
 def test_a_variable_turns_a_flag_on_as_in_slurm_22_05(command, variable, on, off):
     assert [value for value in on + off if TABLES[command].in_environment({variable: value})] == on
+
+
+@pytest.mark.parametrize("value", ["true", "True", "on", "y"])
+def test_the_words_for_yes_that_sbatch_of_0_5_took_still_count(value):
+    environ = {"SBATCH_WAIT": value, "SBATCH_JOB_NAME": value}
+
+    assert TABLES["sbatch"].in_environment(environ) == {"wait": "", "job-name": value}
+    (warning,) = TABLES["sbatch"].warnings_of_flags(environ)
+    assert f"SBATCH_WAIT={value}" in warning

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from depalma.ctl.slurm import ignored_variables
-from depalma.ctl.slurm.options import INSTEAD, export_differences
+from depalma.ctl.slurm.options import INSTEAD, asks_for_no_binding, export_differences
 from depalma.ctl.slurm.steps.layout import spread
 from depalma.ctl.slurm.steps.request import Request
 
@@ -28,8 +28,6 @@ _INSTEAD = INSTEAD | {
     "pty": "the tasks get the streams of srun",
     "signal": "give it to sbatch",
 }
-#: These values of --cpu-bind ask for no binding.
-_UNBOUND = frozenset({"no", "none", "q", "quiet", "v", "verbose"})
 
 
 def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input: bool) -> Iterator[str]:
@@ -37,7 +35,7 @@ def warnings_of(request: Request, environ: Mapping[str, str], *, has_piped_input
     if request.is_for_mpirun:  # Its user has not written these options.
         return
     for name, value in request.options.items():
-        is_unbound = name in ("cpu-bind", "cpu_bind") and _UNBOUND.issuperset(value.split(","))
+        is_unbound = name in ("cpu-bind", "cpu_bind") and asks_for_no_binding(value)
         if name not in HONOURED | OF_ALLOCATIONS and not is_unbound:
             yield f"--{name} is ignored: {_INSTEAD.get(name, 'it has no effect on a step')}"
     if request.distribution not in ("", "*", "block", "cyclic"):

@@ -24,6 +24,11 @@ sbatch_variables_as_options() {
         batch <<<'variables JOB_PARTITION MEM_PER_NODE DISTRIBUTION THREADS_PER_CORE'
 }
 
+sbatch_variable_of_a_flag_is_true() {
+    SBATCH_WAIT=true status sbatch -Q --wrap 'exit 7'
+    sbatch -QW --dependency=singleton --wrap true
+}
+
 sbatch_directives_of_pbs() {
     printf '%s\n' '#!/bin/bash' '#PBS -N of-pbs' 'variables JOB_NAME' >job.sh
     sbatch -QW -o first job.sh
