@@ -455,6 +455,13 @@ def test_an_entry_point_that_the_job_names_by_its_absolute_path_finds_its_files(
     assert files_of(job, tmp_path) == {"results/sum": "model\ntable\n"}
 
 
+def test_files_in_a_workdir_within_the_systems_directories_are_named(client, image, tmp_path):
+    (tmp_path / "table").touch()
+    line = "mkdir -p /var/lib/app; touch /var/lib/app/result /var/lib/state"
+    job = client.command(shell(line), image=image("workingdir=/var/lib/app"), inputs=[tmp_path / "table"])
+    assert "are not kept: /var/lib/app/result;" in job.wait(100).logs(stream="stderr")
+
+
 def test_logins_in_the_home_directory_are_not_kept(client, image, tmp_path):
     job = client.command(shell("echo password >~/.netrc; echo 1 >score"), image=image("workingdir=/root"))
     assert files_of(job, tmp_path) == {"score": "1\n"}

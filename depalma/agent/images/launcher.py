@@ -37,6 +37,7 @@ from depalma.agent.monitor.image_roots import (
     PID_NOTE,
     ROOT_SUFFIX,
     UPPER,
+    WORKDIR_NOTE,
 )
 from depalma.agent.monitor.namespaces import READ, SHARED
 
@@ -351,6 +352,7 @@ def main(command: list[str]) -> NoReturn:
             if launch.is_command and launch.project_snapshot:
                 _warn_of_rival_modules(launch, command, variables)
             command = _with_entry_point(launch, command, variables)
+            _note(launch, WORKDIR_NOTE, os.path.realpath(launch.working_directory))
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))
             _note(launch, PID_NOTE, str(os.getpid()))
         if "PWD" not in launch.passed_on:

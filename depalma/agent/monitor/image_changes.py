@@ -22,6 +22,7 @@ from depalma.agent.monitor.image_roots import (
     STARTED,
     STARTER,
     UPPER,
+    WORKDIR_NOTE,
 )
 
 _BYTECODE = "/__pycache__"
@@ -45,6 +46,10 @@ class ImageChanges:
     def kept_directory(self) -> str:
         """Returns the directory of the image in which the process works; empty if there is none."""
         return self._note(KEPT_NOTE)
+
+    def working_directory(self) -> str:
+        """Returns the working directory that the image names."""
+        return self._note(WORKDIR_NOTE) or "/"
 
     def keep(self) -> Iterator[None]:
         """Moves what an ended command has written where it started into its scratch directory, one entry a step."""

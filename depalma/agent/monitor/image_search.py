@@ -16,11 +16,14 @@ from depalma.agent.monitor.image_roots import MAX_ENTRIES, OUTSIDE, SYSTEM_DIREC
 
 _MAX_NAMES = 5
 _UNSEARCHED = f"any beyond the {MAX_ENTRIES:,} new entries that were searched"
+_TEMPORARY = {"/tmp", "/var/tmp"}
 _OF_PYTHON = ("__pycache__", "site-packages")
+_OF_PREFIX = {"bin", "etc", "games", "include", "lib", "lib32", "lib64", "libexec", "man", "sbin", "share"}
 #: By directory, the entries that belong to the system. Applications often live beside them, as in /usr/src/app.
 _OF_SYSTEM = {
     "/": SYSTEM_DIRECTORIES - {"usr", "var"},
-    "/usr": {"bin", "games", "include", "lib", "lib32", "lib64", "libexec", "local", "sbin", "share"},
+    "/usr": _OF_PREFIX,
+    "/usr/local": _OF_PREFIX,
     "/var": {"backups", "cache", "db", "lib", "lock", "log", "mail", "run", "spool", "tmp"},
 }
 
@@ -30,6 +33,8 @@ class ImageSearch:
 
     def __init__(self, changes: ImageChanges) -> None:
         self._changes, self._upper = changes, changes.upper
+        # An application may live in one of the system's directories, which the search from the root leaves out.
+        self._tops = {"/", changes.working_directory()} - _TEMPORARY
         self._searched: set[str] = set()  #: the directories of the last search
 
     def lost_files(self) -> list[str]:
@@ -38,7 +43,7 @@ class ImageSearch:
         in_tmp = _first_entries(f"{self._upper}/tmp")
         temporary = (f"/tmp/{entry.name}" for entry in in_tmp if self._may_be_result(entry))
         # `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
-        return self._first_results(["/", OUTSIDE, *filter(os.path.isdir, temporary)])
+        return self._first_results([*self._tops, OUTSIDE, *filter(os.path.isdir, temporary)])
 
     def lost_files_of_call(self, cwd: str, since_ns: int) -> list[str]:
         """Returns the first files that a function has written into its image since `since_ns`, and that look like
@@ -46,8 +51,7 @@ class ImageSearch:
 
         The time matters because a worker's root has the files of earlier jobs too. The host's /tmp is hidden there.
         """
-        # The `cwd` may be in one of the system's directories, which the search from the root leaves out.
-        return self._first_results([cwd or "/", "/"], since_ns)
+        return self._first_results([cwd or "/", *self._tops], since_ns)
 
     def has_new_entries(self, since_ns: int) -> bool:
         """Returns whether a directory of the last search has changed, which is much quicker than another search."""
@@ -55,7 +59,7 @@ class ImageSearch:
 
     def has_entries(self, cwd: str, count: int) -> bool:
         """Returns whether the search for the files of a call has to pass at least so many entries."""
-        return _UNSEARCHED in self._first_results([cwd or "/", "/"], since_ns=sys.maxsize, most=count)
+        return _UNSEARCHED in self._first_results([cwd or "/", *self._tops], since_ns=sys.maxsize, most=count)
 
     def _first_results(self, directories: Iterable[str], since_ns: int = 0, most: int = MAX_ENTRIES) -> list[str]:
         """Searches breadth first for files changed since `since_ns`, and gives up after `most` entries.

@@ -52,9 +52,10 @@ def test_a_search_that_is_cut_short_says_so(search, write, tmp_path):
 
 
 def test_applications_below_the_directories_of_the_system_are_searched(search, write):
-    for name in ("/usr/src/app/result", "/var/www/page", "/usr/lib/a.so", "/var/log/apt", "/tmp/depalma-part"):
+    for name in ("/usr/src/app/result", "/var/www/page", "/usr/local/lib/a.so", "/var/log/apt", "/tmp/depalma-part"):
         write(name)
-    assert search.lost_files() == ["/usr/src/app/result", "/var/www/page"]
+    write("/usr/local/app/result")
+    assert search.lost_files() == ["/usr/local/app/result", "/usr/src/app/result", "/var/www/page"]
     assert "/tmp/depalma-part" in search.lost_files_of_call("/tmp", 0)
 
 
