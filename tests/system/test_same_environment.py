@@ -154,6 +154,20 @@ def test_a_module_that_reads_pwd_is_imported_anew_only_for_another_directory(clu
             assert len(pids) < 10
 
 
+@pytest.mark.parametrize(
+    ("path", "place", "is_warned"), [("LIB:.", "lib", False), (":LIB:src", "work", False), (":LIB", "lib", True)]
+)
+def test_a_function_imports_what_a_command_would_or_is_warned(cluster, tmp_path, path, place, is_warned):
+    for name in ("lib", "work"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "twice.py").write_text(f"def place(_): return {name!r}")
+    env = {"PYTHONPATH": path.replace("LIB", f"{tmp_path}/lib")}
+    with cluster.client() as client:
+        job = client.map("twice:place", [0], cwd=f"{tmp_path}/work", env=env)
+        assert list(job.results()) == [place]
+        assert ("PYTHONPATH has an empty entry" in str(job.tasks()[0].warnings)) is is_warned
+
+
 def test_a_command_in_an_image_keeps_the_c_locale(cluster, image):
     with cluster.client() as client:
         job = client.command(["printenv", "LC_CTYPE"], env={"LC_CTYPE": "C"}, image=image)

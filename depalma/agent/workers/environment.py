@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ctypes
 import os
-import sys
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from itertools import takewhile
@@ -139,12 +138,3 @@ def variables_used() -> Iterator[set[str]]:
         yield _ObservedEnviron.used
     finally:
         environ.__class__ = plain_class
-
-
-def add_python_path(python_path: str, *, relative: bool) -> None:
-    """Puts either the relative or the absolute entries of a job's PYTHONPATH into `sys.path`, behind the code tree."""
-    entries = [entry for entry in python_path.split(os.pathsep) if entry and os.path.isabs(entry) != relative]
-    directories = [os.path.abspath(entry) for entry in entries if entry != sys.path[0]]
-    sys.path[1:] = [*directories, *(entry for entry in sys.path[1:] if entry not in directories)]
-    for directory in directories:
-        sys.path_importer_cache.pop(directory, None)  # An earlier task may have had other files there.

@@ -25,11 +25,11 @@ if "depalma" not in sys.modules:  # Started by file name.
         sys.path.append(package_root)
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.workers.environment import add_python_path
 from depalma.agent.workers.forks import after_fork
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import MESSAGE_BYTES
 from depalma.agent.workers.preloading import Preloader
+from depalma.agent.workers.python_path import PythonPath
 from depalma.agent.workers.worker import Worker, prepare
 
 
@@ -56,7 +56,7 @@ class ForkServer:
                 began_s = time.process_time()
                 _, names, environment, unforkable = message
                 os.environ.update(environment)
-                add_python_path(dict(environment).get("PYTHONPATH", ""), relative=False)
+                PythonPath(dict(environment).get("PYTHONPATH", "")).add_absolute_entries()
                 if package := self._preloader.load(names, unforkable):
                     self._say("unforkable", package)
                     return

@@ -53,16 +53,14 @@ class ProjectCopy:
         shutil.rmtree(self.top, ignore_errors=True)  # of a worker with this number that ended with its lease
         self._restore(self._originals)
         self._rival_warning: str | None = None
-        self._warned_job: int | None = None
 
-    def warning_for(self, job: int) -> str:
-        """Returns, once for each job, the warning of an image's modules that may win over the project's; or nothing.
+    def rival_warning(self) -> str:
+        """Returns the warning of an image's modules that may win over the project's; or nothing.
 
         The task's variables and working directory must be set.
         """
-        if job == self._warned_job or JOB_IMAGE not in os.environ:
+        if JOB_IMAGE not in os.environ:
             return ""
-        self._warned_job = job
         if self._rival_warning is None:  # All jobs of a worker have the same image and PYTHONPATH.
             # The modules that came with a call may be only part of a package.
             search_path = [entry for entry in sys.path[1:] if entry not in loading.directories]

@@ -42,7 +42,7 @@ from depalma.agent.monitor.image_roots import OWN_DIRECTORY
 from depalma.agent.workers import background_work, harmful_hooks, import_hook
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
-from depalma.agent.workers.environment import Environment, add_python_path
+from depalma.agent.workers.environment import Environment
 from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.kept_objects import drop_kept_state
 from depalma.agent.workers.library_globals import LibraryGlobals
@@ -51,6 +51,7 @@ from depalma.agent.workers.object_baseline import ObjectBaseline
 from depalma.agent.workers.old_subclasses import OldSubclasses
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
+from depalma.agent.workers.python_path import EMPTY_ENTRY_WARNING, PythonPath, may_hold_unseen_modules
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
 from depalma.model.in_task import CHECKPOINT_VARIABLE, OUTPUT_NOT_WRITTEN
@@ -92,9 +93,9 @@ class WorkerJob:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
         self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
-        self.python_path: str = self.environment.get("PYTHONPATH", "")
-        self.search_paths = self.environment.get("PATH"), self.python_path
-        self.has_relative_imports = any(entry[:1] not in ("", "/") for entry in self.python_path.split(os.pathsep))
+        python_path = self.environment.get("PYTHONPATH", "")
+        self.search_paths = self.environment.get("PATH"), python_path
+        self.python_path = PythonPath(python_path)
         self.caller_python: str = self.environment.get(CALLER_PYTHON) or results.PYTHON
         self._function: Callable[..., Any] | None = None
 
@@ -132,6 +133,7 @@ class Worker:
         self._code_dir = sys.path[0]
         #: The job whose environment and code are set up in this process.
         self._entered: WorkerJob | None = None
+        self._job_of_last_call: int | None = None
         self._project: ProjectCopy | None = None
         self._prepared: PreparedFiles | None = None  #: in the scratch directory, if there are any
         self._prepared_in_project: PreparedFiles | None = None
@@ -392,8 +394,9 @@ class Worker:
         """Sets up a task's environment, loads its argument and function, and calls it. A coroutine is awaited."""
         job, argument = self.jobs[task.job_key], task.argument
         self._enter_task(task, job)
-        if self._project is not None and (warning := self._project.warning_for(task.job)):
-            self._warn(task, warning, "warning")
+        if task.job != self._job_of_last_call:
+            self._job_of_last_call = task.job
+            self._warn_of_imports(task, job)
         source_results.begin_task(task.source_results)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
@@ -453,9 +456,8 @@ class Worker:
         self._environment.replace(self._task_variables, {})
         self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
         if self._entered is None:  # All jobs of a worker have the same PYTHONPATH.
-            # A Dockerfile's `PYTHONPATH=$PYTHONPATH:/app` leaves an empty entry, which means the working directory.
-            first = self._project.start if self._project and job.python_path.startswith(":") else ""
-            add_python_path(f"{first}{job.python_path}:{attempt_packages.site_of(self.scratch)}", relative=False)
+            project = self._project.start if self._project else ""
+            job.python_path.add_absolute_entries(project=project, last=attempt_packages.site_of(self.scratch))
         loading.enter(self.root, job.user_code, of_user=job.of_user)
         self._entered, self._task_variables = job, {}
         if self._dropped is not None:
@@ -492,8 +494,17 @@ class Worker:
             os.chdir(directory)
         except OSError as error:
             raise RuntimeError(f"working directory {directory}: {error.strerror}") from None
-        if job.has_relative_imports:  # What such an entry means depends on the task's working directory.
-            add_python_path(job.python_path, relative=True)
+        if job.python_path.has_relative_entries:
+            job.python_path.add_relative_entries()
+
+    def _warn_of_imports(self, task: WorkerTask, job: WorkerJob) -> None:
+        """Warns a job's first task in this worker if it may import other modules than its user expects."""
+        if self._project is not None and (warning := self._project.rival_warning()):
+            self._warn(task, warning, "warning")
+        is_in_project = self._project is not None and job.cwd.startswith(self.scratch)
+        misses_directory = job.python_path.has_unfollowed_empty_entry and not is_in_project
+        if misses_directory and may_hold_unseen_modules(job.cwd or self.scratch):
+            self._warn(task, EMPTY_ENTRY_WARNING, "warning")
 
     def _pack(self, *pieces: results.Data) -> Outcome:
         """Returns a pickled result, or where it was put if it is large. Errors: OSError."""

@@ -10,7 +10,7 @@ from types import ModuleType
 import pytest
 
 from depalma.agent.workers import forkserver, worker
-from depalma.agent.workers.environment import add_python_path
+from depalma.agent.workers.python_path import PythonPath
 
 
 @pytest.mark.parametrize("module", [worker, forkserver], ids=lambda module: module.__name__)
@@ -29,5 +29,5 @@ print(depalma.__file__)
 def test_the_code_tree_is_on_the_path_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise namespace packages and `importlib.metadata` would list its contents twice."""
     monkeypatch.setattr(sys, "path", ["/tree", "/library"])
-    add_python_path("/tree:/of-job", relative=False)
+    PythonPath("/tree:/of-job").add_absolute_entries()
     assert sys.path == ["/tree", "/of-job", "/library"]

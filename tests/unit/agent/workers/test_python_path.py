@@ -1,0 +1,23 @@
+"""A worker has the entries of PYTHONPATH in the order that a new Python has."""
+
+from __future__ import annotations
+
+import os
+import sys
+from itertools import product
+
+from depalma.agent.workers.python_path import PythonPath
+
+
+def test_each_mix_of_entries_keeps_its_order_over_several_tasks(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for entries in product(["/a", "/b/", ".", "src", "", f"{tmp_path}/src"], repeat=4):
+        python_path = PythonPath(":".join(entries))
+        with monkeypatch.context() as patch:
+            patch.setattr(sys, "path", ["/code", "/site"])
+            python_path.add_absolute_entries(project=str(tmp_path))
+            for _task in range(2 if python_path.has_relative_entries else 0):
+                python_path.add_relative_entries()
+            found = list(dict.fromkeys(sys.path))
+
+        assert found == ["/code", *dict.fromkeys(map(os.path.abspath, entries)), "/site"], entries
