@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
@@ -51,7 +52,8 @@ class OptionTable:
         """Returns the options that variables set."""
         options = {}
         for variable, name in self.variables.items():
-            if self._kinds[name] and environ.get(variable):
+            is_bare = self._kinds[name] == "?" and environ.get(variable) == ""
+            if is_bare or (self._kinds[name] and environ.get(variable)):
                 options[name] = environ[variable]
             elif not self._kinds[name] and variable in environ:
                 value = environ[variable]
@@ -147,6 +149,18 @@ def _sets_flag_in_slurm(variable: str, value: str) -> bool:
 def asks_for_no_binding(text: str) -> bool:
     """Returns whether the value of --cpu-bind or its like leaves the tasks unbound, as Depalma does."""
     return set(text.split(",")) <= {"no", "none", "q", "quiet", "v", "verbose"}
+
+
+def streams_of_srun(options: Mapping[str, str], directory: str) -> dict[str, str]:
+    """Returns the options for the files that `srun` opens in its own `directory`, whatever --chdir says.
+
+    In Slurm, only files of single tasks or nodes are opened where the tasks run.
+    """
+    return {
+        name: posixpath.join(directory.replace("%", "%%"), options[name])
+        for name in options.keys() & {"input", "output", "error"}
+        if not re.search(r"^(all|none|[0-9]*)$|^[/~]|%[0-9]*[tnN]", options[name])
+    }
 
 
 def export_entries(text: str) -> list[str]:

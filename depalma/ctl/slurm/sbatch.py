@@ -32,7 +32,10 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     add_options(given, COMMAND_LINE, SBATCH.in_environment(os.environ))
     for warning in (*SBATCH.warnings_of_flags(os.environ), *ignored_variables.warnings_of("sbatch", os.environ)):
         lab.session.warn(warning)
-    given.setdefault("output", Given(0, "slurm-%A_%a.out" if "array" in {*given, *options} else "slurm-%j.out"))
+    is_array = "array" in {*given, *options}
+    if "SLURM_ARRAY_TASK_ID" in os.environ and "SLURM_ARRAY_" in script.text and not is_array:
+        lab.session.warn("the job does not inherit this task's SLURM_ARRAY_… variables; pass their values as arguments")
+    given.setdefault("output", Given(0, "slurm-%A_%a.out" if is_array else "slurm-%j.out"))
     spec = job_of(lab, script, options, words[1:])
     if spec is None:
         return 0

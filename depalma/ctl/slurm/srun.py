@@ -13,7 +13,7 @@ from depalma.ctl.commands.run import attend
 from depalma.ctl.interruptions import attending
 from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.options import SRUN
+from depalma.ctl.slurm.options import SRUN, streams_of_srun
 from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, STREAM_OPTIONS, mount_variables, start_of, stream_word
 from depalma.ctl.slurm.prologue import LOAD_FUNCTIONS
 from depalma.ctl.slurm.sbatch import job_of
@@ -41,6 +41,8 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         options = of_variables | options
         for warning in ignored_variables.warnings_of("srun", os.environ):
             session.warn(warning)
+    if "chdir" in options and "container-image" in options:  # Their directories have to be mounted.
+        options = options | streams_of_srun(options, os.getcwd())
     given, options = options, {name: value for name, value in options.items() if name not in _OF_THE_STEP}
     if "pty" in given and (dropped := given.keys() - options.keys() - {"unbuffered"}):
         session.warn(f"--pty starts one task on your terminal, so --{', --'.join(sorted(dropped))} has no effect")
@@ -73,7 +75,10 @@ def _step_line(options: dict[str, str]) -> str:
     start = options.get("chdir") or IN_SUBMIT_DIRECTORY
     for name in streams:
         words[name] = f"--{name}={stream_word(name, options[name], options, start)}"
-    line = f'exec srun --export=ALL {" ".join(words.values())} -- "$@"'
+    srun = "exec srun"
+    if "chdir" in options and streams_of_srun(options, os.getcwd()):
+        srun = 'cd "$SLURM_SUBMIT_DIR" && exec srun --chdir="$OLDPWD"'
+    line = f'{srun} --export=ALL {" ".join(words.values())} -- "$@"'
     return f"{LOAD_FUNCTIONS}; {line}" if streams else line
 
 

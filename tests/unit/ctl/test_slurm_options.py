@@ -88,6 +88,8 @@ def test_slurm_has_answered_each_program_as_it_is_now():
     ("command", "variable", "on", "off"),
     [
         ("sbatch", "SBATCH_WAIT", ["", "1", "-1", "YES"], ["0", "no", "false", "off"]),
+        ("sbatch", "SBATCH_EXCLUSIVE", [""], []),
+        ("step", "SLURM_KILL_BAD_EXIT", [""], []),
         ("step", "SLURM_LABELIO", ["", "2", "yes"], ["0", "no", "false", "true"]),
         ("scancel", "SCANCEL_BATCH", ["true", "T"], ["", "1", "yes", "false"]),
         ("squeue", "SQUEUE_ARRAY", ["", "0", "no", "1"], []),

@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import re
 import signal
 import sys
 import zlib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from depalma.ctl.slurm.options import SLURM_RELEASE, STEP
+from depalma.ctl.slurm.options import SLURM_RELEASE, STEP, streams_of_srun
 from depalma.ctl.slurm.steps import allocation, limits, nodes, unhonoured, variables
 from depalma.ctl.slurm.steps.node_tasks import Launch
 from depalma.ctl.slurm.steps.request import Request
@@ -34,10 +33,7 @@ def main(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
                 options[name] = file.read()
     environ = variables.inherited(environ)
     if "chdir" in options:
-        for name in options.keys() & {"input", "output", "error"}:
-            # In Slurm, only files of single tasks or nodes are opened where the tasks run.
-            if not re.search(r"^(all|none|[0-9]*)$|%[0-9]*[tnN]", options[name]):
-                options[name] = os.path.join(os.getcwd().replace("%", "%%"), options[name])
+        options |= streams_of_srun(options, os.getcwd())
         os.chdir(options["chdir"])
         environ["PWD"] = os.getcwd()
     job_nodes, own = nodes.load(environ)

@@ -29,6 +29,10 @@ sbatch_variable_of_a_flag_is_true() {
     sbatch -QW --dependency=singleton --wrap true
 }
 
+sbatch_within_an_array() {
+    batch --array=7 <<<"sbatch -QW -o inner --wrap 'echo shard\$SLURM_ARRAY_TASK_ID'; cat inner"
+}
+
 sbatch_directives_of_pbs() {
     printf '%s\n' '#!/bin/bash' '#PBS -N of-pbs' 'variables JOB_NAME' >job.sh
     sbatch -QW -o first job.sh

@@ -20,6 +20,16 @@ srun_as_a_job() {
     cat o0 o1 e0 e1
 }
 
+srun_opens_its_files_before_chdir() {
+    mkdir sub
+    echo top >in
+    echo kept | tee sub/in >sub/out
+    srun --chdir=sub --input=in --output=out --error=err%t sh -c 'cat; echo "${PWD##*/}" >&2'
+    cat out sub/out sub/err0
+    srun --chdir=sub --nodes=2 --output=both sh -c 'basename "$(pwd -P)"'
+    cat both
+}
+
 srun_options_of_its_step() {
     srun --nodes=2 --ntasks=4 --ntasks-per-node=2 --distribution=cyclic --unbuffered --exact --overlap --mpi=none --preserve-env \
         sh -c 'echo $SLURM_PROCID $SLURM_NODEID' | sort
