@@ -60,6 +60,8 @@ class Executor(StandardExecutor):
     With an `initializer` it has workers of its own, which call that with `initargs` first and keep their state.
     """
 
+    _initializer_type = functions.Initializer
+
     def __init__(
         self,
         client: CoreOwner | int | None = None,
@@ -74,7 +76,7 @@ class Executor(StandardExecutor):
             raise TypeError(f"client: {client!r} given; allowed: a Client, or None for the current context")
         initializer, initargs = options.pop("initializer", None), options.pop("initargs", ())
         self._options = option_checks.of_executor(options, max_workers)
-        self._initializer = None if initializer is None else functions.Initializer(initializer, initargs or ())
+        self._initializer = None if initializer is None else self._initializer_type(initializer, initargs or ())
         self._own_client = client is None
         self._client = client or CoreOwner(lifetime.registered(ClientCore(contexts.resolve())))
         self._core = core_of(self._client)

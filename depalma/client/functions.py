@@ -187,7 +187,14 @@ class Pickled(Snapshot):
         return Pickled
 
 
-class Initializer(Nested):
+class _Unopened(Snapshot):
+    """A pickle that arrives as plain bytes, since shipping/initializer.py decides when it is loaded."""
+
+    def _opener(self) -> Callable[[bytes], Any]:
+        return bytes
+
+
+class Initializer(_Unopened):
     """An executor's initializer with its arguments, pickled once. Errors: TypeError, those of pickling."""
 
     def __init__(self, function: Callable[..., object], arguments: Iterable[Any]) -> None:
@@ -208,6 +215,11 @@ class Initializer(Nested):
         setup: Any = self  # arrives as bytes
         return partial(initializer.call_after, setup, self._anchor, called)
 
-    def _opener(self) -> Callable[[bytes], Any]:
-        """Returns what the worker makes of the bytes: plain bytes, which `initializer.call_after` unpickles."""
-        return bytes
+
+class BatchInitializer(Initializer):
+    """The initializer of joblib's `Parallel`, whose batches have the globals of their caller, as with loky."""
+
+    def before(self, function: Function) -> Callable[..., Any]:
+        """Returns what a task calls to load and run a batch after this initializer."""
+        pickles: Any = self, _Unopened(dumps(function))
+        return partial(initializer.call_apart, *pickles)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from typing import Any, Unpack
 from weakref import WeakKeyDictionary
@@ -15,6 +15,7 @@ from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
 from depalma.client import specs
 from depalma.client.client import Client, newest_open_client
 from depalma.client.executor import Executor, ExecutorOptions
+from depalma.client.functions import BatchInitializer, display_name
 from depalma.client.specs import FunctionOptions
 from depalma.model.jobs import OPTIONS
 from depalma.shipping.large_data import SteadyArrays, steady_arrays
@@ -27,12 +28,22 @@ _WITHOUT_EFFECT_ON_RESULTS = {
 }  # fmt: skip
 #: With loky, calls share such an array with their caller, and joblib's manual collects results in that way.
 _WRITES_ARE_LOST = "calls get a copy of a writable memmap, so what they write to it is lost; return their results"
+_INITIALIZED_AGAIN = (
+    "unlike with loky, this Parallel has new workers, which run the initializer again and so repeat its seeds; "
+    "to keep the workers, reuse one Parallel in a with block"
+)
+#: The name of the initializer of the last `Parallel`, whose workers loky would keep for the next one.
+_last_initializer = ""
+
+
+class _BatchExecutor(Executor):
+    _initializer_type = BatchInitializer
 
 
 class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
     """Runs joblib's calls on the cluster of `client`: by default the newest open one, else the current context.
 
-    The other keywords are the options of a job. Errors: those of wrong options, at once.
+    Unlisted keywords are the options of a job. Errors: those of wrong options, at once.
     """
 
     supports_retrieve_callback = True
@@ -43,12 +54,16 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         client: Client | None = None,
         nesting_level: int | None = None,
         inner_max_num_threads: int | None = None,
+        *,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
         **options: Unpack[FunctionOptions],
     ) -> None:
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
         # Libraries use `Parallel` for small inner loops too: inside a task only those that ask for jobs get them.
         self.default_n_jobs = 1 if nesting_level else -1
         self._client = client
+        self._worker_defaults: ExecutorOptions = {"initializer": initializer, "initargs": tuple(initargs)}
         self._options: FunctionOptions = specs.with_absolute_paths(options)
         #: By `Parallel`. Several use one backend at a time when they return generators.
         self._executors: dict[Any, Executor] = {}
@@ -61,7 +76,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         for unknown in sorted(keywords.keys() - _OF_WORKERS - _WITHOUT_EFFECT_ON_RESULTS):
             raise TypeError(f"Parallel got the argument {unknown!r}; give the options of a job to parallel_config")
         options: Any = {name: value for name, value in keywords.items() if name in _OF_WORKERS}
-        self._worker_options[parallel] = options
+        self._worker_options[parallel] = self._worker_defaults | options
         count: int = super().configure(n_jobs, parallel)
         return count
 
@@ -137,5 +152,13 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
             if self.inner_max_num_threads:
                 threads = dict.fromkeys(self.MAX_NUM_THREADS_VARS, str(self.inner_max_num_threads))
                 options["env"] = {**threads, **options.get("env", {})}
-            self._executors[parallel] = Executor(self._client or newest_open_client(), **options)
+            _warn_if_initialized_again(options.get("initializer"))
+            self._executors[parallel] = _BatchExecutor(self._client or newest_open_client(), **options)
         return self._executors[parallel]
+
+
+def _warn_if_initialized_again(initializer: Callable[..., object] | None) -> None:
+    global _last_initializer
+    earlier, _last_initializer = _last_initializer, "" if initializer is None else display_name(initializer)
+    if earlier and earlier == _last_initializer:
+        warnings.warn(_INITIALIZED_AGAIN, stacklevel=1)

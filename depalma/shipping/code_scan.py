@@ -30,10 +30,17 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
             yield from nested_code(constant)
 
 
-def globals_read(code: CodeType) -> set[str]:
+@lru_cache(maxsize=1024)
+def globals_assigned(code: CodeType) -> frozenset[str]:
+    """Returns the names of the globals that the code may assign."""
+    return frozenset(each.argval for each in dis.get_instructions(code) if each.opname == "STORE_GLOBAL")
+
+
+@lru_cache(maxsize=1024)
+def globals_read(code: CodeType) -> frozenset[str]:
     """Returns the names of the globals that the code reads, also through `globals()` or in the body of a class."""
     plain = {instruction.argval for instruction in dis.get_instructions(code) if instruction.opname == "LOAD_GLOBAL"}
-    return plain.union(facts_of(code).hidden_globals)
+    return frozenset(plain.union(facts_of(code).hidden_globals))
 
 
 @lru_cache(maxsize=1024)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Collection, Iterable
+from itertools import count
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakSet
@@ -31,10 +32,15 @@ _directory = ""  #: where the initializer has gone
 _read_by_objects: set[str] = set()  #: the globals that the initializer's pickle reads, apart from the initializer
 _reassigned: set[str] = set()  #: the globals that no longer hold a function as it was sent, or never did
 _warned: set[str] = set()
+_call_numbers = count(1)
 _DEFINITIONS_AND_CONSTANTS = (ModuleType, FunctionType, BuiltinFunctionType, type, str, int, float, os.PathLike)
 _SEEN_LATE = (
     "the global {} was assigned during a call, but the call and what the initializer has made see each "
     "other's assignments only from the next call on; if both use it, pass it as an argument"
+)
+_OF_EARLIER_CALL = (
+    "a function that an earlier call has kept uses its own copy of the global {}, so it and later calls can miss each "
+    "other's assignments; pass the value as an argument"
 )
 _SENT_ANEW = (
     "a call or the initializer has changed {} in place, but a later call has brought a new copy without that change; "
@@ -76,6 +82,38 @@ def call_after(setup: bytes, anchor: FunctionType, function: Callable[..., Any],
         _reassigned.update(by_call, by_initializers_code)
         _spread(_kept, by_call, deleted=given.keys() - namespace.keys())
         _warn(_SEEN_LATE, {*_read_by_objects.intersection(by_call), *by_initializers_code})
+        is_power_of_two = next(_call_numbers).bit_count() == 1  # Calls that assign nothing seldom pay for the search.
+        if len(_anchors) > 1 and (by_call or is_power_of_two):
+            _warn(_OF_EARLIER_CALL, _contested_by_kept_functions(namespace, _kept, by_call))
+
+
+def call_apart(setup: bytes, batch: bytes) -> Any:
+    """Runs a pickled batch of joblib's calls as loky does: after the initializer, but without sharing its globals."""
+    global _kept
+    if _kept is None:
+        anchor, initializer, arguments = script.load(setup, "initializer")
+        _run(initializer, arguments)
+        _kept = anchor.__globals__
+    if _directory:
+        os.chdir(_directory)
+    for lasting in script.lasting_classes.values():
+        lasting.sent.clear()  # So no attribute counts as assigned here, and those that the batch brings win.
+    return script.load_function(batch)()
+
+
+def _contested_by_kept_functions(namespace: dict[str, Any], kept: dict[str, Any], by_call: Iterable[str]) -> set[str]:
+    """Returns the globals that kept functions of earlier calls assign, or that they read and this call has assigned."""
+    from depalma.shipping import code_scan, kept_functions
+
+    def is_of_earlier_call(other: dict[str, Any]) -> bool:
+        return other is not namespace and _ANCHOR in other
+
+    contested: set[str] = set()
+    values = [namespace.get(name) for name in reversed(list(kept)) if name != "__builtins__"]
+    for function in kept_functions.functions_in(values, is_of_earlier_call):
+        for part in code_scan.nested_code(function.__code__):
+            contested |= code_scan.globals_assigned(part) | code_scan.globals_read(part).intersection(by_call)
+    return contested
 
 
 def _sent_values(namespace: dict[str, Any], kept: dict[str, Any]) -> dict[str, object]:
@@ -131,13 +169,9 @@ def _is_copy(name: str, sent: object, kept: object) -> bool:
 def _initialize(
     of_call: dict[str, Any], anchor: FunctionType, initializer: Callable[..., object], arguments: Iterable[Any]
 ) -> dict[str, Any]:
-    """Runs the initializer, notes whether it has changed the working directory, and returns the globals that it has set
-    up. `of_call` are the globals of the worker's first call.
-    """
+    """Runs the initializer, and returns its globals. `of_call` are those of the worker's first call."""
     from depalma.shipping import class_changes, code_scan  # Only workers that need them pay for them.
 
-    global _directory
-    before = os.getcwd()
     parts = {part for code in script.initializers_code for part in code_scan.nested_code(code)}
     _read_by_objects.update(*map(code_scan.globals_read, parts - {getattr(initializer, "__code__", None)}))
     # By way of a registry, it may change what it does not name. Later calls replace that, and then have to warn.
@@ -146,7 +180,14 @@ def _initialize(
     # Only the functions are held, so that a large value is freed as soon as the initializer replaces it.
     sent_functions = {name: value for name, value in anchor.__globals__.items() if type(value) is FunctionType}
     with class_changes.keeping_changes():
-        preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
+        _run(initializer, arguments)
     _reassigned.update(_assigned(anchor.__globals__, sent_functions))
-    _directory = os.getcwd() if os.getcwd() != before else ""
     return anchor.__globals__
+
+
+def _run(initializer: Callable[..., object], arguments: Iterable[Any]) -> None:
+    """Runs the initializer, and notes whether it has changed the working directory."""
+    global _directory
+    before = os.getcwd()
+    preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
+    _directory = os.getcwd() if os.getcwd() != before else ""

@@ -329,6 +329,26 @@ def test_a_global_that_is_seen_one_call_late_gets_a_warning(client: Client, meth
     assert ("only from the next call on" in client.job(future.job_id).logs(stream="stderr")) == is_warned
 
 
+@pytest.mark.parametrize(
+    ("helper", "assignment", "is_warned"),
+    [
+        ("return level", "level = number", True),
+        ("global level; level += 1", "pass", True),
+        ("return level", "pass", False),
+        ("return 1", "level = number", False),
+    ],
+)
+def test_a_function_that_a_call_has_kept_is_warned_of(client: Client, helper, assignment, is_warned) -> None:
+    run = f"def run(number): global fast, level; {assignment}; fast = fast or [partial(lambda: helper())]; fast[0]()"
+    lines = ["from functools import partial", "level = fast = 0", "def load(): pass", f"def helper(): {helper}", run]
+    main = script("\n".join(lines))
+    with client.executor(max_workers=1, initializer=main["load"]) as executor:
+        futures = [executor.submit(main["partial"](main["run"], number)) for number in (1, 2, 3)]
+    assert [future.result() for future in futures] == [None] * 3
+    warnings = [text for task in client.job(futures[0].job_id).tasks() for text in task.warnings]
+    assert any("its own copy of the global level" in text for text in warnings) == is_warned
+
+
 def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:
     class Writer:
         def setup(self) -> None:

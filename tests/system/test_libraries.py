@@ -60,6 +60,15 @@ def test_joblib_tasks_have_the_threads_asked_for(joblib, client):
     assert threads == ["3"]
 
 
+def test_a_parallel_that_runs_an_initializer_again_says_so(joblib):
+    def run():
+        return joblib.Parallel(n_jobs=2, initializer=os.getppid)([joblib.delayed(abs)(-1)])
+
+    assert run() == [1]
+    with pytest.warns(UserWarning, match="run the initializer again"):
+        assert run() == [1]
+
+
 def test_an_inner_parallel_runs_in_the_project_of_the_outer_one(joblib, client, tmp_path, monkeypatch):
     (tmp_path / "only_here").mkdir()
     (tmp_path / "only_here" / "note").write_text("of the project")

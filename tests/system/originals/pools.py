@@ -364,6 +364,18 @@ def an_object_of_the_initializer_reads_a_global_of_the_call(_here):
         return list(executor.map(sample_at, [2, 3]))
 
 
+def call_kept_function(chosen):
+    global model, count
+    model, count = model or partial(lambda: count), chosen
+    return model()
+
+
+@program
+def a_kept_function_reads_a_global_of_a_later_call(_here):
+    with pool(initializer=int) as executor:
+        return [executor.submit(partial(call_kept_function, chosen)).result() for chosen in (1, 2, 3)]
+
+
 def scale_by_default(number, config=CONFIG):
     return number * config["scale"]
 
@@ -751,6 +763,58 @@ def precision(_):
 @program
 def joblib_initializer_assigns_a_global(_here):
     return parallel(initializer=set_precision, initargs=("double",))(calls(precision, range(3)))
+
+
+class Sweep:
+    rate = 0
+
+
+def read_settings():
+    Sweep.added = CONFIG["scale"], Sweep.rate
+    Sweep.rate = "of the initializer"
+
+
+def settings(large):
+    global count
+    count, Sweep.rate = float(count), float(Sweep.rate)
+    return count, CONFIG["scale"], Sweep.rate, Sweep.added, len(large)
+
+
+@program
+def joblib_globals_change_between_the_calls_of_a_block(_here):
+    global count
+    found = []
+    with parallel(initializer=read_settings) as run:
+        run(calls(abs, [0]))
+        for count in range(3):
+            CONFIG["scale"] = Sweep.rate = count
+            found += run(calls(settings, [b"", bytes(3_000_000)]))
+    return found
+
+
+@program
+def joblib_initializer_of_the_configuration(_here):
+    import joblib
+
+    import depalma  # noqa: F401 - It makes its backend known.
+
+    backend = "loky" if sys.argv[1] == "theirs" else "depalma"
+    with joblib.parallel_config(backend, initializer=set_variable, initargs=("double",)):
+        return joblib.Parallel(2)(calls(os.getenv, ["PRECISION"] * 3))
+
+
+def seed_with_one():
+    random.seed(1)
+
+
+def draw_number(_):
+    return random.random()
+
+
+@program
+def joblib_initializer_of_several_parallels(_here):
+    rounds = [parallel(initializer=seed_with_one)(calls(draw_number, [0])) for _ in range(3)]
+    return rounds[0] == rounds[1] == rounds[2]
 
 
 @program
