@@ -168,6 +168,23 @@ def test_a_function_imports_what_a_command_would_or_is_warned(cluster, tmp_path,
         assert ("PYTHONPATH has an empty entry" in str(job.tasks()[0].warnings)) is is_warned
 
 
+@pytest.mark.parametrize("places", [["project"], ["lib", "project"]], ids=["from the start", "added later"])
+def test_a_forked_worker_has_the_projects_module_and_not_its_namesake(cluster, tmp_path, places):
+    for name in ("lib", "project"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "project/pyproject.toml").write_text("[project]\nname = 'twice'\nversion = '1'")
+    (tmp_path / "lib/tool.py").write_text("import os, twice\ndef place(_): os.getlogin = str; return twice.place")
+    (tmp_path / "lib/twice.py").write_text("place = 'lib'")
+    for place in places:
+        (tmp_path / place / "twice.py").write_text(f"place = {place!r}")
+        with cluster.client() as client:
+            # Each call patches `os`, so the next one needs a new worker.
+            job = client.map(
+                "tool:place", range(12), project=f"{tmp_path}/project", env={"PYTHONPATH": f":{tmp_path}/lib"}
+            )
+            assert set(job.results()) == {place}
+
+
 def test_a_command_in_an_image_keeps_the_c_locale(cluster, image):
     with cluster.client() as client:
         job = client.command(["printenv", "LC_CTYPE"], env={"LC_CTYPE": "C"}, image=image)

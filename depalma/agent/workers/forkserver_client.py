@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import logging
 import marshal
+import os
 import socket
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -111,8 +112,20 @@ class ForkServerClients:
             self._by_key[key] = server
         elif self._imports_of(key).failures < _FAILURES:
             self._open(handle)
-        if server is None or not server.ready or not self._ask(server, handle):
+        if server is None or not server.ready or self._needs_own_imports(handle) or not self._ask(server, handle):
             self._spawn_unforked(handle)
+
+    def _needs_own_imports(self, handle: WorkerHandle) -> bool:
+        """Returns whether a worker has its own version of a library that its fork server imports, as after an edit."""
+        if handle.plan is None or not handle.plan.module_directories:
+            return False
+        packages = {name.partition(".")[0] for name in self._imports_of(handle.worker_key.of_fork_server).libraries}
+        return any(
+            os.path.exists(f"{directory}/{package}{ending}")
+            for directory in handle.plan.module_directories
+            for package in packages
+            for ending in (".py", "/__init__.py")
+        )
 
     def _spawn_unforked(self, handle: WorkerHandle) -> None:
         """Starts a worker as a new interpreter, and repeats any order to suspend or kill it that came before."""

@@ -355,6 +355,8 @@ class Worker:
         found = [(name, file) for name, file in found if not loading.is_shipped(name)]
         found = [(name, file) for name, file in found if not file.startswith(attempt_packages.site_of(self.scratch))]
         if self._project is not None:  # A fork server outlasts edits of the project.
+            if namesakes := self._project.with_namesakes(found):  # There, a library would import the other one.
+                self._say("unforkable", namesakes[:_MODULES])
             found = [(name, file) for name, file in found if not file.startswith(self._project.top)]
         libraries = [name for name, file in found[:_MODULES] if not file.startswith(tree)]
         own = [name for name, file in found[:_MODULES] if file.startswith(tree)]
