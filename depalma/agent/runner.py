@@ -557,9 +557,11 @@ class Runner:
 
     def _worker_ended(self, handle: WorkerHandle, end: ProcessExit) -> None:
         """Reads a dead worker's last answers, takes back its unread tasks, and saves the running task's files."""
+        if handle.number in self.workers:
+            # The core may reply by sending more tasks, so the worker is still listed. They are recalled below.
+            self.read_answers(handle)
         if self.workers.pop(handle.number, None) is None:
             return
-        self.read_answers(handle)
         if handle.tainted is not None and handle.tainted not in self._tainted:
             self._tainted.append(handle.tainted)
             log.info("a worker is replaced: a task of job %d has changed %r", *handle.tainted)
