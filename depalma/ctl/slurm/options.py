@@ -159,7 +159,7 @@ def streams_of_srun(options: Mapping[str, str], directory: str) -> dict[str, str
     return {
         name: posixpath.join(directory.replace("%", "%%"), options[name])
         for name in options.keys() & {"input", "output", "error"}
-        if not re.search(r"^(all|none|[0-9]*)$|^[/~]|%[0-9]*[tnN]", options[name])
+        if not re.search(r"^(?i:all|none|[0-9]*)$|^~?/|%[0-9]*[tnN]", options[name])
     }
 
 

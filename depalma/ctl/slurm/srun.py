@@ -25,6 +25,9 @@ from depalma.files import whole_files
 OPTIONS = SRUN
 _OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit", "unbuffered")
 _ASK_FOR_GPUS = frozenset({"gpus", "gpus-per-node", "gpus-per-task", "gres"})
+_DIRECTORY_MISSING = (
+    "srun: the host does not have your directory, so the files of --input, --output and --error are those in --chdir"
+)
 #: A pipe that was only inherited may stay open and silent for ever.
 _SILENT_PIPE_S = 2.0
 
@@ -77,7 +80,8 @@ def _step_line(options: dict[str, str]) -> str:
         words[name] = f"--{name}={stream_word(name, options[name], options, start)}"
     srun = "exec srun"
     if "chdir" in options and streams_of_srun(options, os.getcwd()):
-        srun = 'cd "$SLURM_SUBMIT_DIR" && exec srun --chdir="$OLDPWD"'
+        warning = f"[ -d {shlex.quote(os.getcwd())} ] || echo {shlex.quote(_DIRECTORY_MISSING)} >&2"
+        srun = f'{warning}; cd "$SLURM_SUBMIT_DIR" && exec srun --chdir="$OLDPWD"'
     line = f'{srun} --export=ALL {" ".join(words.values())} -- "$@"'
     return f"{LOAD_FUNCTIONS}; {line}" if streams else line
 

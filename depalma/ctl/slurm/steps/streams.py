@@ -40,6 +40,7 @@ class Streams:
         self._files = dict(_OWN_STREAMS)
         self._appends = options.get("open-mode", environ.get("SLURM_OPEN_MODE", "")).lower().startswith("a")
         patterns = [options.get("input", ""), options.get("output", ""), options.get("error", "")]
+        patterns = [one.lower() if one.lower() in ("all", "none") else one for one in patterns]
         patterns[2] = patterns[2] or patterns[1]
         tasks = sum(len(share.ranks) for share in shares)
         # The number of a task, in place of a file, connects only that task to srun's own stream.
