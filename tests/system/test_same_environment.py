@@ -185,6 +185,27 @@ def test_a_forked_worker_has_the_projects_module_and_not_its_namesake(cluster, t
             assert set(job.results()) == {place}
 
 
+OPTIONAL_IMPORT = "try: import local\nexcept ImportError: local = None"
+LISTED_PLUGINS = "import importlib.metadata\nlocal = importlib.metadata.entry_points(group='tool')"
+
+
+@pytest.mark.parametrize(
+    ("search", "file", "text"),
+    [(OPTIONAL_IMPORT, "local.py", ""), (LISTED_PLUGINS, "lab-1.dist-info/entry_points.txt", "[tool]\nlab = lab")],
+    ids=["module", "plugin"],
+)
+def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, file, text):
+    project = tmp_path / "project"
+    (project / file).parent.mkdir(parents=True)
+    (project / "pyproject.toml").write_text("[project]\nname = 'lab'\nversion = '1'")
+    (tmp_path / "tool.py").write_text(f"import os\n{search}\ndef finds(_): os.getlogin = str; return bool(local)")
+    for is_there in (False, True):
+        with cluster.client() as client:
+            job = client.map("tool:finds", range(12), project=str(project), env={"PYTHONPATH": str(tmp_path)})
+            assert set(job.results()) == {is_there}
+        (project / file).write_text(text)
+
+
 def test_a_command_in_an_image_keeps_the_c_locale(cluster, image):
     with cluster.client() as client:
         job = client.command(["printenv", "LC_CTYPE"], env={"LC_CTYPE": "C"}, image=image)

@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import logging
 import marshal
-import os
 import socket
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -20,6 +19,7 @@ from typing import Any
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor import messages as msg
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
+from depalma.agent.workers import own_modules
 from depalma.agent.workers.worker_handle import WorkerHandle
 
 log = logging.getLogger(__name__)
@@ -49,6 +49,8 @@ class _Imports:
         self.libraries: dict[str, None] = {}  #: modules that are not part of a code tree
         self.own: dict[int, dict[str, None]] = {}  #: modules that are, by code index
         self.unforkable: set[str] = set()  #: packages that each process has to import for itself
+        #: The top-level modules of projects. A fork server does not see them, so it leaves out what asks for one.
+        self.of_projects: set[str] = set()
         self.failures = 0  #: of fork servers
 
 
@@ -63,6 +65,7 @@ class ForkServerClient:
         self.ready = False
         self.postponed: asyncio.TimerHandle | None = None  #: it is taught later
         self.taught: set[str] = set()  #: modules that it was told to import
+        self.left_out: set[str] = set()  #: the packages that all of its imports have avoided
         self.importing: deque[list[str]] = deque()  #: of these, what it has not confirmed
         self.asked: dict[int, WorkerHandle] = {}
         self.near, self.far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -107,25 +110,25 @@ class ForkServerClients:
     def fork(self, handle: WorkerHandle) -> None:
         """Starts a worker, by a fork if that is possible now."""
         key = handle.worker_key.of_fork_server
+        directories = handle.plan.module_directories if handle.plan is not None else []
+        if own_modules.has_plugins(directories):
+            self._spawn_unforked(handle)
+            return
+        self._leave_out(key, own_modules.top_level_names(directories))
         server = self._by_key.pop(key, None)
         if server is not None:
             self._by_key[key] = server
         elif self._imports_of(key).failures < _FAILURES:
             self._open(handle)
-        if server is None or not server.ready or self._needs_own_imports(handle) or not self._ask(server, handle):
+        if server is None or not server.ready or not self._ask(server, handle):
             self._spawn_unforked(handle)
 
-    def _needs_own_imports(self, handle: WorkerHandle) -> bool:
-        """Returns whether a worker has its own version of a library that its fork server imports, as after an edit."""
-        if handle.plan is None or not handle.plan.module_directories:
-            return False
-        packages = {name.partition(".")[0] for name in self._imports_of(handle.worker_key.of_fork_server).libraries}
-        return any(
-            os.path.exists(f"{directory}/{package}{ending}")
-            for directory in handle.plan.module_directories
-            for package in packages
-            for ending in (".py", "/__init__.py")
-        )
+    def _leave_out(self, key: WorkerKey, of_project: set[str]) -> None:
+        """Notes the modules of a project, and ends a fork server that has imported libraries without knowing them."""
+        self._imports_of(key).of_projects |= of_project
+        server = self._by_key.get(key)
+        if server is not None and server.taught and not of_project <= server.left_out:
+            self._retire(key)
 
     def _spawn_unforked(self, handle: WorkerHandle) -> None:
         """Starts a worker as a new interpreter, and repeats any order to suspend or kill it that came before."""
@@ -207,11 +210,14 @@ class ForkServerClients:
         imports = self._imports_of(server.worker_key)
         known = [*imports.libraries, *imports.own.get(server.worker_key.code_index, ())]
         names = [name for name in known if name not in server.taught]
-        names = [name for name in names if name.partition(".")[0] not in imports.unforkable]
+        left_out = imports.unforkable | imports.of_projects
+        if not server.taught:
+            server.left_out = left_out
+        names = [name for name in names if name.partition(".")[0] not in left_out]
         if not names:
             return
         with contextlib.suppress(OSError):  # it has too many such messages, or is gone
-            server.near.send(marshal.dumps(("import", names, server.worker_key.environment, imports.unforkable)))
+            server.near.send(marshal.dumps(("import", names, server.worker_key.environment, left_out)))
             server.taught.update(names)
             server.importing.append(names)
 

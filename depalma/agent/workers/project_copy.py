@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Container, Iterable, Mapping
-from importlib.machinery import PathFinder
+from collections.abc import Container, Mapping
 from time import process_time
 from typing import TYPE_CHECKING
 
@@ -67,12 +66,6 @@ class ProjectCopy:
             search_path = [entry for entry in sys.path[1:] if entry not in loading.directories]
             self._rival_warning = rival_warning(self._tree, [self.top, self._scratch], search_path)
         return self._rival_warning
-
-    def with_namesakes(self, modules: Iterable[tuple[str, str]]) -> list[str]:
-        """Given the names and files of modules, returns the project's packages among them that also exist elsewhere."""
-        packages = {name.partition(".")[0] for name, file in modules if file.startswith(self.top)}
-        elsewhere = [entry for entry in sys.path if not str(entry).startswith(self.top)]
-        return [package for package in packages if PathFinder.find_spec(package, elsewhere)]
 
     def clean(self, took_s: float) -> None:
         """Moves new and changed files to the scratch directory, and puts the originals back. Errors: OSError.

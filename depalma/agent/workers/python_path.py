@@ -10,11 +10,18 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
+from importlib.machinery import PathFinder
 from itertools import islice
+
+from depalma.shipping import loading
 
 EMPTY_ENTRY_WARNING = (
     "PYTHONPATH has an empty entry, but unlike a command, this function does not import from its working directory; "
     "if it should, give the job a PYTHONPATH with . in that place"
+)
+IMPORTED_EARLIER_WARNING = (
+    "this worker has already imported {} from elsewhere, so it ignores the one on the job's PYTHONPATH; "
+    "give that directory by its absolute path"
 )
 _MOST_LISTED = 1000
 
@@ -47,6 +54,20 @@ class PythonPath:
                     sys.path[position:] = [directory, *(other for other in sys.path[position:] if other != directory)]
             if directory in sys.path:
                 position = max(position, sys.path.index(directory) + 1)
+
+    def imported_earlier(self) -> list[str]:
+        """Returns the loaded modules that a new Python would take from a relative entry instead."""
+        directories = [os.path.abspath(entry) for entry in self._entries if not os.path.isabs(entry)]
+        found = []
+        for name, module in sys.modules.copy().items():
+            if "." in name or name.startswith("_") or loading.is_shipped(name):
+                continue
+            own = PathFinder.find_spec(name, directories)
+            if own and own.origin and own.origin != getattr(module, "__file__", own.origin):
+                first = PathFinder.find_spec(name)
+                if first and first.origin == own.origin:
+                    found.append(name)
+        return found
 
 
 def may_hold_unseen_modules(directory: str) -> bool:

@@ -51,7 +51,12 @@ from depalma.agent.workers.object_baseline import ObjectBaseline
 from depalma.agent.workers.old_subclasses import OldSubclasses
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
-from depalma.agent.workers.python_path import EMPTY_ENTRY_WARNING, PythonPath, may_hold_unseen_modules
+from depalma.agent.workers.python_path import (
+    EMPTY_ENTRY_WARNING,
+    IMPORTED_EARLIER_WARNING,
+    PythonPath,
+    may_hold_unseen_modules,
+)
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
 from depalma.model.in_task import CHECKPOINT_VARIABLE, OUTPUT_NOT_WRITTEN
@@ -355,8 +360,6 @@ class Worker:
         found = [(name, file) for name, file in found if not loading.is_shipped(name)]
         found = [(name, file) for name, file in found if not file.startswith(attempt_packages.site_of(self.scratch))]
         if self._project is not None:  # A fork server outlasts edits of the project.
-            if namesakes := self._project.with_namesakes(found):  # There, a library would import the other one.
-                self._say("unforkable", namesakes[:_MODULES])
             found = [(name, file) for name, file in found if not file.startswith(self._project.top)]
         libraries = [name for name, file in found[:_MODULES] if not file.startswith(tree)]
         own = [name for name, file in found[:_MODULES] if file.startswith(tree)]
@@ -503,6 +506,8 @@ class Worker:
         """Warns a job's first task in this worker if it may import other modules than its user expects."""
         if self._project is not None and (warning := self._project.rival_warning()):
             self._warn(task, warning, "warning")
+        if job.python_path.has_relative_entries and (names := job.python_path.imported_earlier()):
+            self._warn(task, IMPORTED_EARLIER_WARNING.format(names[0]), "warning")
         is_in_project = self._project is not None and job.cwd.startswith(self.scratch)
         misses_directory = job.python_path.has_unfollowed_empty_entry and not is_in_project
         if misses_directory and may_hold_unseen_modules(job.cwd or self.scratch):

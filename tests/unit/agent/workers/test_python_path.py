@@ -21,3 +21,15 @@ def test_each_mix_of_entries_keeps_its_order_over_several_tasks(tmp_path, monkey
             found = list(dict.fromkeys(sys.path))
 
         assert found == ["/code", *dict.fromkeys(map(os.path.abspath, entries)), "/site"], entries
+
+
+def test_a_loaded_module_that_hides_one_of_a_relative_entry_is_named(tmp_path, monkeypatch):
+    (tmp_path / "pytest.py").touch()
+    (tmp_path / "not_loaded.py").touch()
+    (tmp_path / "json").mkdir()  # A mere directory would lose to the library anyway.
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", ["/code", *sys.path])
+    python_path = PythonPath(".")
+    python_path.add_relative_entries()
+
+    assert python_path.imported_earlier() == ["pytest"]
