@@ -26,8 +26,6 @@ _OF_WORKERS = {"initializer", "initargs"}
 _WITHOUT_EFFECT_ON_RESULTS = {
     "context", "idle_worker_timeout", "max_nbytes", "mmap_mode", "prefer", "require", "temp_folder", "verbose",
 }  # fmt: skip
-#: With loky, calls share such an array with their caller, and joblib's manual collects results in that way.
-_WRITES_ARE_LOST = "calls get a copy of a writable memmap, so what they write to it is lost; return their results"
 _INITIALIZED_AGAIN = (
     "unlike with loky, this Parallel has new workers, which run the initializer again and so repeat its seeds; "
     "to keep the workers, reuse one Parallel in a with block"
@@ -105,8 +103,6 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         before = steady_arrays.set(self._arrays)
         try:
             future = self._executor_of(callback.parallel).submit(func)
-            if self._arrays.has_writable_map:
-                warnings.warn(_WRITES_ARE_LOST, stacklevel=1)
         except Exception as error:  # joblib also submits from callbacks, where nobody would see it
             future = Future()
             future.set_exception(error)

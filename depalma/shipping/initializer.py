@@ -92,6 +92,7 @@ def call_apart(setup: bytes, batch: bytes) -> Any:
     global _kept
     if _kept is None:
         anchor, initializer, arguments = script.load(setup, "initializer")
+        script.lasting_attributes = {}  # In loky's workers, `__main__` is a module apart from all these globals.
         _run(initializer, arguments)
         _kept = anchor.__globals__
     if _directory:
@@ -138,6 +139,7 @@ def _spread(kept: dict[str, Any], assigned: dict[str, Any], deleted: Collection[
 
 def forget_globals() -> None:
     """Drops the values that the initializer and the calls have kept; last those that a `__del__` may well use."""
+    script.lasting_attributes = None
     if _kept is not None:
         for name in reversed(list(_kept)):
             if not issubclass(type(_kept.get(name)), _DEFINITIONS_AND_CONSTANTS):
@@ -179,8 +181,12 @@ def _initialize(
     lost_changes.note(_sent_values(unnamed, {}))
     # Only the functions are held, so that a large value is freed as soon as the initializer replaces it.
     sent_functions = {name: value for name, value in anchor.__globals__.items() if type(value) is FunctionType}
-    with class_changes.keeping_changes():
-        _run(initializer, arguments)
+    script.lasting_attributes = anchor.__globals__  # For the initializer, `__main__` shows its own globals.
+    try:
+        with class_changes.keeping_changes():
+            _run(initializer, arguments)
+    finally:
+        script.lasting_attributes = None
     _reassigned.update(_assigned(anchor.__globals__, sent_functions))
     return anchor.__globals__
 

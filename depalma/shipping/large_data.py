@@ -162,13 +162,6 @@ class SteadyArrays:
         #: By `id`, while the array lives. The blob is None for a small one that was seen once.
         self._known: dict[int, tuple[weakref.ref[object], object, Blob | None]] = {}
         self._small_left = _STEADY_SMALL
-        self.has_writable_map = False  #: whether some call holds a writable `numpy.memmap`, or a view of one
-
-    def note(self, array: object) -> None:
-        """Notes whether a NumPy array that is being pickled is a writable memmap, or a view of one."""
-        while array is not None:
-            self.has_writable_map |= getattr(array, "mode", None) in ("r+", "w+")
-            array = getattr(array, "base", None)  # the array of which it is a view
 
     def blob_of(self, buffer: memoryview) -> Blob | None:
         """Returns the attachment for a buffer; None if it is to stay in its pickle.
@@ -191,7 +184,7 @@ class SteadyArrays:
     def forget(self) -> None:
         """Frees the copies: the arrays may change from now on."""
         self._known.clear()
-        self._small_left, self.has_writable_map = _STEADY_SMALL, False
+        self._small_left = _STEADY_SMALL
 
 
 def _sample(buffer: memoryview) -> tuple[int, bytes]:

@@ -37,6 +37,8 @@ class _ScriptModule(ModuleType):
         return ModuleSpec(_NameForChildren("__main__"), None)
 
     def __getattr__(self, name: str) -> Any:
+        if script.lasting_attributes and name in script.lasting_attributes and name != "__file__":
+            return script.lasting_attributes[name]
         current = script.current()
         # The file is not on this host. Libraries are prepared for a main module without one, as a notebook has.
         if current is not None and name != "__file__":
@@ -46,12 +48,16 @@ class _ScriptModule(ModuleType):
         raise AttributeError(f"module '__main__' has no attribute {name!r}")
 
     def __setattr__(self, name: str, value: object) -> None:
-        vars(self)[name] = value
+        _assigned_attributes()[name] = value
 
     def __delattr__(self, name: str) -> None:
-        if name not in vars(self):
+        if name not in _assigned_attributes():
             raise AttributeError(name)
-        del vars(self)[name]
+        del _assigned_attributes()[name]
+
+
+def _assigned_attributes() -> dict[str, Any]:
+    return script.current_or_new().globals if script.lasting_attributes is None else script.lasting_attributes
 
 
 class _NameForChildren(str):

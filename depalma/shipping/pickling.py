@@ -10,7 +10,7 @@ import types
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Self
 
-from depalma.shipping import import_scan, installed, loading, merging_keys
+from depalma.shipping import import_scan, installed, loading, merging_keys, shared_arrays
 from depalma.shipping.large_data import (
     LARGE_BYTES,
     REPEATED_BYTES,
@@ -237,10 +237,10 @@ class _Dump:
         return packed
 
     def reduce_object(self, value: Any) -> tuple[Any, ...] | None:
-        """Notes an array for `steady_arrays`, and returns the reduction of a future or a `Nested`; None for any other
+        """Checks an array, and returns the reduction of a future or a `Nested`; None for any other
         value.
         """
-        _note_if_array(value)
+        _check_if_array(value)
         return self.reduce_nested(value)
 
     def reduce_nested(self, value: Any, *, with_step: bool = True) -> tuple[Any, ...] | None:
@@ -324,12 +324,10 @@ class _Dump:
         return packed
 
 
-def _note_if_array(value: object) -> None:
-    """Shows a NumPy array to the active `SteadyArrays`, without importing NumPy."""
+def _check_if_array(value: object) -> None:
+    """Warns of a NumPy array in shared memory, without importing NumPy."""
     if type(value).__module__ == "numpy" and type(value).__name__ in ("ndarray", "memmap"):
-        steady = steady_arrays.get()
-        if steady is not None:
-            steady.note(value)
+        shared_arrays.warn_if_shared(value)
 
 
 def _without_frames(written: list[Any]) -> Iterator[memoryview]:
@@ -365,7 +363,7 @@ class _PlainPickler(pickle.Pickler):
             if isinstance(value, FutureArgument) or value._step == "stored_value":
                 raise pickle.PicklingError("the value may have definitions, which need the function to be loaded first")
             return self.found.reduce_nested(value, with_step=False)
-        _note_if_array(value)
+        _check_if_array(value)
         module = getattr(value, "__module__", None)
         if type(module) is str:
             if module == "__main__":

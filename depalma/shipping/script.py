@@ -90,6 +90,8 @@ CHANGED_HERE = object()
 lasting_classes: dict[str, LastingClass] = {}
 initializers_code: list[CodeType] = []  #: of all functions that the initializer's pickle has brought
 initializers_classes: set[str] = set()  #: the ids of the classes that it has brought
+#: Where it is not None, the attributes that are set on `__main__` go here, and outlast the task.
+lasting_attributes: dict[str, Any] | None = None
 _task: Task | None = None
 
 

@@ -1,5 +1,7 @@
 """Other libraries on a real cluster: the examples of docs/python/libraries.md, and how the plugins fail."""
 
+import mmap
+import multiprocessing
 import os
 import re
 import signal
@@ -177,3 +179,16 @@ def test_joblib_warns_that_writes_to_a_memmap_are_lost(joblib, tmp_path, place):
     with pytest.warns(UserWarning, match="writable memmap"):
         assert joblib.Parallel(2)([call, call]) == [2, 2]
     assert joblib.Parallel(2)([joblib.delayed(len)(output.copy())] * 2) == [2, 2]
+
+
+def test_an_executor_warns_only_of_arrays_whose_writes_would_be_shared(client, tmp_path):
+    import numpy
+
+    file = tmp_path / "output"
+    shared = [numpy.frombuffer(multiprocessing.RawArray("d", 2)), numpy.frombuffer(mmap.mmap(-1, 16))]
+    with client.executor() as executor:
+        for array in [numpy.memmap(file, shape=2, mode="w+"), *shared]:
+            with pytest.warns(UserWarning, match="what they write to it is lost"):
+                assert executor.submit(len, array).result(60) == 2
+        for array in [numpy.memmap(file, mode="r"), numpy.memmap(file, mode="c"), numpy.frombuffer(bytearray(16))]:
+            assert executor.submit(len, array).result(60) == 2

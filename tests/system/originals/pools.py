@@ -376,6 +376,35 @@ def a_kept_function_reads_a_global_of_a_later_call(_here):
         return [executor.submit(partial(call_kept_function, chosen)).result() for chosen in (1, 2, 3)]
 
 
+def set_on_main():
+    sys.modules["__main__"].factor = 5
+
+
+def read_from_main(number):
+    return number * getattr(sys.modules["__main__"], "factor", 1)
+
+
+@program
+def the_initializer_sets_an_attribute_of_main(_here):
+    with pool(initializer=set_on_main) as executor:
+        return list(executor.map(read_from_main, [1, 2, 3]))
+
+
+def fill_row(row):
+    shard[row] = 1
+
+
+@program
+def calls_fill_a_memmap(here):
+    import numpy
+
+    global shard
+    shard = numpy.memmap(f"{here}/rows", shape=2, mode="w+")
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) if sys.argv[1] == "theirs" else pool() as executor:
+        list(executor.map(fill_row, [0, 1]))
+    return shard.tolist()
+
+
 def scale_by_default(number, config=CONFIG):
     return number * config["scale"]
 
@@ -815,6 +844,11 @@ def draw_number(_):
 def joblib_initializer_of_several_parallels(_here):
     rounds = [parallel(initializer=seed_with_one)(calls(draw_number, [0])) for _ in range(3)]
     return rounds[0] == rounds[1] == rounds[2]
+
+
+@program
+def joblib_initializer_sets_an_attribute_of_main(_here):
+    return parallel(initializer=set_on_main)(calls(read_from_main, [1, 2, 3]))
 
 
 @program
