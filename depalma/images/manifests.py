@@ -34,6 +34,7 @@ _MACHINES = {"amd64": "x86_64", "arm64": "aarch64", "386": "i686", "arm": "armv7
 class _Platform(Struct):
     architecture: str = "unknown"
     os: str = "unknown"
+    variant: str | None = None
 
     @property
     def machine(self) -> str:
@@ -47,6 +48,11 @@ class _Descriptor(Struct):
     size: int
     platform: _Platform | None = None
     annotations: dict[str, object] | None = None
+
+    @property
+    def needs_newer_processor(self) -> bool:
+        """Whether this entry of an index is for a later level of its architecture, which some hosts may lack."""
+        return self.platform is not None and self.platform.variant in ("v2", "v3", "v4", "v9")
 
     @property
     def is_image(self) -> bool:
@@ -151,7 +157,7 @@ class ImageOrigin(ABC):
                 yield self._document("blobs", manifest.config.digest, Configuration).with_layers(layers)
             elif manifest.manifests is None:
                 raise ImageError(f"{self.name} is neither an OCI image nor one of Docker's schema 2")
-            for entry in manifest.images:
+            for entry in sorted(manifest.images, key=lambda entry: entry.needs_newer_processor):
                 if entry.platform is None or entry.platform.machine in machines:
                     pending.append(entry.digest)
                 else:

@@ -161,6 +161,14 @@ def test_a_tag_is_pinned_for_each_platform_of_the_cluster(hub):
         Registry(f"{hub.url}/lab").pin()
 
 
+def test_the_variant_that_every_processor_runs_is_preferred(hub):
+    newer, plain = add_image(hub, "amd64", size=4), add_image(hub, "amd64", size=1)
+    newer["platform"]["variant"] = "v4"
+    digest = add(hub, {"manifests": [newer, plain]})["digest"]
+    image = Registry(f"{hub.url}/lab", may_log_in=True).describe(digest, ["x86_64"])
+    assert image.for_machine("x86_64").layers[0].size_bytes == 1
+
+
 def test_an_identity_token_is_exchanged(hub, tmp_path):
     (tmp_path / "auth.json").write_text(json.dumps({"auths": {hub.url: {"identitytoken": "r"}}}))
     digest = add_image(hub, "amd64")["digest"]
