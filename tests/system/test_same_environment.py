@@ -191,8 +191,12 @@ LISTED_PLUGINS = "import importlib.metadata\nlocal = importlib.metadata.entry_po
 
 @pytest.mark.parametrize(
     ("search", "file", "text"),
-    [(OPTIONAL_IMPORT, "local.py", ""), (LISTED_PLUGINS, "lab-1.dist-info/entry_points.txt", "[tool]\nlab = lab")],
-    ids=["module", "plugin"],
+    [
+        (OPTIONAL_IMPORT, "local.py", ""),
+        (OPTIONAL_IMPORT.replace(" ImportError", ""), "local.py", ""),
+        (LISTED_PLUGINS, "lab-1.dist-info/entry_points.txt", "[tool]\nlab = lab"),
+    ],
+    ids=["module", "bare except", "plugin"],
 )
 def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, file, text):
     project = tmp_path / "project"
@@ -204,6 +208,15 @@ def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, fi
             job = client.map("tool:finds", range(12), project=str(project), env={"PYTHONPATH": str(tmp_path)})
             assert set(job.results()) == {is_there}
         (project / file).write_text(text)
+
+
+@pytest.mark.parametrize("lookup", ["configparser.ConfigParser().read('rate.ini')", "os.path.exists('rate.ini')"])
+def test_each_isolated_task_finds_the_file_that_its_module_reads_at_import(cluster, tmp_path, lookup):
+    (tmp_path / "rate.ini").touch()
+    (tmp_path / "rates.py").write_text(f"import configparser, os\nFOUND = {lookup}\ndef finds(_): return bool(FOUND)")
+    with cluster.client() as client:
+        job = client.map("rates:finds", range(8), cwd=str(tmp_path), isolate=True, env={"PYTHONPATH": str(tmp_path)})
+        assert list(job.results()) == [True] * 8
 
 
 def test_a_command_in_an_image_keeps_the_c_locale(cluster, image):

@@ -7,7 +7,7 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Collection, Iterable
-from types import ModuleType
+from types import FrameType, ModuleType
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers.environment import GPU_VARIABLES, PER_TASK_VARIABLES, RANK_VARIABLES, variables_used
@@ -17,6 +17,7 @@ from depalma.agent.workers.random_state import note_numpy_generators, randomness
 
 #: Any number of processes can read these through one descriptor.
 _SHAREABLE_FILES = frozenset({"/dev/urandom", "/dev/random"})
+_FILE_LOOKUPS = (open, os.open, os.stat, os.lstat, os.listdir, os.scandir)
 
 
 class _LeftOut(BaseException):
@@ -29,6 +30,8 @@ class Preloader:
     def __init__(self) -> None:
         self._unforkable: Collection[str] = ()
         self._failed: set[str] = set()
+        self._was_refused = False  #: the running import has asked for an unforkable package
+        self._has_missed_file = False  #: it has looked for a file in vain
 
     def load(self, names: Iterable[str], unforkable: Collection[str]) -> str:
         """Imports modules, except those that need one of the `unforkable` packages.
@@ -52,16 +55,22 @@ class Preloader:
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         """Aborts the import of an unforkable package, and leaves all others to the next finder."""
         if name in self._unforkable:
+            self._was_refused = True
             raise _LeftOut
+
+    def _note_failure(self, caller: FrameType, function: object) -> None:
+        if function in _FILE_LOOKUPS and not caller.f_code.co_filename.startswith(("<frozen importlib", "<frozen zip")):
+            self._has_missed_file = True
 
     def _import(self, name: str, package: str) -> bool:
         """Imports one module, and returns whether forks of this process would still behave like new processes.
 
         They would not if the import has started threads or children, opened files, read a task's variables, or drawn
-        random numbers for a user's module.
+        random numbers or missed a file for a user's module.
         """
         files_before, modules_before = Counter(open_files()), len(sys.modules)
-        with randomness_used() as randomness, variables_used() as variables:
+        self._was_refused = self._has_missed_file = False
+        with randomness_used(self._note_failure) as randomness, variables_used() as variables:
             try:
                 importlib.import_module(name)
             except BaseException:  # The task that needs the module will import it, and see why that fails.
@@ -78,13 +87,18 @@ class Preloader:
         if package not in sys.modules:
             # The import has failed. If submodules are left, the next import would not bind them to their package.
             return not any(each.startswith(f"{package}.") for each in sys.modules)
+        if self._was_refused and name in sys.modules:
+            return False  # After a bare `except:`, it has gone on without that package.
         if variables & (PER_TASK_VARIABLES | GPU_VARIABLES | {"PWD"}):
             return False
         if variables & RANK_VARIABLES and "DEPALMA_GANG_SIZE" in os.environ:
             return False
+        is_users = is_user_module(getattr(sys.modules.get(name), "__dict__", {}))
+        if is_users and self._has_missed_file:
+            return False  # A task may have that file in its working directory, which is not the one of this process.
         if not randomness:
             return True
-        if is_user_module(getattr(sys.modules.get(name), "__dict__", {})):
+        if is_users:
             return False  # Every task would get the same numbers.
         for module in list(sys.modules.values())[modules_before:]:
             if type(module) is ModuleType:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import pickle
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
@@ -67,10 +67,11 @@ class GlobalGenerators:
 
 
 @contextmanager
-def randomness_used() -> Iterator[set[str]]:
+def randomness_used(on_failed_call: Callable[[FrameType, object], None]) -> Iterator[set[str]]:
     """Collects the sources of randomness that the block uses, and notes its generators for `reseed_after_fork`.
 
-    It watches as a profiler does, which slows the block down.
+    It watches as a profiler does, which slows the block down. There can be only one profiler, so it also passes on
+    each built-in function that raises an error, with the frame of its caller.
     """
     import random
 
@@ -81,6 +82,8 @@ def randomness_used() -> Iterator[set[str]]:
     def observe(frame: FrameType, event: str, called: object) -> None:
         if called is urandom:
             used.add("urandom")
+        elif event == "c_exception":
+            on_failed_call(frame, called)
         elif event == "call" and frame.f_code is seed_code:
             generator, seed = frame.f_locals["self"], frame.f_locals["a"]
             if seed is None:
