@@ -52,7 +52,7 @@ def new_buffer(size_bytes: int) -> memoryview:
     if sys.platform != "linux" or size_bytes < _HUGE_PAGE_BYTES:
         return memoryview(bytearray(size_bytes))
     pages = size_bytes / _HUGE_PAGE_BYTES
-    memory = mmap.mmap(-1, math.ceil(pages) * _HUGE_PAGE_BYTES, flags=mmap.MAP_PRIVATE)
+    memory = mmap.mmap(-1, math.ceil(pages) * _HUGE_PAGE_BYTES, access=mmap.ACCESS_COPY)
     with contextlib.suppress(OSError, AttributeError):  # the kernel, or this Python, was built without them
         memory.madvise(mmap.MADV_HUGEPAGE, 0, round(pages) * _HUGE_PAGE_BYTES)
     return memoryview(memory)[:size_bytes]

@@ -192,8 +192,12 @@ def _initialize(
 
 
 def _run(initializer: Callable[..., object], arguments: Iterable[Any]) -> None:
-    """Runs the initializer, and notes whether it has changed the working directory."""
+    """Runs the initializer, and notes its changes to the working directory and to `__main__`."""
     global _directory
     before = os.getcwd()
+    of_main = script.current_or_new().globals
+    of_main_before = dict(of_main)
     preparation.run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
+    if script.lasting_attributes is not None:  # `vars(__main__)` leads to the globals of this one task.
+        script.lasting_attributes.update(_assigned(of_main, of_main_before))
     _directory = os.getcwd() if os.getcwd() != before else ""

@@ -237,10 +237,8 @@ class _Dump:
         return packed
 
     def reduce_object(self, value: Any) -> tuple[Any, ...] | None:
-        """Checks an array, and returns the reduction of a future or a `Nested`; None for any other
-        value.
-        """
-        _check_if_array(value)
+        """Checks an array, and returns the reduction of a future or a `Nested`; None for any other value."""
+        shared_arrays.warn_if_shared(value)
         return self.reduce_nested(value)
 
     def reduce_nested(self, value: Any, *, with_step: bool = True) -> tuple[Any, ...] | None:
@@ -324,12 +322,6 @@ class _Dump:
         return packed
 
 
-def _check_if_array(value: object) -> None:
-    """Warns of a NumPy array in shared memory, without importing NumPy."""
-    if type(value).__module__ == "numpy" and type(value).__name__ in ("ndarray", "memmap"):
-        shared_arrays.warn_if_shared(value)
-
-
 def _without_frames(written: list[Any]) -> Iterator[memoryview]:
     """Yields what a pickler wrote, without the FRAME opcodes: they are optional, and move with every byte before them.
 
@@ -363,7 +355,7 @@ class _PlainPickler(pickle.Pickler):
             if isinstance(value, FutureArgument) or value._step == "stored_value":
                 raise pickle.PicklingError("the value may have definitions, which need the function to be loaded first")
             return self.found.reduce_nested(value, with_step=False)
-        _check_if_array(value)
+        shared_arrays.warn_if_shared(value)
         module = getattr(value, "__module__", None)
         if type(module) is str:
             if module == "__main__":

@@ -3,22 +3,45 @@
 from __future__ import annotations
 
 import mmap
+import sys
 import warnings
+from contextlib import suppress
 from typing import Any
 
 _WRITES_ARE_LOST = (
     "calls get a copy of a writable memmap or shared array, so what they write to it is lost; "
     "return their results, or make the array read-only"
 )
+_TENSOR_IS_COPIED = "calls get a copy of a tensor in shared memory, so if they change it, they have to return it"
 
 
-def warn_if_shared(array: Any) -> None:
-    """Warns if writes to a NumPy array would reach a file or other processes."""
+def warn_if_shared(value: Any) -> None:
+    """Warns if writes to an array or tensor would reach a file or other processes. It imports neither library."""
+    for kind in type(value).__mro__:
+        if kind.__name__ == "ndarray" and kind.__module__ == "numpy" and _is_shared_array(value):
+            warnings.warn(_WRITES_ARE_LOST, stacklevel=1)
+        elif kind.__name__ == "Tensor" and kind.__module__ == "torch" and _is_shared_tensor(value):
+            warnings.warn(_TENSOR_IS_COPIED, stacklevel=1)
+
+
+def _is_shared_tensor(tensor: Any) -> bool:
+    with suppress(Exception):  # Sparse and uninitialized tensors have no storage to ask, and subclasses may refuse.
+        return bool(tensor.device.type == "cpu" and tensor.is_shared())  # On a GPU, every tensor claims to be.
+    return False
+
+
+def _is_shared_array(array: Any) -> bool:
     owner = array
-    while (below := owner.obj if isinstance(owner, memoryview) else getattr(owner, "base", None)) is not None:
+    ndarray = sys.modules["numpy"].ndarray  # A subclass may mean something else by `base` and `flags`.
+    while (below := _viewed_by(owner, ndarray)) is not None:
         owner = below
-    if owner is not array and array.flags.writeable and _is_shared(owner):
-        warnings.warn(_WRITES_ARE_LOST, stacklevel=1)
+    return owner is not array and ndarray.flags.__get__(array).writeable and _is_shared(owner)
+
+
+def _viewed_by(view: Any, ndarray: Any) -> Any:
+    if isinstance(view, ndarray):
+        return ndarray.base.__get__(view)
+    return view.obj if isinstance(view, memoryview) else getattr(view, "base", None)
 
 
 def _is_shared(owner: object) -> bool:

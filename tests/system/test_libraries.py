@@ -187,8 +187,10 @@ def test_an_executor_warns_only_of_arrays_whose_writes_would_be_shared(client, t
     file = tmp_path / "output"
     shared = [numpy.frombuffer(multiprocessing.RawArray("d", 2)), numpy.frombuffer(mmap.mmap(-1, 16))]
     with client.executor() as executor:
-        for array in [numpy.memmap(file, shape=2, mode="w+"), *shared]:
+        for array in [numpy.memmap(file, shape=2, mode="w+"), numpy.ma.array(shared[0]), *shared]:
             with pytest.warns(UserWarning, match="what they write to it is lost"):
                 assert executor.submit(len, array).result(60) == 2
         for array in [numpy.memmap(file, mode="r"), numpy.memmap(file, mode="c"), numpy.frombuffer(bytearray(16))]:
             assert executor.submit(len, array).result(60) == 2
+        large_result = executor.submit(numpy.ones, 10**6).result(60)
+        assert executor.submit(len, large_result).result(60) == 10**6

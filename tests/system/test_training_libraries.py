@@ -103,3 +103,19 @@ def test_a_training_that_is_moved_behind_each_launcher_ends_with_the_same_weight
     assert printed("signals", output) == ["1", "1", "1"], training.launchers
     assert printed("step", output) == [str(step) for step in range(12)], job.tasks()[0].attempts
     assert printed("weights", output) == printed("weights", training.unbroken_output) != []
+
+
+SENDS_TENSORS = """
+import torch, warnings
+from depalma.shipping import pickling
+for value in torch.nn.Linear(1, 1).share_memory(), torch.ones(2), torch.eye(2).to_sparse(), torch.nn.LazyLinear(1):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        pickling.dumps(value)
+    print(any("shared memory" in str(each.message) for each in caught))
+"""
+
+
+def test_a_tensor_in_shared_memory_is_sent_with_a_warning():
+    done = subprocess.run([PYTHON, "-c", SENDS_TENSORS], cwd=Path(__file__).parents[2], capture_output=True, text=True)
+    assert done.stdout.split() == ["True", "False", "False", "False"], done.stderr

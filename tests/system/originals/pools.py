@@ -378,10 +378,11 @@ def a_kept_function_reads_a_global_of_a_later_call(_here):
 
 def set_on_main():
     sys.modules["__main__"].factor = 5
+    vars(sys.modules["__main__"]).update(summand=1)
 
 
 def read_from_main(number):
-    return number * getattr(sys.modules["__main__"], "factor", 1)
+    return number * getattr(sys.modules["__main__"], "factor", 1) + getattr(sys.modules["__main__"], "summand", 0)
 
 
 @program
