@@ -25,7 +25,7 @@ def warn_if_shared(value: Any) -> None:
 
 
 def _is_shared_tensor(tensor: Any) -> bool:
-    with suppress(Exception):  # Sparse and uninitialized tensors have no storage to ask, and subclasses may refuse.
+    with suppress(RuntimeError, TypeError, ValueError):  # Sparse and uninitialized tensors have no storage to ask.
         return bool(tensor.device.type == "cpu" and tensor.is_shared())  # On a GPU, every tensor claims to be.
     return False
 
