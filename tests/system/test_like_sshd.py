@@ -26,6 +26,7 @@ TOLD = {
     "agent_forwarding": "agent is not forwarded",
     "command_that_is_not_utf8": "exec request failed",
     "left_in_the_background": "end with this connection",
+    "output_is_closed_early": "has closed its output",
     "remote_forwarding": "ssh -R",
     "scp_home_and_relative": "two commands",
     "scp_home_of_a_user": "~user paths",

@@ -13,11 +13,11 @@ _EXITING = 0x4
 def is_any_alive(session: int) -> bool:
     """Returns whether a process is in the session that the process with this id has led."""
     with contextlib.suppress(OSError):  # An image may lack /proc.
-        return any(is_alive_in(session, int(name)) for name in os.listdir("/proc") if name.isdigit())
+        return any(_is_alive_in(session, int(name)) for name in os.listdir("/proc") if name.isdigit())
     return False
 
 
-def is_alive_in(session: int, pid: int) -> bool:
+def _is_alive_in(session: int, pid: int) -> bool:
     """Returns whether a process is in that session, and has not begun to exit."""
     try:
         if os.getsid(pid) != session:

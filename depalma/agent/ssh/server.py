@@ -15,7 +15,7 @@ from typing import BinaryIO, cast
 
 import asyncssh
 
-from depalma.agent.ssh.sessions import CHUNK_BYTES, Session, run_session, warn
+from depalma.agent.ssh.sessions import CHUNK_BYTES, Session, run_session
 from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME
 
 #: OpenSSH would choose ChaCha20, which costs asyncssh much more for each packet.
@@ -53,7 +53,8 @@ class _Server(asyncssh.SSHServer):
 
 def _refuse_to_listen() -> bool:
     # ssh says so itself only at a level of logging that our entry turns off.
-    warn("ssh -R is refused, because it would listen on a shared host")
+    with suppress(OSError):  # The connection has ended.
+        os.write(sys.stderr.fileno(), b"warning: ssh -R is refused, because it would listen on a shared host\r\n")
     return False
 
 

@@ -6,7 +6,6 @@ import asyncio
 import os
 import shutil
 import signal
-import sys
 import termios
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -14,7 +13,7 @@ from io import FileIO
 
 import asyncssh
 
-from depalma.agent.ssh.background import is_alive_in, is_any_alive
+from depalma.agent.ssh.background import is_any_alive
 from depalma.agent.ssh.terminal_modes import set_modes
 
 CHUNK_BYTES = 256 * 1024
@@ -22,6 +21,8 @@ _CANNOT_START = 126
 _LARGEST_SIDE = 0xFFFF
 _LOOK_S = 0.2
 _LEFT_BEHIND = "processes in the background end with this connection; use `depalmactl run --detach` to keep one"
+_CLOSED_OUTPUT_S = 10.0
+_CLOSED_OUTPUT = "the command has closed its output, but whoever reads that sees its end only when the command exits"
 #: The leader of a new session opens the terminal, so that it becomes the controlling one.
 _ON_TERMINAL = ("/bin/sh", "-c", 'exec "$@" <>"$0" >&0 2>&0')
 _SIGNAL_NAMES = {each.value: each.name.removeprefix("SIG") for each in signal.Signals}
@@ -53,20 +54,16 @@ async def _run(session: Session) -> None:
         session.exit(_CANNOT_START)
         return
     if is_any_alive(child.pid):
-        try:
-            session.stderr.write(f"warning: {_LEFT_BEHIND}\r\n".encode())
-        except BrokenPipeError:  # The output has ended.
-            warn(_LEFT_BEHIND)
+        _warn(session, _LEFT_BEHIND)
     if (code := await child.wait()) >= 0:
         session.exit(code)
     else:
         session.exit_with_signal(_SIGNAL_NAMES.get(-code, "SIG@openssh.com"))
 
 
-def warn(text: str) -> None:
-    """Writes to the standard error of the program that has made the connection, whose terminal may be raw."""
-    with suppress(OSError):  # The connection has ended.
-        os.write(sys.stderr.fileno(), f"warning: {text}\r\n".encode())
+def _warn(session: Session, text: str) -> None:
+    with suppress(BrokenPipeError):  # The client has closed the session.
+        session.stderr.write(f"warning: {text}\r\n".encode())
 
 
 def _shell() -> str:
@@ -86,11 +83,20 @@ async def _with_pipes(session: Session, argv: list[str], variables: dict[str, st
         async with asyncio.TaskGroup() as copies:
             feeding = copies.create_task(_feed(session, stdin, child))
             await asyncio.gather(_send(stdout, session.stdout), _send(stderr, session.stderr))
-            if is_alive_in(child.pid, child.pid):  # It may wait for the answer of whoever reads its output.
-                session.stdout.write_eof()
+            # No EOF is sent before the exit status. ssh would answer by closing the channel once its own input has
+            # ended, and asyncssh confirms that at once: the status would be lost, and with it any unread input.
+            warning = copies.create_task(_warn_of_closed_output(session))
             await child.wait()
+            warning.cancel()
             feeding.cancel()
         return child
+
+
+async def _warn_of_closed_output(session: Session) -> None:
+    """Warns if a command without output goes on, since it and the reader of its output may wait for each other."""
+    await asyncio.sleep(_CLOSED_OUTPUT_S)
+    if not session.stdin.at_eof():
+        _warn(session, _CLOSED_OUTPUT)
 
 
 def _pipe(files: ExitStack) -> tuple[FileIO, FileIO]:

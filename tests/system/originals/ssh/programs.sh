@@ -29,8 +29,12 @@ local_reader_leaves() { ssh $H 'seq 3000000 2>/dev/null || exit 9' | head -1; ec
 input_is_closed_early() { yes | ssh $H 'exec <&-; seq 100000' | tail -1; }
 output_is_closed_early() {
     mkfifo back
-    exec ssh -F "$CONFIG" $H 'echo first; exec >&- 2>&-; read -t 120 word; echo $word >~/got' <back | { cat >&2; echo second; } >back
+    # The command gets its answer after the end of its output, or after a warning.
+    { exec ssh -F "$CONFIG" $H 'exec >&- 2>&-; read -t 120 word; echo $word >~/got' <back | { cat; echo ended; }; } 2>&1 |
+        { read -r line; echo "$line" >&2; echo answer; cat >/dev/null; } >back
 }
+exit_code_after_the_output() { ssh $H 'exec >log 2>&1; head -c 100M /dev/zero | cksum; exit 3'; }
+input_after_the_output() { seq 300000 | ssh $H 'exec >log 2>&1; cksum; head -c 100M /dev/zero | cksum'; }
 late_output_of_the_background() { ssh $H '(while kill -0 $$ 2>/dev/null; do :; done; echo late) & exit 4'; }
 left_in_the_background() { own_ssh $H 'touch ~/on; nohup sh -c "while [ -e ~/on ]; do sleep .1; done" >/dev/null 2>&1 &'; ssh $H 'rm ~/on'; }
 signals_and_descriptors() { ssh $H 'grep -E "^Sig(Ign|Blk)" /proc/self/status | grep -o ".......$"; ls /proc/self/fd'; }
