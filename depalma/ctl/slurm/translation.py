@@ -98,6 +98,8 @@ def add_options(given: dict[str, Given], line: int, values: Mapping[str, str]) -
             and "NONE" not in f"{given[name].value},{value}".upper()
         ):
             value = f"{given[name].value},{value}"
+        if name in ("input", "output", "error") and value.lower() == "none":
+            value = "none"
         given[_OLD_NAMES.get(name, name)] = Given(line, value)
 
 

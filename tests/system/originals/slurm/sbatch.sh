@@ -72,6 +72,12 @@ sbatch_test_only() {
     squeue -h | wc -l
 }
 
+sbatch_without_files() {
+    sbatch -QW --input=None --output=NONE --error=none --wrap 'cat; echo out; echo err >&2'
+    echo $?
+    ls | grep -i none
+}
+
 sbatch_file_names() {
     submit --job-name=n --output='%x-%u-%%-%j.o' --error='%5j.e' --wrap 'echo out; echo err >&2'
     ended "$job"
