@@ -186,6 +186,7 @@ def test_a_forked_worker_has_the_projects_module_and_not_its_namesake(cluster, t
 
 
 OPTIONAL_IMPORT = "try: import local\nexcept ImportError: local = None"
+LISTED_MODULES = "import pkgutil\nlocal = [each for each in pkgutil.iter_modules() if each.name == 'tool_lab']"
 LISTED_PLUGINS = "import importlib.metadata\nlocal = importlib.metadata.entry_points(group='tool')"
 
 
@@ -195,8 +196,9 @@ LISTED_PLUGINS = "import importlib.metadata\nlocal = importlib.metadata.entry_po
         (OPTIONAL_IMPORT, "local.py", ""),
         (OPTIONAL_IMPORT.replace(" ImportError", ""), "local.py", ""),
         (LISTED_PLUGINS, "lab-1.dist-info/entry_points.txt", "[tool]\nlab = lab"),
+        (LISTED_MODULES, "tool_lab.py", ""),
     ],
-    ids=["module", "bare except", "plugin"],
+    ids=["module", "bare except", "plugin", "pkgutil"],
 )
 def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, file, text):
     project = tmp_path / "project"
@@ -210,13 +212,76 @@ def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, fi
         (project / file).write_text(text)
 
 
-@pytest.mark.parametrize("lookup", ["configparser.ConfigParser().read('rate.ini')", "os.path.exists('rate.ini')"])
+@pytest.mark.parametrize(
+    "lookup",
+    [
+        "configparser.ConfigParser().read('rate.ini')",
+        "os.path.exists('rate.ini')",
+        "'rate.ini' in os.listdir()",
+        "os.getcwd() == os.path.dirname(__file__)",
+    ],
+)
 def test_each_isolated_task_finds_the_file_that_its_module_reads_at_import(cluster, tmp_path, lookup):
     (tmp_path / "rate.ini").touch()
     (tmp_path / "rates.py").write_text(f"import configparser, os\nFOUND = {lookup}\ndef finds(_): return bool(FOUND)")
     with cluster.client() as client:
         job = client.map("rates:finds", range(8), cwd=str(tmp_path), isolate=True, env={"PYTHONPATH": str(tmp_path)})
         assert list(job.results()) == [True] * 8
+
+
+def installed_tool(directory, text):
+    """Returns the variables of a job that has the library `tool`."""
+    (directory / "site-packages").mkdir()
+    (directory / "site-packages/tool.py").write_text(f"import configparser, os, pathlib\n{text}")
+    return {"PYTHONPATH": str(directory / "site-packages")}
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+@pytest.mark.parametrize(
+    ("search", "file"),
+    [
+        ("local = configparser.ConfigParser().read('conf/tool.ini')", "conf/tool.ini"),
+        ("local = (pathlib.Path.cwd() / 'tool.toml').exists()", "tool.toml"),
+        ("try: local = open('toolrc').close\nexcept OSError: local = None", "toolrc"),
+        (OPTIONAL_IMPORT, "local/part.py"),
+    ],
+    ids=["configparser", "pathlib", "open", "namespace package"],
+)
+def test_a_task_is_warned_if_a_library_has_missed_its_file(cluster, tmp_path, search, file, isolate):
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "pyproject.toml").write_text("[project]\nname = 'lab'\nversion = '1'")
+    variables = installed_tool(tmp_path, f"{search}\ndef finds(_): os.getlogin = str; return bool(local)")
+    for is_there in (False, True):
+        with cluster.client() as client:
+            job = client.map("tool:finds", range(12), project=str(project), env=variables, isolate=isolate)
+            for task, has_found in enumerate(list(job.results())):
+                assert ("has not seen" in job.logs(task, stream="stderr")) == (has_found != is_there)
+        (project / file).parent.mkdir(exist_ok=True)
+        (project / file).touch()
+
+
+def test_a_task_is_warned_if_a_library_has_read_the_settings_of_another_directory(cluster, tmp_path):
+    text = (
+        "path = pathlib.Path(os.environ['TOOL'])\nTEXT = path.exists() and path.read_text()\ndef text(_): return TEXT"
+    )
+    variables = installed_tool(tmp_path, text) | {"TOOL": "tool.yaml"}
+    with cluster.client() as client:
+        for name in "abc":
+            (tmp_path / name).mkdir()
+            (tmp_path / name / "tool.yaml").write_text(name)
+            job = client.map("tool:text", [0], cwd=str(tmp_path / name), env=variables)
+            assert (list(job.results()) != [name]) == ("tool.yaml" in job.logs(stream="stderr"))
+
+
+def test_a_module_of_the_user_reads_the_files_of_each_working_directory(cluster, tmp_path):
+    (tmp_path / "rates.py").write_text("import pathlib\nRATE = pathlib.Path('rate').read_text()\nrate = lambda _: RATE")
+    with cluster.client() as client:
+        for name in "abc":
+            (tmp_path / name).mkdir()
+            (tmp_path / name / "rate").write_text(name)
+            job = client.map("rates:rate", [0], cwd=str(tmp_path / name), env={"PYTHONPATH": str(tmp_path)})
+            assert list(job.results()) == [name]
 
 
 def test_a_command_in_an_image_keeps_the_c_locale(cluster, image):

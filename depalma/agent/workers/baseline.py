@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.workers import background_work
+from depalma.agent.workers import background_work, earlier_imports
 from depalma.agent.workers.environment import PER_TASK_VARIABLES, Entries, Environment, current_entries, variables_used
 from depalma.agent.workers.forks import open_files
 from depalma.agent.workers.import_hook import ImportHook
@@ -61,7 +61,7 @@ class Baseline:
         process_tree.become_subreaper()  # so that it sees a daemon that a task has started
         ImportHook(self._importing)
         self.unshareable: list[str] = []  #: the user's modules whose import depended on its task
-        self.knows_directory = False  #: a module has read PWD at its import
+        self.knows_directory = False  #: an import has read PWD, or is the user's and may have read files there
         self.stopped_work: list[str] = []  #: what the last task has left running
         self._environment = environment
         self._on_import = on_import
@@ -207,6 +207,8 @@ class Baseline:
             if before is not None:
                 with self._tainted_on_error():
                     self._accept_import(before, used, failed_module)
+                    if failed_module is None:
+                        earlier_imports.note_settings(name.partition(".")[0], used)
                     self._on_import()
 
     def _accept_import(self, before: _BeforeImport, variables: set[str], failed_module: str | None) -> None:
@@ -216,7 +218,7 @@ class Baseline:
         """
         user_modules = self._libraries.accept(without=failed_module)
 
-        self.knows_directory |= "PWD" in variables
+        self.knows_directory |= "PWD" in variables or bool(user_modules)
 
         # A module that read the state of this task at import would leak it into the next task.
         task_inputs = variables.intersection(self._environment.set_by_task(before.variables))

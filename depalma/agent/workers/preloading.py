@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable
 from types import FrameType, ModuleType
 
 from depalma.agent.monitor import process_tree
+from depalma.agent.workers import earlier_imports
 from depalma.agent.workers.environment import GPU_VARIABLES, PER_TASK_VARIABLES, RANK_VARIABLES, variables_used
 from depalma.agent.workers.forks import open_files, would_lose_threads
 from depalma.agent.workers.library_globals import is_user_module
@@ -17,11 +18,33 @@ from depalma.agent.workers.random_state import note_numpy_generators, randomness
 
 #: Any number of processes can read these through one descriptor.
 _SHAREABLE_FILES = frozenset({"/dev/urandom", "/dev/random"})
-_FILE_LOOKUPS = (open, os.open, os.stat, os.lstat, os.listdir, os.scandir)
+_FILE_LOOKUPS = (open, os.open, os.stat, os.lstat)
+#: A profile function sees no arguments, so each call of these is taken to be about the working directory.
+_USES_OF_DIRECTORY = (os.getcwd, os.getcwdb, os.listdir, os.scandir, os.mkdir, os.access)
 
 
 class _LeftOut(BaseException):
     """Aborts an import that needs an unforkable package. It is no ImportError, which the module might catch."""
+
+
+class _Lookups:
+    """What one import has looked for."""
+
+    def __init__(self) -> None:
+        self.modules: set[str] = set()
+        self.has_listed_modules = False
+        self.may_depend_on_directory = False
+        self.missed_paths: list[str] = []
+
+    def note_call(self, caller: FrameType, event: str, function: object) -> None:
+        """Notes the event of a built-in function, as `sys.setprofile` reports it."""
+        if caller.f_code.co_filename.startswith(("<frozen importlib", "<frozen zip")):
+            return  # Python itself looks for a module.
+        if function in _USES_OF_DIRECTORY:
+            self.may_depend_on_directory = True
+        elif function in _FILE_LOOKUPS and event == "c_exception":
+            self.may_depend_on_directory = True
+            self.missed_paths += earlier_imports.settings_missed_by(caller)
 
 
 class Preloader:
@@ -30,8 +53,7 @@ class Preloader:
     def __init__(self) -> None:
         self._unforkable: Collection[str] = ()
         self._failed: set[str] = set()
-        self._was_refused = False  #: the running import has asked for an unforkable package
-        self._has_missed_file = False  #: it has looked for a file in vain
+        self._lookups = _Lookups()  #: of the running import
 
     def load(self, names: Iterable[str], unforkable: Collection[str]) -> str:
         """Imports modules, except those that need one of the `unforkable` packages.
@@ -54,28 +76,35 @@ class Preloader:
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         """Aborts the import of an unforkable package, and leaves all others to the next finder."""
+        self._lookups.modules.add(name)
         if name in self._unforkable:
-            self._was_refused = True
             raise _LeftOut
 
-    def _note_failure(self, caller: FrameType, function: object) -> None:
-        if function in _FILE_LOOKUPS and not caller.f_code.co_filename.startswith(("<frozen importlib", "<frozen zip")):
-            self._has_missed_file = True
+    def iter_modules(self, prefix: str = "") -> list[tuple[str, bool]]:
+        """Notes that `pkgutil` lists all top-level modules, of which this finder has none."""
+        self._lookups.has_listed_modules = True
+        return []
 
     def _import(self, name: str, package: str) -> bool:
         """Imports one module, and returns whether forks of this process would still behave like new processes.
 
-        They would not if the import has started threads or children, opened files, read a task's variables, or drawn
-        random numbers or missed a file for a user's module.
+        They would not if the import has started threads or children, opened files, read a task's variables, listed all
+        modules, or drawn random numbers or used the working directory for a user's module.
         """
         files_before, modules_before = Counter(open_files()), len(sys.modules)
-        self._was_refused = self._has_missed_file = False
-        with randomness_used(self._note_failure) as randomness, variables_used() as variables:
+        lookups = self._lookups = _Lookups()
+        with randomness_used(lookups.note_call) as randomness, variables_used() as variables:
             try:
                 importlib.import_module(name)
             except BaseException:  # The task that needs the module will import it, and see why that fails.
                 self._failed.add(name)
+        refused = lookups.modules.intersection(self._unforkable)
+        if name in sys.modules:
+            earlier_imports.note_settings(package, variables, lookups.missed_paths)
+            earlier_imports.note_modules(package, lookups.modules)
 
+        if lookups.has_listed_modules:
+            return False  # It looks for plugins, which a project may have.
         if process_tree.children(os.getpid()) or would_lose_threads():
             return False
         # All forks would share the position in a file, a connection, or the context of a GPU (/dev/nvidia0, /dev/kfd).
@@ -87,15 +116,15 @@ class Preloader:
         if package not in sys.modules:
             # The import has failed. If submodules are left, the next import would not bind them to their package.
             return not any(each.startswith(f"{package}.") for each in sys.modules)
-        if self._was_refused and name in sys.modules:
+        if refused and name in sys.modules:
             return False  # After a bare `except:`, it has gone on without that package.
         if variables & (PER_TASK_VARIABLES | GPU_VARIABLES | {"PWD"}):
             return False
         if variables & RANK_VARIABLES and "DEPALMA_GANG_SIZE" in os.environ:
             return False
         is_users = is_user_module(getattr(sys.modules.get(name), "__dict__", {}))
-        if is_users and self._has_missed_file:
-            return False  # A task may have that file in its working directory, which is not the one of this process.
+        if is_users and lookups.may_depend_on_directory:
+            return False  # The working directory of a task is not the one of this process.
         if not randomness:
             return True
         if is_users:

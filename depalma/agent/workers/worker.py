@@ -39,7 +39,7 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.agent.workers import background_work, harmful_hooks, import_hook
+from depalma.agent.workers import background_work, earlier_imports, harmful_hooks, import_hook
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
@@ -139,6 +139,7 @@ class Worker:
         #: The job whose environment and code are set up in this process.
         self._entered: WorkerJob | None = None
         self._job_of_last_call: int | None = None
+        self._warnings_of_modules: list[str] = []
         self._project: ProjectCopy | None = None
         self._prepared: PreparedFiles | None = None  #: in the scratch directory, if there are any
         self._prepared_in_project: PreparedFiles | None = None
@@ -224,7 +225,7 @@ class Worker:
         if self._dropped is not None and self._dropped.are_too_many() and not last.environment.get(KEEP_STATE):
             return "many files in its image"
         if self._baseline is not None and self._baseline.knows_directory and following.cwd != last.cwd:
-            return "a module that has read PWD"
+            return "a module that may have read its working directory"
         if self._old_subclasses.free(None):
             return "the subclasses of a class of the user's modules"
         return self._baseline.end_job() if self._baseline is not None else None
@@ -464,6 +465,9 @@ class Worker:
             project = self._project.start if self._project else ""
             job.python_path.add_absolute_entries(project=project, last=attempt_packages.site_of(self.scratch))
         loading.enter(self.root, job.user_code, of_user=job.of_user)
+        if self._entered is None:  # They have the same project and shipped modules too.
+            in_project = [entry for entry in sys.path if self._project and entry.startswith(self._project.top)]
+            self._warnings_of_modules = list(earlier_imports.warnings_of_modules(in_project))
         self._entered, self._task_variables = job, {}
         if self._dropped is not None:
             self._dropped.begin_job()
@@ -503,7 +507,9 @@ class Worker:
             job.python_path.add_relative_entries()
 
     def _warn_of_imports(self, task: WorkerTask, job: WorkerJob) -> None:
-        """Warns a job's first task in this worker if it may import other modules than its user expects."""
+        """Warns a job's first task in this worker if it may get other modules or settings than its user expects."""
+        for warning in (*self._warnings_of_modules, *earlier_imports.warnings_of_settings()):
+            self._warn(task, warning, "warning")
         if self._project is not None and (warning := self._project.rival_warning()):
             self._warn(task, warning, "warning")
         if job.python_path.has_relative_entries and (names := job.python_path.imported_earlier()):
