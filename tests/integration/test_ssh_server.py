@@ -40,6 +40,15 @@ async def test_a_signal_arrives_after_the_end_of_the_input(tmp_path: Path) -> No
         assert (await process.wait()).exit_signal[0] == "TERM"
 
 
+async def test_later_steps_run_after_the_client_has_closed_the_session(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "code")
+    async with connected(tmp_path) as connection:
+        process = await connection.create_process("yes; seq 100000 >&2; echo $? >code")
+        await process.stdout.readline()
+        process.close()
+        assert (await connection.run("cat code")).stdout == "0\n"
+
+
 async def test_a_write_that_fits_only_in_part_is_an_error(tmp_path: Path) -> None:
     async with connected(tmp_path, "prlimit", "--fsize=1000") as connection:
         files = await connection.start_sftp_client()

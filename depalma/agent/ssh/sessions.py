@@ -31,10 +31,13 @@ Session = asyncssh.SSHServerProcess[bytes]
 
 
 async def run_session(session: Session) -> None:
-    """Returns when the command has ended and its output is sent, or the client has closed the session."""
+    """Runs a session. If the client closes it early, a terminal is hung up, but a command with pipes goes on."""
     running = asyncio.create_task(_run(session))
     await session.channel.wait_closed()
-    running.cancel()
+    if session.term_type is None:
+        await running
+    else:
+        running.cancel()
 
 
 async def _run(session: Session) -> None:
@@ -82,7 +85,7 @@ async def _with_pipes(session: Session, argv: list[str], variables: dict[str, st
             )
         async with asyncio.TaskGroup() as copies:
             feeding = copies.create_task(_feed(session, stdin, child))
-            await asyncio.gather(_send(stdout, session.stdout), _send(stderr, session.stderr))
+            await asyncio.gather(_send_output(stdout, session), _send_errors(stderr, session))
             # No EOF is sent before the exit status. ssh would answer by closing the channel once its own input has
             # ended, and asyncssh confirms that at once: the status would be lost, and with it any unread input.
             warning = copies.create_task(_warn_of_closed_output(session))
@@ -137,6 +140,20 @@ def _rest_of(terminal: FileIO) -> bytes:
 def _resize(terminal: FileIO, session: Session) -> None:
     columns, rows, _, _ = session.term_size
     termios.tcsetwinsize(terminal, (min(rows, _LARGEST_SIDE), min(columns, _LARGEST_SIDE)))
+
+
+async def _send_output(pipe: FileIO, session: Session) -> None:
+    """Copies standard output. Once the client has left, its writers get SIGPIPE, as with sshd."""
+    with pipe:
+        await _send(pipe, session.stdout)
+
+
+async def _send_errors(pipe: FileIO, session: Session) -> None:
+    """Copies standard error. Once the client has left, the rest is discarded, as by sshd."""
+    await _send(pipe, session.stderr)
+    loop = asyncio.get_running_loop()
+    while pipe.read(CHUNK_BYTES) != b"":
+        await _ready(pipe, loop.add_reader, loop.remove_reader)
 
 
 async def _send(file: FileIO, writer: asyncssh.SSHWriter[bytes]) -> None:

@@ -100,10 +100,10 @@ def _run_ssh(session: CliSession, name: str, words: tuple[str, ...]) -> int:
         return subprocess.call(argv)
     if not stat.S_ISFIFO(os.fstat(1).st_mode):
         os.execv(program, argv)
-    return _run_into_pipe(argv)
+    return _run_into_pipe(session, argv)
 
 
-def _run_into_pipe(argv: list[str]) -> int:
+def _run_into_pipe(session: CliSession, argv: list[str]) -> int:
     """Runs ssh and copies its output, so that the connection can be ended once nobody reads that output.
 
     ssh reports a broken pipe only to OpenSSH's own server. With any other it discards output for as long as some comes.
@@ -115,7 +115,10 @@ def _run_into_pipe(argv: list[str]) -> int:
         try:
             _copy_output(child)
         except BrokenPipeError:
-            child.terminate()
+            if child.poll() is None:
+                child.terminate()
+                if stderr is None:  # Otherwise nobody would read this either.
+                    session.warn("nobody reads the output any more, so the command is ended with all its later steps")
             return 128 + signal.SIGPIPE
     return child.returncode if child.returncode >= 0 else 128 - child.returncode
 

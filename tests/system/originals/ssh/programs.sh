@@ -25,7 +25,8 @@ no_input() { echo kept | { ssh -n $H cat; cat; }; }
 tar_pipe() { odd_files; tar c odd | ssh $H 'tar x -C ~'; }
 remote_reader_leaves() { yes | ssh $H head -2; echo "${PIPESTATUS[@]}"; }
 remote_pipe_closes() { ssh $H 'yes | head -1; echo $PIPESTATUS'; }
-local_reader_leaves() { ssh $H 'seq 3000000 2>/dev/null || exit 9' | head -1; echo $PIPESTATUS; }
+local_reader_leaves() { own_ssh $H 'seq 3000000 2>/dev/null || exit 9' | head -1; echo $PIPESTATUS; }
+exit_code_after_the_reader_has_left() { ssh -n $H 'yes; exit 7' | head -1; echo $PIPESTATUS; }
 input_is_closed_early() { yes | ssh $H 'exec <&-; seq 100000' | tail -1; }
 output_is_closed_early() {
     mkfifo back
