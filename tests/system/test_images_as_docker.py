@@ -610,6 +610,14 @@ def test_the_input_of_a_slurm_job_is_the_hosts_file(ctl, image, tmp_path):
     assert (tmp_path / "out").read_text() == "mine\n"
 
 
+def test_sruns_streams_may_name_a_task_or_lead_up_from_a_link(ctl, image, tmp_path):
+    (tmp_path / "disk/runs").mkdir(parents=True)
+    (tmp_path / "runs").symlink_to("disk/runs")
+    options = f"--container-image={image()}", "--container-workdir=/app", "--output=0", "--error=runs/../err"
+    assert ctl("srun", *options, *shell("echo one; echo two >&2")).stdout == "one\n"
+    assert (tmp_path / "disk/err").read_text() == "two\n"
+
+
 def test_sbatch_in_an_image_says_that_its_job_runs_outside(ctl, image):
     done = ctl("run", "--image", image(), "--", "depalmactl", "sbatch", "--test-only", "--wrap", "true")
     assert "does not run in this task's image" in done.stderr

@@ -159,8 +159,13 @@ def streams_of_srun(options: Mapping[str, str], directory: str) -> dict[str, str
     return {
         name: posixpath.join(directory.replace("%", "%%"), options[name])
         for name in options.keys() & {"input", "output", "error"}
-        if not re.search(r"^(?i:all|none|[0-9]*)$|^~?/|%[0-9]*[tnN]", options[name])
+        if is_file_of_srun(options[name]) and not re.search(r"^~?/|%[0-9]*[tnN]", options[name])
     }
+
+
+def is_file_of_srun(value: str) -> bool:
+    """Returns whether a value of srun's --input, --output or --error names a file, and not a choice of tasks."""
+    return not re.fullmatch("(?i)all|none|[0-9]*", value)
 
 
 def export_entries(text: str) -> list[str]:

@@ -47,14 +47,23 @@ def _host_file(pattern: str, values: Mapping[str, str], start: str) -> _HostFile
         return None  # It may be one of the job's own inputs or outputs.
     starts_in_base = "container-workdir" not in values
     base = os.path.abspath(start if starts_in_base else values.get("chdir", ""))
-    path = PurePosixPath(os.path.normpath(os.path.join(base, pattern)))
+    top, rest = _behind_links(base, pattern)
+    path = PurePosixPath(os.path.normpath(os.path.join(top, rest)))
     # A directory such as `logs` is often a link to a larger disk.
     is_below_base = PurePosixPath(os.path.realpath(path.parent)).is_relative_to(os.path.realpath(base))
     parents = path.parents[:-1]  # without `/`
     if not parents or (starts_in_base and is_below_base and not os.path.isabs(pattern)):
         return None
     directory = next(filter(os.path.isdir, parents), parents[-1])
-    return _HostFile(str(directory), os.path.normpath(os.path.join(base.replace("%", "%%"), pattern)))
+    return _HostFile(str(directory), os.path.normpath(os.path.join(top.replace("%", "%%"), rest)))
+
+
+def _behind_links(base: str, pattern: str) -> tuple[str, str]:
+    """Returns a directory and a pattern in it for the same file. After a link, `..` is the parent of its target."""
+    before, upwards, rest = os.path.join(base, pattern).rpartition("/../")
+    if upwards and os.path.isdir(before):
+        return os.path.realpath(before + upwards), rest.lstrip("/")
+    return base, pattern
 
 
 def mount_variables(values: Mapping[str, str], start: str) -> dict[str, str]:

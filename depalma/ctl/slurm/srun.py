@@ -13,7 +13,7 @@ from depalma.ctl.commands.run import attend
 from depalma.ctl.interruptions import attending
 from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.options import SRUN, streams_of_srun
+from depalma.ctl.slurm.options import SRUN, is_file_of_srun, streams_of_srun
 from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, STREAM_OPTIONS, mount_variables, start_of, stream_word
 from depalma.ctl.slurm.prologue import LOAD_FUNCTIONS
 from depalma.ctl.slurm.sbatch import job_of
@@ -74,7 +74,8 @@ def _step_line(options: dict[str, str]) -> str:
     words = {
         name: shlex.quote(f"--{name}={options[name]}".removesuffix("=")) for name in _OF_THE_STEP if name in options
     }
-    streams = words.keys() & STREAM_OPTIONS if "container-image" in options else ()
+    files = [name for name in STREAM_OPTIONS if is_file_of_srun(options.get(name, ""))]
+    streams = files if "container-image" in options else []
     start = options.get("chdir") or IN_SUBMIT_DIRECTORY
     for name in streams:
         words[name] = f"--{name}={stream_word(name, options[name], options, start)}"
