@@ -218,12 +218,18 @@ def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, fi
         "configparser.ConfigParser().read('rate.ini')",
         "os.path.exists('rate.ini')",
         "'rate.ini' in os.listdir()",
+        "not os.path.isdir('tmp')",
+        "not os.system('test -e rate.ini')",
+        "sqlite3.connect('rate.ini').close() or os.path.samefile('.', os.path.dirname(__file__))",
+        "True\ntry: sqlite3.connect('file:rate.ini?mode=ro', uri=True).close()\nexcept sqlite3.Error: FOUND = False",
         "os.getcwd() == os.path.dirname(__file__)",
     ],
 )
 def test_each_isolated_task_finds_the_file_that_its_module_reads_at_import(cluster, tmp_path, lookup):
     (tmp_path / "rate.ini").touch()
-    (tmp_path / "rates.py").write_text(f"import configparser, os\nFOUND = {lookup}\ndef finds(_): return bool(FOUND)")
+    (tmp_path / "rates.py").write_text(
+        f"import configparser, os, sqlite3\nFOUND = {lookup}\ndef finds(_): return bool(FOUND)"
+    )
     with cluster.client() as client:
         job = client.map("rates:finds", range(8), cwd=str(tmp_path), isolate=True, env={"PYTHONPATH": str(tmp_path)})
         assert list(job.results()) == [True] * 8

@@ -40,7 +40,7 @@ class ForkServer:
         self.sock = sock
         self.root = root
         self.limits = limits
-        self._preloader = Preloader()
+        self._preloader = Preloader(root)
         self._libraries = LibraryGlobals()
         self._libraries.accept()
 

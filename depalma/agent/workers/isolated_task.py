@@ -42,13 +42,13 @@ _LEARN = 5000
 class IsolatedTasks:
     """Runs tasks one after the other, each in its own process."""
 
-    def __init__(self, groups: str) -> None:
+    def __init__(self, root: str, groups: str) -> None:
         self._groups = ControlGroups.borrowed(groups)
         self._count = 0
         self.learnt: list[tuple[str, str]] = []  #: what the last task had to import, each with its file
         self.usage = (0.0, 0)  #: of the last task: processor seconds, peak of resident bytes
         self.stopped_programs: list[str] = []  #: those that the last task has left running
-        self._preloader = Preloader()
+        self._preloader = Preloader(root)
         process_tree.become_subreaper()  # what a task leaves behind becomes a child of this process, which kills it
 
     def preload(self, unforkable: Collection[str]) -> str:

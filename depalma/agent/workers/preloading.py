@@ -7,6 +7,7 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from types import FrameType, ModuleType
 
 from depalma.agent.monitor import process_tree
@@ -20,7 +21,9 @@ from depalma.agent.workers.random_state import note_numpy_generators, randomness
 _SHAREABLE_FILES = frozenset({"/dev/urandom", "/dev/random"})
 _FILE_LOOKUPS = (open, os.open, os.stat, os.lstat)
 #: A profile function sees no arguments, so each call of these is taken to be about the working directory.
-_USES_OF_DIRECTORY = (os.getcwd, os.getcwdb, os.listdir, os.scandir, os.mkdir, os.access)
+_USES_OF_DIRECTORY = (os.getcwd, os.getcwdb, os.chdir, os.listdir, os.scandir, os.mkdir, os.access)
+#: A program that an import runs, such as git, may look at the working directory too.
+_WAITS_FOR_PROGRAM = (os.system, os.waitpid)
 
 
 class _LeftOut(BaseException):
@@ -40,17 +43,22 @@ class _Lookups:
         """Notes the event of a built-in function, as `sys.setprofile` reports it."""
         if caller.f_code.co_filename.startswith(("<frozen importlib", "<frozen zip")):
             return  # Python itself looks for a module.
-        if function in _USES_OF_DIRECTORY:
+        if function in _USES_OF_DIRECTORY or function in _WAITS_FOR_PROGRAM:
             self.may_depend_on_directory = True
         elif function in _FILE_LOOKUPS and event == "c_exception":
             self.may_depend_on_directory = True
             self.missed_paths += earlier_imports.settings_missed_by(caller)
+        elif event == "c_exception" and is_user_module(caller.f_globals):
+            self.may_depend_on_directory = True  # Native code may have missed a file, as `numpy.fromfile` can.
 
 
 class Preloader:
     """Imports modules ahead of a fork. Meanwhile it is first on `sys.meta_path`, to block unforkable packages."""
 
-    def __init__(self) -> None:
+    def __init__(self, root: str) -> None:
+        #: The working directory of the imports. It is empty, so a relative path shows by failing or by making a file.
+        self._directory = f"{root}/scratch/imports"
+        self._trash = f"{root}/trash"
         self._unforkable: Collection[str] = ()
         self._failed: set[str] = set()
         self._lookups = _Lookups()  #: of the running import
@@ -62,17 +70,32 @@ class Preloader:
         it returns an empty string.
         """
         self._unforkable = unforkable
+        try:
+            os.makedirs(self._directory, mode=0o700, exist_ok=True)
+            os.chdir(self._directory)
+        except OSError:
+            return ""  # The disk is full. Each task imports what it needs.
         sys.meta_path.insert(0, self)
         try:
             for name in names:
                 package = name.partition(".")[0]
                 if name in sys.modules or name in self._failed or package in self._failed:
                     continue
-                if not self._import(name, package):
+                changed_at_ns = os.stat(self._directory).st_mtime_ns
+                is_forkable = self._import(name, package)
+                if self._remove_files(changed_at_ns) or not is_forkable:
                     return package
             return ""
         finally:
             sys.meta_path.remove(self)
+
+    def _remove_files(self, changed_at_ns: int) -> bool:
+        """Empties the directory. Returns whether it had files, even if another process has removed them first."""
+        names = os.listdir(self._directory)
+        for name in names:
+            with suppress(OSError):
+                os.rename(f"{self._directory}/{name}", f"{self._trash}/{os.urandom(8).hex()}")
+        return bool(names) or os.stat(self._directory).st_mtime_ns != changed_at_ns
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         """Aborts the import of an unforkable package, and leaves all others to the next finder."""

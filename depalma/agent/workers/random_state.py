@@ -67,11 +67,11 @@ class GlobalGenerators:
 
 
 @contextmanager
-def randomness_used(on_os_call: Callable[[FrameType, str, object], None]) -> Iterator[set[str]]:
+def randomness_used(on_call: Callable[[FrameType, str, object], None]) -> Iterator[set[str]]:
     """Collects the sources of randomness that the block uses, and notes its generators for `reseed_after_fork`.
 
     It watches as a profiler does, which slows the block down. There can be only one profiler, so it also passes on
-    the events of `open` and of the built-in functions of `os`.
+    the errors of built-in functions, and the calls of those of `os`.
     """
     import random
 
@@ -82,8 +82,8 @@ def randomness_used(on_os_call: Callable[[FrameType, str, object], None]) -> Ite
     def observe(frame: FrameType, event: str, called: object) -> None:
         if called is urandom:
             used.add("urandom")
-        elif event in ("c_call", "c_exception") and (called is open or getattr(called, "__module__", "") == os.name):
-            on_os_call(frame, event, called)
+        elif event == "c_exception" or (event == "c_call" and getattr(called, "__module__", "") == os.name):
+            on_call(frame, event, called)
         elif event == "call" and frame.f_code is seed_code:
             generator, seed = frame.f_locals["self"], frame.f_locals["a"]
             if seed is None:

@@ -256,7 +256,7 @@ class Worker:
             # Only workers that need it pay for it.
             from depalma.agent.workers.isolated_task import IsolatedTasks
 
-            self._isolated = IsolatedTasks(self._groups)
+            self._isolated = IsolatedTasks(self.root, self._groups)
         isolated = self._isolated
 
         def work() -> Outcome:
