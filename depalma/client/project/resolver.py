@@ -387,8 +387,6 @@ class Resolver:
         self._from_conda = conda.python_packages(locked.conda_records)
         self.warnings += locked.warnings
         self.uv_settings |= pixi.uv_settings_of(manifest)
-        if any("activation" in table for table in (manifest, *table_at(manifest, "target").values())):
-            self.warnings.append("pixi's table [activation] is not used; set its variables with --env")
         return locked.packages
 
     def _of_pinned_lock(self, file: Path) -> list[Package]:

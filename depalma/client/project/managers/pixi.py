@@ -84,7 +84,20 @@ def read(lock: Path, platforms: Sequence[Platform], watched: WatchedFiles) -> Pi
         raise unusable(lock, "its platforms have different Pythons", f"Run `pixi add python={min(pythons)}`")
     python = min(pythons, default="")
     packages = read_lock(lock_text(packages), lock.parent, python, lock)
+    if _has_activation(manifest_in(lock.parent, watched), name):
+        warnings.append("pixi's table [activation] is not used; set its variables with --env")
     return PixiEnvironment(conda, conda_records, python, packages, warnings)
+
+
+def _has_activation(manifest: dict[str, Any], environment: str) -> bool:
+    """Returns whether the manifest, an environment, one of its features or a target of these has `[activation]`."""
+    entry, as_table = (
+        table_at(manifest, "environments").get(environment),
+        table_at(manifest, "environments", environment),
+    )
+    features = entry if isinstance(entry, list) else as_table.get("features", [])
+    tables = [manifest, as_table, *(table_at(manifest, "feature", feature) for feature in features)]
+    return any("activation" in each for table in tables for each in (table, *table_at(table, "target").values()))
 
 
 def _variants_in(document: dict[str, Any], environment: str) -> dict[str, dict[str, set[str]]]:

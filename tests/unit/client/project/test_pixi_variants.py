@@ -105,3 +105,11 @@ def test_packages_that_are_not_those_of_the_lock_are_refused(url, root):
     write(root, {"answers.json": json.dumps([CUDA | {"url": url}])})
     with pytest.raises(ProjectError, match="pixi lists other packages for with-cuda than the lock has"):
         resolved()
+
+
+@pytest.mark.parametrize("features", ["['gpu']", "{features = ['gpu']}"])
+@pytest.mark.parametrize("table", ["", "feature.gpu.", "feature.gpu.target.linux.", "feature.unused."])
+def test_the_activation_of_any_feature_in_use_is_warned_of(root, table, features):
+    write(root, {"pixi.toml": f"[environments]\ndefault = {features}\n[{table}activation.env]\nPRECISION = 'double'"})
+    lock(PLAIN)
+    assert ("[activation]" in "".join(resolved().warnings)) == ("unused" not in table)
