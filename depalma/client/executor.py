@@ -29,6 +29,7 @@ from depalma.client.job_fields import bad_option
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import PreparedJob
 from depalma.shipping.pickling import Packed
+from depalma.shipping.shared_arrays import all_tensors_are_shared
 
 T = TypeVar("T")
 #: After Ctrl-C, how long to wait for a master that takes the cancellation.
@@ -61,6 +62,7 @@ class Executor(StandardExecutor):
     """
 
     _initializer_type = functions.Initializer
+    _original_shares_tensors = True  #: the pool in whose place this one is used
 
     def __init__(
         self,
@@ -246,7 +248,11 @@ class Executor(StandardExecutor):
 
     def _add(self, future: TaskFuture, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Pickles one call, attaches the user code that it needs, and queues it for the open job."""
-        call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
+        token = all_tensors_are_shared.set(self._original_shares_tensors)
+        try:
+            call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
+        finally:
+            all_tensors_are_shared.reset(token)
         if callee.with_initializer is not None and isinstance(call, Packed) and call.has_bytecode:
             # Functions among the arguments are sure to share the initializer's globals only within one pickle.
             call = functions.pack_call(callee.with_initializer, args, kwargs)

@@ -36,6 +36,7 @@ _last_initializer = ""
 
 class _BatchExecutor(Executor):
     _initializer_type = BatchInitializer
+    _original_shares_tensors = False
 
 
 class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]

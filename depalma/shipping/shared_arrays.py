@@ -6,13 +6,20 @@ import mmap
 import sys
 import warnings
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any
 
 _WRITES_ARE_LOST = (
     "calls get a copy of a writable memmap or shared array, so what they write to it is lost; "
     "return their results, or make the array read-only"
 )
-_TENSOR_IS_COPIED = "calls get a copy of a tensor in shared memory, so if they change it, they have to return it"
+_TENSOR_IS_COPIED = (
+    "calls get a copy of a tensor that a local pool would have in shared memory; "
+    "if they change it, they have to return it"
+)
+
+#: Set while an executor pickles arguments: for `ProcessPoolExecutor`, torch would share every tensor among them.
+all_tensors_are_shared = ContextVar("all_tensors_are_shared", default=False)
 
 
 def warn_if_shared(value: Any) -> None:
@@ -25,6 +32,8 @@ def warn_if_shared(value: Any) -> None:
 
 
 def _is_shared_tensor(tensor: Any) -> bool:
+    if all_tensors_are_shared.get():
+        return True
     with suppress(RuntimeError, TypeError, ValueError):  # Sparse and uninitialized tensors have no storage to ask.
         return bool(tensor.device.type == "cpu" and tensor.is_shared())  # On a GPU, every tensor claims to be.
     return False

@@ -5,6 +5,7 @@ import re
 import shlex
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 from typing import NamedTuple
 
@@ -119,3 +120,19 @@ for value in torch.nn.Linear(1, 1).share_memory(), torch.ones(2), torch.eye(2).t
 def test_a_tensor_in_shared_memory_is_sent_with_a_warning():
     done = subprocess.run([PYTHON, "-c", SENDS_TENSORS], cwd=Path(__file__).parents[2], capture_output=True, text=True)
     assert done.stdout.split() == ["True", "False", "False", "False"], done.stderr
+
+
+SUBMITS_A_TENSOR = """
+import sys, torch
+dependencies, master, token_file = sys.argv[1:]
+sys.path.append(dependencies)
+import depalma
+with depalma.Client([master], token_file=token_file) as client, client.executor() as executor:
+    executor.submit(len, torch.ones(2)).cancel()  # The hosts lack torch.
+"""
+
+
+def test_an_executor_warns_of_any_tensor_since_the_standard_pool_shares_it(cluster):
+    argv = [PYTHON, "-c", SUBMITS_A_TENSOR, sysconfig.get_path("purelib"), cluster.masters[0], cluster.token_file]
+    done = subprocess.run(argv, cwd=Path(__file__).parents[2], capture_output=True, text=True)
+    assert (done.returncode, done.stderr.count("shared memory")) == (0, 1), done.stderr
