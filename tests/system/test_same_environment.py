@@ -219,6 +219,7 @@ def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, fi
         "os.path.exists('rate.ini')",
         "'rate.ini' in os.listdir()",
         "not os.path.isdir('tmp')",
+        "os.sys.path.insert(0, 'lib') or __import__('importlib.util').util.find_spec('local')",
         "not os.system('test -e rate.ini')",
         "sqlite3.connect('rate.ini').close() or os.path.samefile('.', os.path.dirname(__file__))",
         "True\ntry: sqlite3.connect('file:rate.ini?mode=ro', uri=True).close()\nexcept sqlite3.Error: FOUND = False",
@@ -227,11 +228,14 @@ def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, fi
 )
 def test_each_isolated_task_finds_the_file_that_its_module_reads_at_import(cluster, tmp_path, lookup):
     (tmp_path / "rate.ini").touch()
+    (tmp_path / "lib/local").mkdir(parents=True)
     (tmp_path / "rates.py").write_text(
         f"import configparser, os, sqlite3\nFOUND = {lookup}\ndef finds(_): return bool(FOUND)"
     )
     with cluster.client() as client:
-        job = client.map("rates:finds", range(8), cwd=str(tmp_path), isolate=True, env={"PYTHONPATH": str(tmp_path)})
+        options = {"isolate": True, "env": {"PYTHONPATH": str(tmp_path)}}
+        client.map("rates:finds", range(8), **options).wait()  # What this job has imported must not serve the next.
+        job = client.map("rates:finds", range(8), cwd=str(tmp_path), **options)
         assert list(job.results()) == [True] * 8
 
 
@@ -278,6 +282,32 @@ def test_a_task_is_warned_if_a_library_has_read_the_settings_of_another_director
             (tmp_path / name / "tool.yaml").write_text(name)
             job = client.map("tool:text", [0], cwd=str(tmp_path / name), env=variables)
             assert (list(job.results()) != [name]) == ("tool.yaml" in job.logs(stream="stderr"))
+
+
+def test_a_library_that_remembers_the_working_directory_writes_to_that_of_its_task(cluster, tmp_path):
+    variables = installed_tool(tmp_path, "HERE = pathlib.Path.cwd()\ndef write(n): (HERE / f'{n}.out').touch()")
+    with cluster.client() as client:
+        list(client.map("tool:write", range(12), cwd=str(tmp_path), env=variables, isolate=True).results())
+    assert len(list(tmp_path.glob("*.out"))) == 12
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+def test_a_task_is_warned_if_a_library_has_missed_a_variable_that_it_sets(cluster, tmp_path, isolate):
+    variables = installed_tool(tmp_path, "BACKEND = os.environ.get('BACKEND')")
+    variables["PYTHONPATH"] += f":{tmp_path}"
+    (tmp_path / "train.py").write_text(
+        "import os\nos.environ['BACKEND'] = 'mine'\nimport tool\ndef backend(_): os.getlogin = str; return tool.BACKEND"
+    )
+    with cluster.client() as client:
+        job = client.map("train:backend", range(12), env=variables, isolate=isolate)
+        for task, backend in enumerate(list(job.results())):
+            assert ("BACKEND" in job.logs(task, stream="stderr")) == (backend != "mine")
+
+
+def test_a_library_that_runs_a_program_at_import_costs_no_worker(cluster, tmp_path):
+    variables = installed_tool(tmp_path, "import subprocess\nsubprocess.run(['true'])\npid = lambda _: os.getpid()")
+    with cluster.client() as client:
+        assert len(set(client.map("tool:pid", range(30), env=variables, max_running=1).results())) < 10
 
 
 def test_a_module_of_the_user_reads_the_files_of_each_working_directory(cluster, tmp_path):

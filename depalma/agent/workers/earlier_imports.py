@@ -1,4 +1,4 @@
-"""Remembers which settings and modules the imports of this process have looked for, to warn a task that has others.
+"""Remembers the settings, variables and modules that imports have looked for, to warn a task that has others.
 
 A library is imported once for many tasks, often by a fork server, and so in another directory than theirs.
 """
@@ -7,17 +7,24 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from importlib.machinery import PathFinder
 from types import FrameType
 
+from depalma.agent.workers.environment import current_entries
 from depalma.shipping import loading
 
 _WARNING = (
     "{package} was imported before this task began, so it has not seen the task's {what}; "
     "if it needs that, load it in your function, or run a command instead"
 )
+_WARNING_OF_VARIABLE = (
+    "{package} was imported before this task began, so it has not seen the {name} that the task sets; "
+    "if it needs that, put it into the job's env"
+)
+#: Tasks and libraries set these for the programs that they start.
+_FOR_PROGRAMS = frozenset({"PATH", "LD_LIBRARY_PATH", "PYTHONPATH"})
 _ENDINGS_OF_SETTINGS = (".cfg", ".conf", ".env", ".ini", ".json", ".toml", ".yaml", ".yml", "rc")
 #: A worker sees no failed lookup in its own imports, since a profile function would slow them down (ADR 0040).
 _WELL_KNOWN_SETTINGS = {"matplotlib": "matplotlibrc", "numba": ".numba_config.yaml"}
@@ -27,6 +34,8 @@ _COMPARED_BYTES = 65_536
 _settings: dict[str, tuple[str, bytes | None]] = {}
 #: By the name of a top-level module that was missing: the package whose import has asked for it.
 _missed_modules: dict[str, str] = {}
+#: By the name of a variable: the package whose import has read it, and its entry (`NAME=VALUE`) after that import.
+_variables: dict[bytes, tuple[str, bytes | None]] = {}
 
 
 def settings_missed_by(frame: FrameType) -> list[str]:
@@ -45,8 +54,12 @@ def settings_missed_by(frame: FrameType) -> list[str]:
         return missing
 
 
-def note_settings(package: str, variables: Iterable[str], missed_paths: Iterable[str] = ()) -> None:
-    """Notes the settings in the working directory that an import has missed, or that a variable it has read names."""
+def note_settings(package: str, variables: Collection[str], missed_paths: Iterable[str] = ()) -> None:
+    """Notes the variables that an import has read, and the files of settings that these name or that it has missed."""
+    if variables and package not in sys.stdlib_module_names:
+        entries = current_entries()
+        for encoded in map(os.fsencode, set(variables) - _FOR_PROGRAMS):
+            _variables.setdefault(encoded, (package, entries.get(encoded)))
     readers = dict.fromkeys([*missed_paths, *(os.environ.get(name, "") for name in variables)], package)
     readers |= {path: library for library, path in _WELL_KNOWN_SETTINGS.items() if library in sys.modules}
     for path, reader in readers.items():
@@ -75,6 +88,23 @@ def warnings_of_modules(directories: list[str]) -> Iterator[str]:
             continue  # It is imported anew.
         if loading.is_shipped(name) or PathFinder.find_spec(name, directories):
             yield _WARNING.format(package=package, what=f"module {name}")
+
+
+class VariableWatch:
+    """Finds the variables that a call sets too late for an import. It is made before the call."""
+
+    def __init__(self) -> None:
+        self._read = dict(_variables)
+        self._before = current_entries() if self._read else {}
+
+    def warnings(self) -> Iterator[str]:
+        """Yields a warning for each variable that now has another value than an earlier import has read."""
+        if not self._read:
+            return
+        for name, entry in sorted(current_entries().items() - self._before.items()):
+            package, entry_at_import = self._read.get(name, ("", entry))
+            if entry != entry_at_import:
+                yield _WARNING_OF_VARIABLE.format(package=package, name=name.decode(errors="replace"))
 
 
 def _contents(path: str) -> bytes | None:

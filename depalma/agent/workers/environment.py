@@ -119,13 +119,14 @@ class _ObservedEnviron(type(environ)):  # type: ignore[misc]
 
     def __getitem__(self, name: str) -> object:
         # A name that came from iterating belongs to a copy of all variables, as for a child process.
-        if self.listed.get(name) is not name:
+        # `subprocess` also tries b"PATH", which `os.environ` refuses.
+        if isinstance(name, str) and self.listed.get(name) is not name:
             self.used.add(name)
         return super().__getitem__(name)
 
     def __setitem__(self, name: str, value: str) -> None:
-        self.used.add(name)
         super().__setitem__(name, value)
+        self.used.add(name)
 
 
 @contextmanager

@@ -12,7 +12,13 @@ from types import FrameType, ModuleType
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers import earlier_imports
-from depalma.agent.workers.environment import GPU_VARIABLES, PER_TASK_VARIABLES, RANK_VARIABLES, variables_used
+from depalma.agent.workers.environment import (
+    GPU_VARIABLES,
+    PER_TASK_VARIABLES,
+    RANK_VARIABLES,
+    current_entries,
+    variables_used,
+)
 from depalma.agent.workers.forks import open_files, would_lose_threads
 from depalma.agent.workers.library_globals import is_user_module
 from depalma.agent.workers.random_state import note_numpy_generators, randomness_used
@@ -20,10 +26,13 @@ from depalma.agent.workers.random_state import note_numpy_generators, randomness
 #: Any number of processes can read these through one descriptor.
 _SHAREABLE_FILES = frozenset({"/dev/urandom", "/dev/random"})
 _FILE_LOOKUPS = (open, os.open, os.stat, os.lstat)
-#: A profile function sees no arguments, so each call of these is taken to be about the working directory.
-_USES_OF_DIRECTORY = (os.getcwd, os.getcwdb, os.chdir, os.listdir, os.scandir, os.mkdir, os.access)
-#: A program that an import runs, such as git, may look at the working directory too.
-_WAITS_FOR_PROGRAM = (os.system, os.waitpid)
+_USES_OF_DIRECTORY = (os.getcwd, os.getcwdb, os.chdir)
+#: These ask for the working directory only for tracebacks, help and debugging, or as a last resort.
+_INDIFFERENT_TO_DIRECTORY = frozenset(
+    {"importlib", "inspect", "multiprocessing", "rich", "tempfile", "torch", "transformers"}
+)
+#: These ask on behalf of their caller.
+_MAKERS_OF_PATHS = frozenset({"posixpath", "pathlib"})
 
 
 class _LeftOut(BaseException):
@@ -36,27 +45,30 @@ class _Lookups:
     def __init__(self) -> None:
         self.modules: set[str] = set()
         self.has_listed_modules = False
-        self.may_depend_on_directory = False
+        self.has_used_directory = False
         self.missed_paths: list[str] = []
 
     def note_call(self, caller: FrameType, event: str, function: object) -> None:
         """Notes the event of a built-in function, as `sys.setprofile` reports it."""
         if caller.f_code.co_filename.startswith(("<frozen importlib", "<frozen zip")):
             return  # Python itself looks for a module.
-        if function in _USES_OF_DIRECTORY or function in _WAITS_FOR_PROGRAM:
-            self.may_depend_on_directory = True
+        if function in _USES_OF_DIRECTORY:
+            self.has_used_directory |= _asking_package(caller) not in _INDIFFERENT_TO_DIRECTORY
         elif function in _FILE_LOOKUPS and event == "c_exception":
-            self.may_depend_on_directory = True
             self.missed_paths += earlier_imports.settings_missed_by(caller)
-        elif event == "c_exception" and is_user_module(caller.f_globals):
-            self.may_depend_on_directory = True  # Native code may have missed a file, as `numpy.fromfile` can.
+
+
+def _asking_package(frame: FrameType) -> str:
+    """Returns the package for which a frame asks for the working directory."""
+    package = str(frame.f_globals.get("__name__")).partition(".")[0]
+    return _asking_package(frame.f_back) if package in _MAKERS_OF_PATHS and frame.f_back else package
 
 
 class Preloader:
     """Imports modules ahead of a fork. Meanwhile it is first on `sys.meta_path`, to block unforkable packages."""
 
     def __init__(self, root: str) -> None:
-        #: The working directory of the imports. It is empty, so a relative path shows by failing or by making a file.
+        #: The working directory of the imports. It is empty, like that of a task without files.
         self._directory = f"{root}/scratch/imports"
         self._trash = f"{root}/trash"
         self._unforkable: Collection[str] = ()
@@ -112,20 +124,25 @@ class Preloader:
         """Imports one module, and returns whether forks of this process would still behave like new processes.
 
         They would not if the import has started threads or children, opened files, read a task's variables, listed all
-        modules, or drawn random numbers or used the working directory for a user's module.
+        modules, asked for the working directory, or drawn random numbers or set variables for a user's module.
         """
-        files_before, modules_before = Counter(open_files()), len(sys.modules)
+        files_before, modules_before, entries_before = Counter(open_files()), len(sys.modules), current_entries()
         lookups = self._lookups = _Lookups()
         with randomness_used(lookups.note_call) as randomness, variables_used() as variables:
             try:
                 importlib.import_module(name)
             except BaseException:  # The task that needs the module will import it, and see why that fails.
                 self._failed.add(name)
+        is_users = is_user_module(getattr(sys.modules.get(name), "__dict__", {}))
         refused = lookups.modules.intersection(self._unforkable)
         if name in sys.modules:
             earlier_imports.note_settings(package, variables, lookups.missed_paths)
             earlier_imports.note_modules(package, lookups.modules)
 
+        if current_entries() != entries_before and is_users:
+            return (
+                False  # Its libraries were imported before it, and only a task can warn that they miss its variables.
+            )
         if lookups.has_listed_modules:
             return False  # It looks for plugins, which a project may have.
         if process_tree.children(os.getpid()) or would_lose_threads():
@@ -145,8 +162,7 @@ class Preloader:
             return False
         if variables & RANK_VARIABLES and "DEPALMA_GANG_SIZE" in os.environ:
             return False
-        is_users = is_user_module(getattr(sys.modules.get(name), "__dict__", {}))
-        if is_users and lookups.may_depend_on_directory:
+        if lookups.has_used_directory:
             return False  # The working directory of a task is not the one of this process.
         if not randomness:
             return True

@@ -45,7 +45,7 @@ from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
 from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.kept_objects import drop_kept_state
-from depalma.agent.workers.library_globals import LibraryGlobals
+from depalma.agent.workers.library_globals import LibraryGlobals, is_user_module
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_baseline import ObjectBaseline
 from depalma.agent.workers.old_subclasses import OldSubclasses
@@ -96,7 +96,7 @@ class WorkerJob:
 
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
-        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs = rest
+        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs, self.has_files = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
         python_path = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), python_path
@@ -140,6 +140,7 @@ class Worker:
         self._entered: WorkerJob | None = None
         self._job_of_last_call: int | None = None
         self._warnings_of_modules: list[str] = []
+        self._variable_watch: earlier_imports.VariableWatch | None = None  #: during a job's first call
         self._project: ProjectCopy | None = None
         self._prepared: PreparedFiles | None = None  #: in the scratch directory, if there are any
         self._prepared_in_project: PreparedFiles | None = None
@@ -357,6 +358,11 @@ class Worker:
 
     def _tell(self, found: list[tuple[str, str]]) -> None:
         """Tells the agent which modules a fork server may import: no shipped, pip-installed or project code."""
+        job = self._entered
+        if job is not None and job.has_files and (of_user := _packages_of_user(found) - job.unforkable):
+            # An import can depend on the task's files in more ways than a worker could watch.
+            job.unforkable |= of_user
+            self._say("unforkable", list(of_user))
         tree = self._code_dir + "/"
         found = [(name, file) for name, file in found if not loading.is_shipped(name)]
         found = [(name, file) for name, file in found if not file.startswith(attempt_packages.site_of(self.scratch))]
@@ -390,7 +396,8 @@ class Worker:
             if job.is_cleaned_up and (loaded := script.current()) is not None:
                 self._old_subclasses.note(loaded)
             script.end_task()
-            for warning in tuple(harmful_hooks.warnings):
+            watch, self._variable_watch = self._variable_watch, None
+            for warning in (*harmful_hooks.warnings, *(watch.warnings() if watch else ())):
                 self._warn(task, warning, "warning")
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:
@@ -403,6 +410,7 @@ class Worker:
         if task.job != self._job_of_last_call:
             self._job_of_last_call = task.job
             self._warn_of_imports(task, job)
+            self._variable_watch = earlier_imports.VariableWatch()
         source_results.begin_task(task.source_results)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
@@ -570,6 +578,15 @@ class Worker:
     def _new_trash(self) -> str:
         self._trashed += 1
         return f"{self.root}/trash/{self.pid}.{self._trashed}"
+
+
+def _packages_of_user(modules: list[tuple[str, str]]) -> set[str]:
+    """Returns the top-level names of those modules, each given with its file, that are not installed."""
+    return {
+        name.partition(".")[0]
+        for name, file in modules
+        if file.endswith((".py", ".pyc", ".so")) and is_user_module({"__name__": name, "__file__": file})
+    }
 
 
 def _pip_variables(whole: dict[str, str]) -> dict[str, str]:

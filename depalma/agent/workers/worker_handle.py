@@ -84,7 +84,8 @@ class WorkerHandle:
         limits = tuple(limits_of(spec)) if self.worker_key.isolated else ()
         shared = (plan.job.key, spec.function, inline, function_path, plan.variables.resolve(), plan.cwd, limits)
         has_one_task = spec.count == 1 and not spec.open
-        rest = self.worker_key.user_code, unforkable, bool(plan.user), has_one_task, spec.outputs
+        key = self.worker_key
+        rest = key.user_code, unforkable, bool(plan.user), has_one_task, spec.outputs, key.has_files
         data = marshal.dumps(shared)
         if len(data) <= ARGUMENT_LIMIT_BYTES:
             return shared, rest
