@@ -299,9 +299,35 @@ def test_a_task_is_warned_if_a_library_has_missed_a_variable_that_it_sets(cluste
         "import os\nos.environ['BACKEND'] = 'mine'\nimport tool\ndef backend(_): os.getlogin = str; return tool.BACKEND"
     )
     with cluster.client() as client:
+        list(client.map("tool:os.strerror", range(12), env=variables, isolate=isolate).results())
         job = client.map("train:backend", range(12), env=variables, isolate=isolate)
         for task, backend in enumerate(list(job.results())):
             assert ("BACKEND" in job.logs(task, stream="stderr")) == (backend != "mine")
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+@pytest.mark.parametrize("setting", ["import settings", "import settings, tool", "os.environ.update(BACKEND='mine')"])
+def test_a_library_is_imported_after_the_variables_that_precede_it(cluster, tmp_path, setting, isolate):
+    variables = installed_tool(tmp_path, "BACKEND = dict(os.environ).get('BACKEND')")
+    variables["PYTHONPATH"] += f":{tmp_path}"
+    (tmp_path / "settings.py").write_text("import os\nos.environ.setdefault('BACKEND', 'mine')")
+    at_import, in_call = (setting, "pass") if setting.startswith("import") else ("", setting)
+    (tmp_path / "train.py").write_text(
+        f"import os\n{at_import}\ndef backend(_): {in_call}; import tool; os.getlogin = str; return tool.BACKEND"
+    )
+    with cluster.client() as client:
+        assert set(client.map("train:backend", range(16), env=variables, isolate=isolate).results()) == {"mine"}
+
+
+def test_a_variable_that_a_library_sets_keeps_no_other_from_being_imported_ahead(cluster, tmp_path):
+    variables = installed_tool(tmp_path, "os.environ['BACKEND'] = 'default'")
+    variables["PYTHONPATH"] += f":{tmp_path}"
+    (tmp_path / "site-packages/later.py").write_text("import os\nPID = os.getpid()")
+    (tmp_path / "train.py").write_text(
+        "import os, tool\ndef is_ahead(_): import later; return later.PID != os.getpid()"
+    )
+    with cluster.client() as client:
+        assert any(list(client.map("train:is_ahead", range(16), env=variables, isolate=True).results()))
 
 
 def test_a_library_that_runs_a_program_at_import_costs_no_worker(cluster, tmp_path):

@@ -23,7 +23,8 @@ from typing import Any, NamedTuple
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers import background_work, earlier_imports
-from depalma.agent.workers.environment import PER_TASK_VARIABLES, Entries, Environment, current_entries, variables_used
+from depalma.agent.workers.configured_imports import ConfiguredImports
+from depalma.agent.workers.environment import PER_TASK_VARIABLES, Entries, Environment, current_entries
 from depalma.agent.workers.forks import open_files
 from depalma.agent.workers.import_hook import ImportHook
 from depalma.agent.workers.library_globals import LibraryGlobals
@@ -61,6 +62,7 @@ class Baseline:
         process_tree.become_subreaper()  # so that it sees a daemon that a task has started
         ImportHook(self._importing)
         self.unshareable: list[str] = []  #: the user's modules whose import depended on its task
+        self.configured = ConfiguredImports(environment)
         self.knows_directory = False  #: an import has read PWD, or is the user's and may have read files there
         self.stopped_work: list[str] = []  #: what the last task has left running
         self._environment = environment
@@ -200,7 +202,7 @@ class Baseline:
             )
         failed_module: str | None = name
         try:
-            with variables_used() as used:
+            with self.configured.watching(name) as used:
                 yield
             failed_module = None
         finally:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from importlib.machinery import PathFinder
 from types import FrameType
 
-from depalma.agent.workers.environment import current_entries
+from depalma.agent.workers.environment import SEARCH_PATH_VARIABLES, current_entries
 from depalma.shipping import loading
 
 _WARNING = (
@@ -23,8 +23,6 @@ _WARNING_OF_VARIABLE = (
     "{package} was imported before this task began, so it has not seen the {name} that the task sets; "
     "if it needs that, put it into the job's env"
 )
-#: Tasks and libraries set these for the programs that they start.
-_FOR_PROGRAMS = frozenset({"PATH", "LD_LIBRARY_PATH", "PYTHONPATH"})
 _ENDINGS_OF_SETTINGS = (".cfg", ".conf", ".env", ".ini", ".json", ".toml", ".yaml", ".yml", "rc")
 #: A worker sees no failed lookup in its own imports, since a profile function would slow them down (ADR 0040).
 _WELL_KNOWN_SETTINGS = {"matplotlib": "matplotlibrc", "numba": ".numba_config.yaml"}
@@ -58,7 +56,7 @@ def note_settings(package: str, variables: Collection[str], missed_paths: Iterab
     """Notes the variables that an import has read, and the files of settings that these name or that it has missed."""
     if variables and package not in sys.stdlib_module_names:
         entries = current_entries()
-        for encoded in map(os.fsencode, set(variables) - _FOR_PROGRAMS):
+        for encoded in map(os.fsencode, set(variables) - SEARCH_PATH_VARIABLES):
             _variables.setdefault(encoded, (package, entries.get(encoded)))
     readers = dict.fromkeys([*missed_paths, *(os.environ.get(name, "") for name in variables)], package)
     readers |= {path: library for library, path in _WELL_KNOWN_SETTINGS.items() if library in sys.modules}
@@ -95,6 +93,7 @@ class VariableWatch:
 
     def __init__(self) -> None:
         self._read = dict(_variables)
+        self._has_dask = "dask" in sys.modules  #: it finds its variables by a loop, which leaves no record
         self._before = current_entries() if self._read else {}
 
     def warnings(self) -> Iterator[str]:
@@ -102,7 +101,8 @@ class VariableWatch:
         if not self._read:
             return
         for name, entry in sorted(current_entries().items() - self._before.items()):
-            package, entry_at_import = self._read.get(name, ("", entry))
+            unrecorded = ("dask", None) if self._has_dask and name.startswith(b"DASK_") else ("", entry)
+            package, entry_at_import = self._read.get(name, unrecorded)
             if entry != entry_at_import:
                 yield _WARNING_OF_VARIABLE.format(package=package, name=name.decode(errors="replace"))
 

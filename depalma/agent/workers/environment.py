@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import takewhile
 from os import environ, environb, unsetenv  # by name, because a task may patch the module
@@ -25,6 +25,8 @@ RANK_VARIABLES = frozenset({
     "RANK", "NODE_RANK", "LOCAL_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT",
     "DEPALMA_GANG_ADDRESSES", "DEPALMA_GANG_PORTS", "DEPALMA_GANG_INTERFACE",
 })  # fmt: skip
+#: Tasks and libraries set these for the programs that they start, and not to configure an import.
+SEARCH_PATH_VARIABLES = frozenset({"PATH", "LD_LIBRARY_PATH", "PYTHONPATH"})
 
 #: See environ(7). Child processes inherit this list, and `os.putenv` changes it without `os.environ` knowing.
 _C_ENVIRON = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
@@ -110,6 +112,7 @@ class _ObservedEnviron(type(environ)):  # type: ignore[misc]
 
     used: set[str]
     listed: dict[str, str]
+    on_change: Callable[[str], None]
 
     def __iter__(self) -> Iterator[str]:
         """Yields the names and remembers each object, so that `__getitem__` can tell a full copy from a real lookup."""
@@ -125,13 +128,17 @@ class _ObservedEnviron(type(environ)):  # type: ignore[misc]
         return super().__getitem__(name)
 
     def __setitem__(self, name: str, value: str) -> None:
+        old_value = self.get(name)
         super().__setitem__(name, value)
         self.used.add(name)
+        if value != old_value:
+            _ObservedEnviron.on_change(name)
 
 
 @contextmanager
-def variables_used() -> Iterator[set[str]]:
-    """Collects the names that the block looks up or sets in `os.environ`."""
+def variables_used(on_change: Callable[[str], None] = lambda name: None) -> Iterator[set[str]]:
+    """Collects the names that the block looks up or sets in `os.environ`, and reports each that gets a new value."""
+    _ObservedEnviron.on_change = on_change
     _ObservedEnviron.used, _ObservedEnviron.listed = set(), {}
     plain_class = type(environ)
     environ.__class__ = _ObservedEnviron

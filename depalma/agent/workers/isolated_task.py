@@ -14,7 +14,7 @@ import select
 import signal
 import struct
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 from depalma.agent.monitor import process_tree
@@ -29,7 +29,10 @@ from depalma.agent.monitor.task_limits import (
     watched,
 )
 from depalma.agent.workers import background_work
+from depalma.agent.workers.configured_imports import ConfiguredImports
+from depalma.agent.workers.environment import Environment, current_entries
 from depalma.agent.workers.forks import after_fork, new_modules, newest_module
+from depalma.agent.workers.import_hook import ImportHook
 from depalma.agent.workers.messages import Outcome
 from depalma.agent.workers.preloading import Preloader
 
@@ -42,10 +45,12 @@ _LEARN = 5000
 class IsolatedTasks:
     """Runs tasks one after the other, each in its own process."""
 
-    def __init__(self, root: str, groups: str) -> None:
+    def __init__(self, root: str, groups: str, environment: Environment) -> None:
+        self._environment = environment
         self._groups = ControlGroups.borrowed(groups)
         self._count = 0
         self.learnt: list[tuple[str, str]] = []  #: what the last task had to import, each with its file
+        self.configured: set[str] = set()  #: the packages that it has imported after setting a variable
         self.usage = (0.0, 0)  #: of the last task: processor seconds, peak of resident bytes
         self.stopped_programs: list[str] = []  #: those that the last task has left running
         self._preloader = Preloader(root)
@@ -57,7 +62,8 @@ class IsolatedTasks:
         Returns the name of a package that has made this process unsafe to fork, or else an empty string.
         """
         found, self.learnt = self.learnt, []
-        return self._preloader.load([name for name, _ in found], unforkable)
+        with _accepting_variables(self._environment):
+            return self._preloader.load([name for name, _ in found], unforkable)
 
     def run(
         self, work: Callable[[], Outcome], numbers: tuple[Any, ...], scratch: str, outputs: tuple[str, ...]
@@ -76,7 +82,7 @@ class IsolatedTasks:
         if pid == 0:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             os.close(reading)
-            _become(work, limits, watch, writing)
+            _become(work, limits, watch, writing, self._environment)
         os.close(writing)
         try:
             return self._attend(pid, reading, watch)
@@ -125,7 +131,7 @@ class IsolatedTasks:
         code = os.waitstatus_to_exitcode(status)
         record = _decoded(data)
         if record is not None and code == 0:
-            outcome, modules = record
+            outcome, modules, self.configured = record
             self.learnt = modules[:_LEARN]
             return Outcome(*outcome)
         if code < 0:
@@ -139,7 +145,31 @@ class IsolatedTasks:
         return died
 
 
-def _become(work: Callable[[], Outcome], limits: TaskLimits, watch: LimitWatch, writing: int) -> None:
+@contextlib.contextmanager
+def _accepting_variables(environment: Environment) -> Iterator[None]:
+    """Keeps the variables that an import sets from being taken for those of a call."""
+    before = current_entries()
+    try:
+        yield
+    finally:
+        environment.accept_since(before)
+
+
+def _watch_imports(environment: Environment) -> ConfiguredImports:
+    configured = ConfiguredImports(environment)
+
+    @contextlib.contextmanager
+    def around(name: str) -> Iterator[None]:
+        with _accepting_variables(environment), configured.watching(name):
+            yield
+
+    ImportHook(around)
+    return configured
+
+
+def _become(
+    work: Callable[[], Outcome], limits: TaskLimits, watch: LimitWatch, writing: int, environment: Environment
+) -> None:
     """Runs the task in the forked process; never returns."""
     code = 1
     try:
@@ -150,7 +180,7 @@ def _become(work: Callable[[], Outcome], limits: TaskLimits, watch: LimitWatch, 
                 file.write("0")
         for number, pair in rlimits(limits, watch.group):
             resource.setrlimit(number, pair)
-        newest = newest_module()
+        newest, configured = newest_module(), _watch_imports(environment)
         pid, streams = os.getpid(), (sys.stdout, sys.stderr)
         outcome = work()
         for stream in (sys.stdout, sys.stderr, *streams):
@@ -158,7 +188,7 @@ def _become(work: Callable[[], Outcome], limits: TaskLimits, watch: LimitWatch, 
                 stream.flush()
         if os.getpid() != pid:
             os._exit(0)  # the function forked, and its child came back here
-        data = marshal.dumps((tuple(outcome), new_modules(newest)))
+        data = marshal.dumps((tuple(outcome), new_modules(newest), configured.packages))
         os.write(writing, _HEAD.pack(len(data)))
         while data:
             data = data[os.write(writing, data) :]
@@ -178,15 +208,15 @@ def _drain(fd: int, data: bytearray) -> bool:
     return True
 
 
-def _decoded(data: bytearray) -> tuple[tuple[Any, ...], list[tuple[str, str]]] | None:
-    """Decodes the outcome and the imported modules that a task's process has sent; None if they are incomplete."""
+def _decoded(data: bytearray) -> tuple[tuple[Any, ...], list[tuple[str, str]], set[str]] | None:
+    """Decodes a task's outcome, its imported modules and its configured packages; None if they are incomplete."""
     if len(data) < _HEAD.size:
         return None
     (size,) = _HEAD.unpack_from(data)
     if len(data) != _HEAD.size + size:
         return None
     try:
-        record, modules = marshal.loads(bytes(data[_HEAD.size :]))
+        record, modules, configured = marshal.loads(bytes(data[_HEAD.size :]))
     except (ValueError, EOFError, TypeError):
         return None
-    return record, modules
+    return record, modules, configured

@@ -140,9 +140,7 @@ class Preloader:
             earlier_imports.note_modules(package, lookups.modules)
 
         if current_entries() != entries_before and is_users:
-            return (
-                False  # Its libraries were imported before it, and only a task can warn that they miss its variables.
-            )
+            return False  # Its variables would reach the tasks that do not import it, and their libraries.
         if lookups.has_listed_modules:
             return False  # It looks for plugins, which a project may have.
         if process_tree.children(os.getpid()) or would_lose_threads():

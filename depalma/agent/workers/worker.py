@@ -257,7 +257,7 @@ class Worker:
             # Only workers that need it pay for it.
             from depalma.agent.workers.isolated_task import IsolatedTasks
 
-            self._isolated = IsolatedTasks(self.root, self._groups)
+            self._isolated = IsolatedTasks(self.root, self._groups, self._environment)
         isolated = self._isolated
 
         def work() -> Outcome:
@@ -273,7 +273,7 @@ class Worker:
         outcome = isolated.run(work, job.limits, self.scratch, self._output.spools)
         self._warn_of_stopped_work(task, outcome, isolated.stopped_programs)
         if isolated.learnt:  # The agent is told at once, since this worker may never get another task.
-            self._tell(isolated.learnt)
+            self._tell(isolated.learnt, isolated.configured)
         self._answer(task, outcome, isolated.usage, started_at)
         self._await_exec_sessions()
         return self._has_no_packages() and self._preload(isolated, job)
@@ -353,16 +353,20 @@ class Worker:
             return
         if self._baseline is not None and self._baseline.unshareable:
             self._say("unforkable", [name.partition(".")[0] for name in self._baseline.unshareable[:_MODULES]])
-        self._tell(new_modules(self._newest))
+        self._tell(new_modules(self._newest), self._baseline.configured.packages if self._baseline else set())
         self._newest = newest_module()
 
-    def _tell(self, found: list[tuple[str, str]]) -> None:
-        """Tells the agent which modules a fork server may import: no shipped, pip-installed or project code."""
-        job = self._entered
-        if job is not None and job.has_files and (of_user := _packages_of_user(found) - job.unforkable):
+    def _tell(self, found: list[tuple[str, str]], configured: set[str]) -> None:
+        """Tells the agent which modules a fork server may import: no shipped, pip-installed or project code.
+
+        Nor may it import the `configured` packages, which have followed a variable that the user's code has set.
+        """
+        if (job := self._entered) is not None:
             # An import can depend on the task's files in more ways than a worker could watch.
-            job.unforkable |= of_user
-            self._say("unforkable", list(of_user))
+            of_user = _packages_of_user(found) if job.has_files else set()
+            if unforkable := (configured | of_user) - job.unforkable:
+                job.unforkable |= unforkable
+                self._say("unforkable", list(unforkable))
         tree = self._code_dir + "/"
         found = [(name, file) for name, file in found if not loading.is_shipped(name)]
         found = [(name, file) for name, file in found if not file.startswith(attempt_packages.site_of(self.scratch))]
