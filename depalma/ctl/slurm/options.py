@@ -151,6 +151,9 @@ def asks_for_no_binding(text: str) -> bool:
     return set(text.split(",")) <= {"no", "none", "q", "quiet", "v", "verbose"}
 
 
+STREAM_OPTIONS = ("input", "output", "error")
+
+
 def streams_of_srun(options: Mapping[str, str], directory: str) -> dict[str, str]:
     """Returns the options for the files that `srun` opens in its own `directory`, whatever --chdir says.
 
@@ -158,7 +161,7 @@ def streams_of_srun(options: Mapping[str, str], directory: str) -> dict[str, str
     """
     return {
         name: posixpath.join(directory.replace("%", "%%"), options[name])
-        for name in options.keys() & {"input", "output", "error"}
+        for name in options.keys() & STREAM_OPTIONS
         if is_file_of_srun(options[name]) and not re.search(r"^~?/|%[0-9]*[tnN]", options[name])
     }
 

@@ -15,10 +15,10 @@ from shlex import join, quote
 from typing import Any, NamedTuple
 
 from depalma.client import submit_directory
+from depalma.ctl.slurm.options import STREAM_OPTIONS
 from depalma.model.images import OUTSIDE_DIRECTORIES, OUTSIDE_SUBMIT_DIR, outside_prefix
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 
-STREAM_OPTIONS = ("input", "output", "error")
 IN_SUBMIT_DIRECTORY, _IN_SCRATCH = ".", ""
 _NO_FILES = ("/dev/null", "/dev/zero", "/dev/std", "/dev/fd/", "/proc/")
 

@@ -14,8 +14,8 @@ from depalma.client.login import login_name
 from depalma.ctl.slurm import task_ids
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION
 from depalma.ctl.slurm.notation import Array, parse_memory
-from depalma.ctl.slurm.options import export_entries
-from depalma.ctl.slurm.outside_image import STREAM_OPTIONS, start_of, stream_word, submit_directory_lines
+from depalma.ctl.slurm.options import STREAM_OPTIONS, export_entries
+from depalma.ctl.slurm.outside_image import start_of, stream_word, submit_directory_lines
 from depalma.ctl.slurm.steps.layout import counts_text, spread
 from depalma.ctl.slurm.translation import Translation
 from depalma.files import whole_files

@@ -13,8 +13,8 @@ from depalma.ctl.commands.run import attend
 from depalma.ctl.interruptions import attending
 from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.options import SRUN, is_file_of_srun, streams_of_srun
-from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, STREAM_OPTIONS, mount_variables, start_of, stream_word
+from depalma.ctl.slurm.options import SRUN, STREAM_OPTIONS, is_file_of_srun, streams_of_srun
+from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, mount_variables, start_of, stream_word
 from depalma.ctl.slurm.prologue import LOAD_FUNCTIONS
 from depalma.ctl.slurm.sbatch import job_of
 from depalma.ctl.spec.job_options import stored

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
 from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.host_lists import parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
-from depalma.ctl.slurm.options import INSTEAD
+from depalma.ctl.slurm.options import INSTEAD, STREAM_OPTIONS
 from depalma.files import whole_files
 from depalma.model import saved_text, slurm_arrays
 from depalma.model.quantities import parse_size
@@ -98,7 +98,7 @@ def add_options(given: dict[str, Given], line: int, values: Mapping[str, str]) -
             and "NONE" not in f"{given[name].value},{value}".upper()
         ):
             value = f"{given[name].value},{value}"
-        if name in ("input", "output", "error") and value.lower() == "none":
+        if name in STREAM_OPTIONS and value.lower() == "none":
             value = "none"
         given[_OLD_NAMES.get(name, name)] = Given(line, value)
 
