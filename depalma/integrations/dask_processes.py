@@ -200,8 +200,11 @@ async def _work(
         while cause.__cause__ is not None:
             cause = cause.__cause__
         why = nanny.last_exit if "Nanny failed" in str(cause) else f"{type(cause).__name__}: {cause}"
-        raise RuntimeError(f"the worker has not started: {why or cause}") from error
+        raise RuntimeError(f"the worker has ended during its start: {why or cause}") from error
     async with nanny:
+        # A worker takes tasks before its nanny has finished starting, and until then the nanny restarts nothing.
+        if nanny.last_exit:
+            raise RuntimeError(f"the worker has ended during its start: {nanny.last_exit}")
         await _until_closed(nanny, evicted)
         if evicted.is_set():
             nanny.close_gracefully()  # It starts no further process.
@@ -228,7 +231,7 @@ class _Nanny(Nanny):  # type: ignore[misc]
         if exitcode and self.status == Status.running:
             who = f"Dask's worker {self.name} (job {os.environ['DEPALMA_JOB_ID']})"
             with contextlib.suppress(OSError):
-                await getattr(self.scheduler, _WARN)(text=f"{who} has ended with {self.last_exit}, and starts again")
+                await getattr(self.scheduler, _WARN)(text=f"{who} has failed, and starts again: {self.last_exit}")
         await super()._on_worker_exit(exitcode)
 
 

@@ -45,8 +45,8 @@ WARNED = {
 #: What Depalma must say besides, in programs that do the same on both.
 TOLD = {
     "dies_at_each_start": r"RuntimeError: .*3 times.*No module named 'a_module_that_is_missing'",
-    "dies_at_restart": r"Dask's worker 0 \(job \d+\) .*signal 9.*starts again",
-    "dies_in_task": r"Dask's worker 0 \(job \d+\) .*exit code 1.*starts again",
+    "dies_at_restart": r"Dask's worker 0 \(job \d+\) has failed, and starts again: signal 9",
+    "dies_in_task": r"Dask's worker 0 \(job \d+\) has failed, and starts again: .*exit code 1",
 }
 
 
@@ -159,6 +159,42 @@ with DepalmaCluster(worker_options={{"preload": {preload!r}}}) as cluster, distr
 """)
     assert done.stdout == "3\n"
     assert re.search(r"Dask's worker 0 \(job \d+\) has failed, and starts again: .*exit code 7", done.stderr)
+
+
+#: A plugin of the nanny that kills the first worker between its start and the end of the nanny's own.
+DIES_WHILE_NANNY_STARTS = """
+import os, distributed
+
+class Kill(distributed.NannyPlugin):
+    mark = os.path.abspath("killed")
+
+    def setup(self, nanny):
+        instantiate = nanny.instantiate
+
+        async def instantiate_and_kill():
+            status = await instantiate()
+            if not os.path.exists(self.mark):
+                os.kill(nanny.pid, 9)
+                await nanny.process.stopped.wait()
+                await nanny.scheduler.identity()  # The nanny learns of the death meanwhile.
+                os.mkdir(self.mark)
+            return status
+
+        nanny.instantiate = instantiate_and_kill
+
+with DepalmaCluster() as cluster, distributed.Client(cluster) as client:
+    client.register_plugin(Kill())
+    cluster.scale(1)
+    while not os.path.exists(Kill.mark):
+        client.nthreads()
+    print(client.submit(abs, -3).result())
+"""
+
+
+def test_a_worker_that_dies_while_its_nanny_starts_is_replaced(python) -> None:
+    done = python(DIES_WHILE_NANNY_STARTS)
+    assert done.stdout == "3\n"
+    assert re.search(r"Dask's worker 0 \(job \d+\) has failed, and starts again: .*signal 9", done.stderr)
 
 
 def test_a_computation_fails_if_no_worker_can_start(python) -> None:

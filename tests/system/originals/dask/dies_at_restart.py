@@ -17,6 +17,8 @@ def dask_setup(worker):
 if __name__ == "__main__":
     with cluster_of(1, preload=[PRELOAD]) as cluster, Client(cluster) as client:
         pid = client.submit(os.getpid).result()
+        # A worker takes tasks a moment before its nanny is ready to restart it.
+        until(lambda: "running" in client.run(lambda dask_worker: dask_worker.status.name, nanny=True).values())
         before = client.nthreads().keys()
         os.kill(pid, 9)
         until(lambda: client.nthreads().keys() - before)
