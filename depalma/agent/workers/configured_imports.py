@@ -11,18 +11,18 @@ import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from depalma.agent.workers.environment import SEARCH_PATH_VARIABLES, Environment, current_entries, variables_used
+from depalma.agent.workers.environment import VARIABLES_FOR_PROGRAMS, Environment, current_entries, variables_used
 from depalma.agent.workers.library_globals import is_user_module
 
 #: The worker itself may import these after any call.
-_NEVER_CONFIGURED = sys.stdlib_module_names | {"cloudpickle", "msgspec"}
+_NEVER_CONFIGURED = sys.stdlib_module_names | {"cloudpickle", "depalma", "msgspec"}
 
 
 class ConfiguredImports:
     """Watches the imports of the tasks of one process."""
 
     def __init__(self, environment: Environment) -> None:
-        self.packages: set[str] = set()
+        self.packages: set[str] = set()  #: and the submodules of those that precede the variable
         self._environment = environment
         self._has_module_set_variable = False  #: unlike those of a call, such a variable stays
         self._loaded_before: set[str] | None = None  #: the modules that precede the variable, during an import
@@ -30,18 +30,19 @@ class ConfiguredImports:
     @contextmanager
     def watching(self, name: str) -> Iterator[set[str]]:
         """Runs around the outermost import of a module, and collects the variables that it uses."""
-        of_call = set(self._environment.set_by_task(current_entries())) - SEARCH_PATH_VARIABLES
+        of_call = set(self._environment.set_by_task(current_entries())) - VARIABLES_FOR_PROGRAMS
         self._loaded_before = set(sys.modules) - {name} if of_call or self._has_module_set_variable else None
         try:
             with variables_used(self._note_change) as used:
                 yield used
         finally:
             if self._loaded_before is not None:
-                imported = set(sys.modules) - self._loaded_before - _NEVER_CONFIGURED
-                self.packages.update(module for module in imported if "." not in module)
+                imported = set(sys.modules) - self._loaded_before
+                outermost = (module for module in imported if module.rpartition(".")[0] not in imported)
+                self.packages.update(each for each in outermost if each.partition(".")[0] not in _NEVER_CONFIGURED)
 
     def _note_change(self, variable: str) -> None:
-        if variable not in SEARCH_PATH_VARIABLES and _is_users_import():
+        if variable not in VARIABLES_FOR_PROGRAMS and _is_users_import():
             self._has_module_set_variable = True
             self._loaded_before = self._loaded_before or set(sys.modules)
 

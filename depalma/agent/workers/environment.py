@@ -26,7 +26,7 @@ RANK_VARIABLES = frozenset({
     "DEPALMA_GANG_ADDRESSES", "DEPALMA_GANG_PORTS", "DEPALMA_GANG_INTERFACE",
 })  # fmt: skip
 #: Tasks and libraries set these for the programs that they start, and not to configure an import.
-SEARCH_PATH_VARIABLES = frozenset({"PATH", "LD_LIBRARY_PATH", "PYTHONPATH"})
+VARIABLES_FOR_PROGRAMS = frozenset({"PATH", "LD_LIBRARY_PATH", "PYTHONPATH", "PYTHONHASHSEED"})
 
 #: See environ(7). Child processes inherit this list, and `os.putenv` changes it without `os.environ` knowing.
 _C_ENVIRON = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")
@@ -134,10 +134,14 @@ class _ObservedEnviron(type(environ)):  # type: ignore[misc]
         if value != old_value:
             _ObservedEnviron.on_change(name)
 
+    def __delitem__(self, name: str) -> None:
+        super().__delitem__(name)
+        _ObservedEnviron.on_change(name)
+
 
 @contextmanager
 def variables_used(on_change: Callable[[str], None] = lambda name: None) -> Iterator[set[str]]:
-    """Collects the names that the block looks up or sets in `os.environ`, and reports each that gets a new value."""
+    """Collects the names that the block looks up or sets in `os.environ`, and reports each that changes."""
     _ObservedEnviron.on_change = on_change
     _ObservedEnviron.used, _ObservedEnviron.listed = set(), {}
     plain_class = type(environ)

@@ -75,6 +75,11 @@ class _WrappedLoader:
         # `object.__getattribute__` avoids an endless recursion in a copy that has no attributes yet.
         return getattr(object.__getattribute__(self, "_loader"), name)
 
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """Lets `isinstance` tell the caller of `find_spec` the kind of the real loader."""
+        return type(self._loader)
+
     def create_module(self, spec: ModuleSpec) -> ModuleType:
         """Creates the module with the real loader in its spec, and then puts this wrapper back for `exec_module`."""
         wrapper, spec.loader = spec.loader, self._loader

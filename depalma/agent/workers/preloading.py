@@ -5,9 +5,11 @@ from __future__ import annotations
 import importlib
 import os
 import sys
+import traceback
 from collections import Counter
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from itertools import accumulate
 from types import FrameType, ModuleType
 
 from depalma.agent.monitor import process_tree
@@ -64,6 +66,15 @@ def _asking_package(frame: FrameType) -> str:
     return _asking_package(frame.f_back) if package in _MAKERS_OF_PATHS and frame.f_back else package
 
 
+def _with_parents(name: str) -> Iterable[str]:
+    """Returns `a`, `a.b` and `a.b.c` for the module `a.b.c`."""
+    return accumulate(name.split("."), lambda parent, child: f"{parent}.{child}")
+
+
+def _has_interrupted_user(error: BaseException) -> bool:
+    return any(is_user_module(frame.f_globals) for frame, _ in traceback.walk_tb(error.__traceback__))
+
+
 class Preloader:
     """Imports modules ahead of a fork. Meanwhile it is first on `sys.meta_path`, to block unforkable packages."""
 
@@ -76,7 +87,7 @@ class Preloader:
         self._lookups = _Lookups()  #: of the running import
 
     def load(self, names: Iterable[str], unforkable: Collection[str]) -> str:
-        """Imports modules, except those that need one of the `unforkable` packages.
+        """Imports modules, except those that need one of the `unforkable` packages or submodules.
 
         Returns the first package that turns out to be unforkable too, after which this process must not fork. Otherwise
         it returns an empty string.
@@ -92,6 +103,8 @@ class Preloader:
             for name in names:
                 package = name.partition(".")[0]
                 if name in sys.modules or name in self._failed or package in self._failed:
+                    continue
+                if any(each in unforkable for each in _with_parents(name)):
                     continue
                 changed_at_ns = os.stat(self._directory).st_mtime_ns
                 is_forkable = self._import(name, package)
@@ -124,17 +137,21 @@ class Preloader:
         """Imports one module, and returns whether forks of this process would still behave like new processes.
 
         They would not if the import has started threads or children, opened files, read a task's variables, listed all
-        modules, asked for the working directory, or drawn random numbers or set variables for a user's module.
+        modules, asked for the working directory, or drawn random numbers or set variables for a user's module. Nor
+        would they after half an import, whose effects stay, and which a task would run a second time.
         """
         files_before, modules_before, entries_before = Counter(open_files()), len(sys.modules), current_entries()
         lookups = self._lookups = _Lookups()
         with randomness_used(lookups.note_call) as randomness, variables_used() as variables:
             try:
                 importlib.import_module(name)
-            except BaseException:  # The task that needs the module will import it, and see why that fails.
+            except BaseException as error:  # The task that needs the module will import it, and see why that fails.
+                if _has_interrupted_user(error):
+                    return False
                 self._failed.add(name)
+        if not lookups.modules.isdisjoint(self._unforkable):
+            return False  # It was aborted, or after a bare `except:` it has gone on without that package.
         is_users = is_user_module(getattr(sys.modules.get(name), "__dict__", {}))
-        refused = lookups.modules.intersection(self._unforkable)
         if name in sys.modules:
             earlier_imports.note_settings(package, variables, lookups.missed_paths)
             earlier_imports.note_modules(package, lookups.modules)
@@ -154,8 +171,6 @@ class Preloader:
         if package not in sys.modules:
             # The import has failed. If submodules are left, the next import would not bind them to their package.
             return not any(each.startswith(f"{package}.") for each in sys.modules)
-        if refused and name in sys.modules:
-            return False  # After a bare `except:`, it has gone on without that package.
         if variables & (PER_TASK_VARIABLES | GPU_VARIABLES | {"PWD"}):
             return False
         if variables & RANK_VARIABLES and "DEPALMA_GANG_SIZE" in os.environ:
