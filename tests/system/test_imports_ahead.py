@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from tests.system.calm import CALM, START_S
@@ -191,6 +193,22 @@ def test_a_library_is_imported_after_the_variables_that_precede_it(cluster, tmp_
     )
     with cluster.client() as client:
         assert set(client.map("train:backend", range(16), env=variables, isolate=isolate).results()) == {"mine"}
+
+
+def test_a_task_is_warned_if_a_library_has_read_a_variable_that_it_removes(cluster, tmp_path):
+    variables = installed_tool(tmp_path, "BACKEND = os.getenv('BACKEND')") | {"BACKEND": "of the job"}
+
+    def backend(_):
+        del os.environ["BACKEND"]
+        import tool
+
+        return tool.BACKEND
+
+    with cluster.client() as client:
+        list(client.map("tool:os.strerror", range(12), env=variables).results())
+        job = client.map(backend, [0], env=variables)
+        (seen,) = job.results()
+        assert ("BACKEND" in job.logs(0, stream="stderr")) == (seen is not None)
 
 
 def test_a_variable_that_a_library_sets_keeps_no_other_from_being_imported_ahead(cluster, tmp_path):

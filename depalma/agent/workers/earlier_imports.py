@@ -20,7 +20,7 @@ _WARNING = (
     "if it needs that, load it in your function, or run a command instead"
 )
 _WARNING_OF_VARIABLE = (
-    "{package} was imported before this task began, so it has not seen the {name} that the task sets; "
+    "{package} was imported before this task began, so it has not seen the task's change of {name}; "
     "if it needs that, put it into the job's env"
 )
 _ENDINGS_OF_SETTINGS = (".cfg", ".conf", ".env", ".ini", ".json", ".toml", ".yaml", ".yml", "rc")
@@ -89,7 +89,7 @@ def warnings_of_modules(directories: list[str]) -> Iterator[str]:
 
 
 class VariableWatch:
-    """Finds the variables that a call sets too late for an import. It is made before the call."""
+    """Finds the variables that a call changes too late for an import. It is made before the call."""
 
     def __init__(self) -> None:
         self._read = dict(_variables)
@@ -100,7 +100,9 @@ class VariableWatch:
         """Yields a warning for each variable that now has another value than an earlier import has read."""
         if not self._read:
             return
-        for name, entry in sorted(current_entries().items() - self._before.items()):
+        entries = current_entries()
+        for name in sorted({name for name, _ in entries.items() ^ self._before.items()}):
+            entry = entries.get(name)
             unrecorded = ("dask", None) if self._has_dask and name.startswith(b"DASK_") else ("", entry)
             package, entry_at_import = self._read.get(name, unrecorded)
             if entry != entry_at_import:
