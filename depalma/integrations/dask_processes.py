@@ -200,11 +200,11 @@ async def _work(
         while cause.__cause__ is not None:
             cause = cause.__cause__
         why = nanny.last_exit if "Nanny failed" in str(cause) else f"{type(cause).__name__}: {cause}"
-        raise RuntimeError(f"the worker has ended during its start: {why or cause}") from error
+        raise RuntimeError(f"the worker has ended at or just after its start: {why or cause}") from error
     async with nanny:
         # A worker takes tasks before its nanny has finished starting, and until then the nanny restarts nothing.
         if nanny.last_exit:
-            raise RuntimeError(f"the worker has ended during its start: {nanny.last_exit}")
+            raise RuntimeError(f"the worker has ended at or just after its start: {nanny.last_exit}")
         await _until_closed(nanny, evicted)
         if evicted.is_set():
             nanny.close_gracefully()  # It starts no further process.
