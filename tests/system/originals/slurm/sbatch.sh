@@ -63,6 +63,11 @@ sbatch_script_without_interpreter() {
     status sbatch -QW job.sh
 }
 
+sbatch_shell_of_a_wrapped_line() {
+    sbatch -QW -o out --wrap 'echo "a\tb" {1..3}'
+    cat out
+}
+
 sbatch_unknown_partition() {
     status sbatch -QW --partition=none --wrap true
 }
