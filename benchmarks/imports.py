@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """What a heavy module costs a task that uses it: the first one, later ones, on a new worker, in a process of its own.
 
-    benchmarks/imports.py                          a module that takes 1 s to import
+    benchmarks/imports.py                          a library and a user's module that take 1 s to import
     benchmarks/imports.py --module sklearn.tree --use "sklearn.tree.DecisionTreeClassifier().fit([[0], [1]], [0, 1])"
 
 One agent with one slot, fed by a stand-in leader. Prints one JSON line a measure; `over_plain_ms` is how much longer
@@ -65,12 +65,12 @@ class Bench:
         assert report.result is not None, report
         return pickle.loads(report.result.inline), took_s
 
-    async def measure(self, times: int, plain: dict[str, float]) -> dict[str, float]:
+    async def measure(self, times: int, plain: dict[str, float], env: dict[str, str]) -> dict[str, float]:
         """Prints everything; returns the median seconds from order to report. `plain`: those of tasks without it."""
         data = cloudpickle.dumps(work, 5)
         for job, isolate in ((1, False), (2, True)):
             pickled = Payload(inline=data, size_bytes=len(data))
-            self.leader.job(job, JobSpec(kind="function", function_pickle=pickled, isolate=isolate))
+            self.leader.job(job, JobSpec(kind="function", function_pickle=pickled, isolate=isolate, env=env))
         self.plain = plain
         first_s, _ = await self.run(1)
         self.say("first_task", [first_s])
@@ -115,12 +115,12 @@ class Bench:
 async def main() -> None:
     """Entry."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--module", action="append", help="what to import (default: a module that takes 1 s)")
+    parser.add_argument("--module", action="append", help="what to import (default: two modules that take 1 s)")
     parser.add_argument("--use", default="", help="what the task does with it: an expression (default: nothing)")
     parser.add_argument("--times", type=int, default=20, help="how often each (default 20)")
     options = parser.parse_args()
     plain = await of_module("sys", "", options.times, {})
-    for module in options.module or ["slow_to_import"]:
+    for module in options.module or ["slow_library", "slow_own_module"]:
         await of_module(module, options.use, options.times, plain)
 
 
@@ -133,8 +133,9 @@ async def of_module(module: str, use: str, times: int, plain: dict[str, float]) 
             try:
                 await wait_until(lambda: leader.connected, "connection")
                 text = "import time\ntime.sleep(1)\n"
-                (agent.root / "code" / "trees" / "0" / "slow_to_import.py").write_text(text)
-                return await Bench(leader, module, use).measure(times, plain)
+                (agent.root / "code" / "trees" / "0" / "slow_own_module.py").write_text(text)
+                env = agent.install("slow_library", text)
+                return await Bench(leader, module, use).measure(times, plain, env)
             finally:
                 await agent.stop()
 

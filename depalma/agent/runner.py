@@ -550,9 +550,9 @@ class Runner:
             self.stop_worker(handle.number, 0.0)
         if handle.unforkable:
             self.fork_servers.unforkable(handle.worker_key).update(handle.unforkable)
-        for libraries, own in handle.take_imports():
-            if handle.plan is not None and not handle.plan.has_own_root:
-                self.fork_servers.learn(handle.worker_key.of_fork_server, libraries, own)
+        libraries = handle.take_imports()
+        if libraries and handle.plan is not None and not handle.plan.has_own_root:
+            self.fork_servers.learn(handle.worker_key.of_fork_server, libraries)
         return reports
 
     def _worker_ended(self, handle: WorkerHandle, end: ProcessExit) -> None:

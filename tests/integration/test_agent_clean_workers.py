@@ -196,32 +196,32 @@ async def test_users_and_environments_have_their_own_workers(slot: Slot) -> None
 
 @pytest.mark.parametrize("isolate", [False, True])
 async def test_a_module_reads_the_variables_of_its_own_task(slot: Slot, isolate: bool) -> None:
-    slot.module(f"rank{isolate}", "import os\nRANK = os.environ.get('DEPALMA_TASK_INDEX')")
-    assert await slot.run(*[f"from rank{isolate} import RANK as it"] * 3, isolate=isolate) == ["0", "1", "2"]
+    env = slot.agent.install(f"rank{isolate}", "import os\nRANK = os.environ.get('DEPALMA_TASK_INDEX')")
+    assert await slot.run(*[f"from rank{isolate} import RANK as it"] * 3, isolate=isolate, env=env) == ["0", "1", "2"]
 
 
 async def test_isolated_tasks_have_fresh_random_state_and_working_threads(slot: Slot) -> None:
     slot.module("dice", "import random\nFRESH, SEEDED = random.Random(), random.Random(1)")
-    slot.module("pool", "import concurrent.futures as f\nPOOL = f.ThreadPoolExecutor(1)\nPOOL.submit(int).result()")
+    env = slot.agent.install(
+        "pool", "import concurrent.futures as f\nPOOL = f.ThreadPoolExecutor(1)\nPOOL.submit(int).result()"
+    )
     slot.module("game", "from dice import *\nfrom pool import *")
     plays = "from game import *; it = POOL.submit(FRESH.random).result(20), SEEDED.random(); sys.stdout.close()"
 
-    fresh, seeded = zip(*await slot.run(*[plays] * 8, isolate=True, user="cy"), strict=True)
+    fresh, seeded = zip(*await slot.run(*[plays] * 8, env=env, isolate=True, user="cy"), strict=True)
 
     assert (len(set(fresh)), len(set(seeded))) == (8, 1)
-    assert await slot.run("it = 'concurrent.futures' in sys.modules", isolate=True, user="cy") == [True]
+    assert await slot.run("it = 'concurrent.futures' in sys.modules", env=env, isolate=True, user="cy") == [True]
 
 
 async def test_an_installed_library_stays_warm_and_its_generators_are_fresh(slot: Slot) -> None:
-    installed = slot.agent.folder / "site-packages"
-    installed.mkdir()
-    (installed / "noise.py").write_text(
-        "import random, numpy.random as n\nALL = random.Random(), (A := n.default_rng()), n, (B := n.default_rng(1))"
+    env = slot.agent.install(
+        "noise",
+        "import random, numpy.random as n\nALL = random.Random(), (A := n.default_rng()), n, (B := n.default_rng(1))",
     )
-    slot.module("finds_noise", f"import sys\nsys.path.append({str(installed)!r})")
-    draws = "warm = 'noise' in sys.modules; import finds_noise, noise; it = warm, *(g.random() for g in noise.ALL)"
+    draws = "warm = 'noise' in sys.modules; import noise; it = warm, *(g.random() for g in noise.ALL)"
 
-    warm, *drawn = zip(*await slot.run(*[draws] * 4, isolate=True, user="di"), strict=True)
+    warm, *drawn = zip(*await slot.run(*[draws] * 4, isolate=True, env=env, user="di"), strict=True)
 
     assert warm == (False, True, True, True)
     assert [len(set(numbers)) for numbers in drawn] == [4, 4, 4, 1]

@@ -30,13 +30,8 @@ def value(report: Report) -> Any:
     return pickle.loads(report.result.inline)
 
 
-def slow_module(agent: AgentProcess, seconds: float = 1.0) -> None:
-    """A module of the code tree that takes so long to import."""
-    (agent.root / "code/trees/0/slow_to_import.py").write_text(f"import time\ntime.sleep({seconds})\nVALUE = 7\n")
-
-
 def uses(then: str = "") -> tuple[bool, int, int]:
-    """Imports it; returns whether it was there before, and who it was. How long it took would tell of the machine."""
+    """Imports the slow library; returns whether it was there before, and who it was."""
     was_there = "slow_to_import" in sys.modules
     import slow_to_import  # type: ignore[import-not-found]
 
@@ -69,15 +64,15 @@ async def run(leader: FakeLeader, index: int, then: str = "") -> Report:
     return await leader.report((1, index, 1))
 
 
-async def ready(leader: FakeLeader, agent: AgentProcess) -> None:
-    """Waits until the fork server has imported the module: its workers say so."""
-    slow_module(agent)
-    leader.job(1, function(uses))
+async def ready(leader: FakeLeader, agent: AgentProcess) -> dict[str, str]:
+    """Waits until the fork server has imported a slow library, and returns the variables of its jobs."""
+    env = agent.install("slow_to_import", "import time\ntime.sleep(1)\nVALUE = 7\n")
+    leader.job(1, function(uses, env=env))
     assert not value(await run(leader, 0))[0]
     for index in range(1, 60):
         await run(leader, 1000 + index, "crash")
         if value(await run(leader, index))[0]:
-            return
+            return env
     raise AssertionError("no worker ever had the module")
 
 
@@ -102,14 +97,14 @@ async def test_a_worker_that_was_idle_meanwhile_does_not_import_it_again(
 ) -> None:
     """Of what takes long to import only the first task pays, not the first one on each worker that was there before."""
     burns = "import time\nwhile time.process_time() < 0.5: pass\nVALUE = 7\n"  # a process has used little before
-    (agent.root / "code/trees/0/slow_to_import.py").write_text(burns)
+    env = agent.install("slow_to_import", burns)
 
     def rests() -> int:
         time.sleep(0.3)
         return os.getpid()
 
-    leader.job(1, function(uses))
-    leader.job(2, function(rests))
+    leader.job(1, function(uses, env=env))
+    leader.job(2, function(rests, env=env))
     await leader.assign(Assignment(2, 0, 1, 1), Assignment(2, 1, 1, 1))
     workers = {value(await leader.report((2, index, 1))) for index in (0, 1)}
     assert len(workers) == 2
@@ -128,7 +123,7 @@ async def test_a_worker_that_was_idle_meanwhile_does_not_import_it_again(
 
 async def test_forked_workers_are_supervised_as_all_are(leader: FakeLeader, agent: AgentProcess) -> None:
     """A time limit and a crash end them; what they print is theirs; nothing is left of them."""
-    await ready(leader, agent)
+    env = await ready(leader, agent)
 
     def talks(x: int) -> int:
         sys.stdout.write(f"number {x}")
@@ -138,8 +133,8 @@ async def test_forked_workers_are_supervised_as_all_are(leader: FakeLeader, agen
     def sleeps() -> None:
         time.sleep(60)
 
-    leader.job(2, function(talks))
-    leader.job(3, function(sleeps, timeout_s=0.3))
+    leader.job(2, function(talks, env=env))
+    leader.job(3, function(sleeps, timeout_s=0.3, env=env))
     await run(leader, 500, "crash")
     await run(leader, 501, "crash")
     await leader.assign(Assignment(2, 0, 1, 1, cloudpickle.dumps((None, (5,), {}), 5)), Assignment(3, 0, 1, 1))

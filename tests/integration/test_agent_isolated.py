@@ -139,7 +139,7 @@ async def test_one_task_is_one_process_when_asked(leader: FakeLeader, agent: Age
 
 async def test_a_slow_import_is_paid_once_also_by_isolated_tasks(leader: FakeLeader, agent: AgentProcess) -> None:
     """What a task's process had to import, the worker imports too, before the next is forked."""
-    (agent.root / "code/trees/0/slow_to_import.py").write_text("import time\ntime.sleep(0.5)\nVALUE = 7\n")
+    env = agent.install("slow_to_import", "import time\ntime.sleep(0.5)\nVALUE = 7\n")
 
     def uses() -> tuple[bool, int]:
         was_there = "slow_to_import" in sys.modules
@@ -147,7 +147,7 @@ async def test_a_slow_import_is_paid_once_also_by_isolated_tasks(leader: FakeLea
 
         return was_there, slow_to_import.VALUE
 
-    leader.job(1, function(uses, isolate=True))
+    leader.job(1, function(uses, env=env, isolate=True))
     values = []
     for start in range(0, 20, 2):
         await leader.assign(*[Assignment(1, index, 1, 1) for index in (start, start + 1)])

@@ -36,10 +36,10 @@ def slot(pair: tuple[FakeLeader, AgentProcess]) -> Slot:
 
 @pytest.mark.parametrize("library", COMPUTATIONS)
 async def test_a_module_that_computes_at_import_works_in_the_second_task(slot: Slot, library: str) -> None:
-    slot.module(f"uses_{library}", f"{COMPUTATIONS[library]}\ncompute()")
+    env = TWO_THREADS | slot.agent.install(f"uses_{library}", f"{COMPUTATIONS[library]}\ncompute()")
     computes = f"import uses_{library}; it = uses_{library}.compute()"
 
-    assert await slot.run(computes, computes, isolate=True, env=TWO_THREADS, user=library) == [300, 300]
+    assert await slot.run(computes, computes, isolate=True, env=env, user=library) == [300, 300]
 
 
 async def test_numpy_stays_warm_because_its_threads_are_prepared_for_forks(slot: Slot) -> None:

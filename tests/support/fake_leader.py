@@ -375,6 +375,13 @@ class AgentProcess:
         assert self.process is not None
         return self.process.pid
 
+    def install(self, name: str, source: str) -> dict[str, str]:
+        """Writes a module that counts as a library. Returns the variables with which a job finds it."""
+        installed = self.folder / "site-packages"
+        installed.mkdir(exist_ok=True)
+        (installed / f"{name}.py").write_text(source)
+        return {"PYTHONPATH": str(installed)}
+
     def signal(self, number: int) -> None:
         """Signals the agent, but not its monitor."""
         os.kill(self.pid, number)

@@ -250,7 +250,7 @@ def with_modules(directory, texts):
     ("place", "end"),
     [
         (".", "os.environ['BACKEND'] = 'mine'; import tool"),
-        (".", "assert os.path.samefile('.', os.environ['DEPALMA_SCRATCH'])"),
+        ("site-packages", "assert os.path.samefile('.', os.environ['DEPALMA_SCRATCH'])"),
         ("site-packages", "import with_file"),
     ],
 )
@@ -263,6 +263,48 @@ def test_an_import_that_is_cut_short_before_a_fork_leaves_nothing(cluster, tmp_p
     }
     with cluster.client() as client:
         job = client.map("train:rate", range(12), env=with_modules(tmp_path, texts), isolate=True)
+        assert set(job.results()) == {2}
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+@pytest.mark.parametrize("setup", ["import experiment", "import config; config.RATE = 2"])
+def test_the_users_modules_run_in_their_order(cluster, tmp_path, setup, isolate):
+    texts = {
+        "config.py": "RATE = 1",
+        "experiment.py": "import config\nconfig.RATE = 2\nRESULTS = os.path.abspath('results')",
+        "model.py": "from config import RATE",
+        "train.py": f"{setup}\nimport model\ndef rate(_): os.getlogin = str; return model.RATE",
+    }
+    with cluster.client() as client:
+        job = client.map("train:rate", range(24), env=with_modules(tmp_path, texts), isolate=isolate)
+        assert set(job.results()) == {2}
+
+
+def test_a_module_of_the_user_is_imported_anew_only_for_other_inputs(cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    text = "import pathlib\nRATE = pathlib.Path('rate').read_text()\nrate = lambda _: (RATE, os.getpid())"
+    variables = with_modules(tmp_path, {"rates.py": text})
+    pids = set()
+    with cluster.client() as client:
+        for rate in ("a", "bb", "ccc"):
+            (tmp_path / "rate").write_text(rate)
+            for _ in range(6):
+                ((seen, pid),) = client.map("rates:rate", [0], inputs=["rate"], env=variables).results()
+                assert seen == rate
+                pids.add(pid)
+    assert len(pids) < 3 * 6
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+def test_a_library_that_the_user_puts_first_is_not_replaced_by_its_namesake(cluster, tmp_path, isolate):
+    texts = {
+        "site-packages/tool.py": "VERSION = 1",
+        "newer/site-packages/tool.py": "VERSION = 2",
+        "train.py": f"import sys\nsys.path.insert(0, '{tmp_path}/newer/site-packages')\nimport tool\n"
+        "def version(_): os.getlogin = str; return tool.VERSION",
+    }
+    with cluster.client() as client:
+        job = client.map("train:version", range(24), env=with_modules(tmp_path, texts), isolate=isolate)
         assert set(job.results()) == {2}
 
 

@@ -356,7 +356,7 @@ class LocalAttempt:
         if argument.user_code and job.worker_key is not None:
             self.worker_key = job.worker_key._replace(user_code=argument.user_code)
         if argument.worker is not None and self.worker_key is not None:
-            self.worker_key = self.worker_key._replace(kept=argument.worker, isolated=False, has_files=False)
+            self.worker_key = self.worker_key._replace(kept=argument.worker, isolated=False)
         self.assigned_s = assigned_s
         self.state = "preparing"  #: preparing, waiting, sent (to an executor), uploading
         self.missing_needs = 0

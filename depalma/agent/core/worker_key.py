@@ -10,7 +10,7 @@ import msgspec
 from depalma.model import AttemptRef, JobSpec
 from depalma.model.environments import python_of
 from depalma.model.hub import JOB_REPOSITORIES
-from depalma.model.jobs import has_staged_files, hub_data, may_get_gpus, wants_gpus
+from depalma.model.jobs import hub_data, may_get_gpus, wants_gpus
 from depalma.model.kept_state import KEEP_STATE, PRIVATE
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.model.nesting import PARENT
@@ -46,7 +46,6 @@ class WorkerKey(NamedTuple):
     source: tuple[str, ...] = ()  #: the digest of a project snapshot, and its directories on `sys.path`
     kept: AttemptRef | None = None  #: the name of a kept worker (state/kept_workers.py), which has its own limits
     image: WorkerImage | None = None
-    has_files: bool = False  #: tasks start among files, so the user's modules are not imported before a fork
 
     @property
     def state_name(self) -> str:
@@ -77,19 +76,8 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     project = spec.project
     source = (project.source.digest, project.directory, *project.import_paths) if project and project.source else ()
     image = WorkerImage(msgspec.json.encode(spec.image), spec.cwd, may_get_gpus(spec)) if spec.image else None
-    isolated = is_isolated(spec)
-    never_forks = bool(spec.env.get(KEEP_STATE)) and not isolated
-    has_files = bool(spec.cwd or source or image or has_staged_files(spec)) and not never_forks
     return WorkerKey(
-        code_index,
-        spec.user,
-        environment,
-        isolated,
-        user,
-        python=python,
-        source=source,
-        image=image,
-        has_files=has_files,
+        code_index, spec.user, environment, is_isolated(spec), user, python=python, source=source, image=image
     )
 
 

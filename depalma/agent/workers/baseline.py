@@ -61,7 +61,6 @@ class Baseline:
     def __init__(self, environment: Environment, libraries: LibraryGlobals, on_import: Callable[[], None]) -> None:
         process_tree.become_subreaper()  # so that it sees a daemon that a task has started
         ImportHook(self._importing)
-        self.unshareable: list[str] = []  #: the user's modules whose import depended on its task
         self.configured = ConfiguredImports(environment)
         self.knows_directory = False  #: an import has read PWD, or is the user's and may have read files there
         self.stopped_work: list[str] = []  #: what the last task has left running
@@ -228,7 +227,6 @@ class Baseline:
         if user_modules and "sys.path" in self._settings.differences(before.settings):
             task_inputs.add("sys.path")
         if task_inputs:
-            self.unshareable.extend(user_modules)
             self._tainted = self._tainted or f"a module that has read {min(task_inputs)}"
         if self._tainted:
             return  # This worker runs no further task.

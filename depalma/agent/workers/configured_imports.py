@@ -11,11 +11,13 @@ import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from depalma.agent.workers.environment import VARIABLES_FOR_PROGRAMS, Environment, current_entries, variables_used
+from depalma.agent.workers.environment import SEARCH_PATH_VARIABLES, Environment, current_entries, variables_used
 from depalma.agent.workers.library_globals import is_user_module
 
 #: The worker itself may import these after any call.
 _NEVER_CONFIGURED = sys.stdlib_module_names | {"cloudpickle", "depalma", "msgspec"}
+#: Most helpers that set seeds also set PYTHONHASHSEED, which only a new Python obeys.
+_IGNORED_VARIABLES = SEARCH_PATH_VARIABLES | {"PYTHONHASHSEED"}
 
 
 class ConfiguredImports:
@@ -30,7 +32,7 @@ class ConfiguredImports:
     @contextmanager
     def watching(self, name: str) -> Iterator[set[str]]:
         """Runs around the outermost import of a module, and collects the variables that it uses."""
-        of_call = set(self._environment.set_by_task(current_entries())) - VARIABLES_FOR_PROGRAMS
+        of_call = set(self._environment.set_by_task(current_entries())) - _IGNORED_VARIABLES
         self._loaded_before = set(sys.modules) - {name} if of_call or self._has_module_set_variable else None
         try:
             with variables_used(self._note_change) as used:
@@ -42,7 +44,7 @@ class ConfiguredImports:
                 self.packages.update(each for each in outermost if each.partition(".")[0] not in _NEVER_CONFIGURED)
 
     def _note_change(self, variable: str) -> None:
-        if variable not in VARIABLES_FOR_PROGRAMS and _is_users_import():
+        if variable not in _IGNORED_VARIABLES and _is_users_import():
             self._has_module_set_variable = True
             self._loaded_before = self._loaded_before or set(sys.modules)
 

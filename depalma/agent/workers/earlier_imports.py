@@ -12,7 +12,7 @@ from contextlib import suppress
 from importlib.machinery import PathFinder
 from types import FrameType
 
-from depalma.agent.workers.environment import VARIABLES_FOR_PROGRAMS, current_entries
+from depalma.agent.workers.environment import SEARCH_PATH_VARIABLES, current_entries
 from depalma.shipping import loading
 
 _WARNING = (
@@ -56,7 +56,7 @@ def note_settings(package: str, variables: Collection[str], missed_paths: Iterab
     """Notes the variables that an import has read, and the files of settings that these name or that it has missed."""
     if variables and package not in sys.stdlib_module_names:
         entries = current_entries()
-        for encoded in map(os.fsencode, set(variables) - VARIABLES_FOR_PROGRAMS):
+        for encoded in map(os.fsencode, set(variables) - SEARCH_PATH_VARIABLES):
             _variables.setdefault(encoded, (package, entries.get(encoded)))
     readers = dict.fromkeys([*missed_paths, *(os.environ.get(name, "") for name in variables)], package)
     readers |= {path: library for library, path in _WELL_KNOWN_SETTINGS.items() if library in sys.modules}

@@ -26,7 +26,7 @@ RANK_VARIABLES = frozenset({
     "DEPALMA_GANG_ADDRESSES", "DEPALMA_GANG_PORTS", "DEPALMA_GANG_INTERFACE",
 })  # fmt: skip
 #: Tasks and libraries set these for the programs that they start, and not to configure an import.
-VARIABLES_FOR_PROGRAMS = frozenset({"PATH", "LD_LIBRARY_PATH", "PYTHONPATH", "PYTHONHASHSEED"})
+SEARCH_PATH_VARIABLES = frozenset({"PATH", "LD_LIBRARY_PATH", "PYTHONPATH"})
 
 #: See environ(7). Child processes inherit this list, and `os.putenv` changes it without `os.environ` knowing.
 _C_ENVIRON = ctypes.POINTER(ctypes.c_char_p).in_dll(ctypes.CDLL(None), "environ")

@@ -47,7 +47,6 @@ class _Imports:
 
     def __init__(self) -> None:
         self.libraries: dict[str, None] = {}  #: modules that are not part of a code tree
-        self.own: dict[int, dict[str, None]] = {}  #: modules that are, by code index
         self.unforkable: set[str] = set()  #: packages that each process has to import for itself
         #: The top-level modules of projects. A fork server does not see them, so it leaves out what asks for one.
         self.of_projects: set[str] = set()
@@ -175,20 +174,18 @@ class ForkServerClients:
         asyncio.get_running_loop().add_reader(server.near, self._readable, server)
 
     def _retire(self, key: WorkerKey) -> None:
-        """Kills a fork server without counting that as a failure, and forgets the modules learnt from its code tree."""
+        """Kills a fork server without counting that as a failure."""
         server = self._by_key.pop(key)
         server.retired = True
-        self._imports_of(key).own.pop(key.code_index, None)
         self._ending.append(server)
         self._link.send(msg.Kill(server.key, 0.0))
 
-    def learn(self, key: WorkerKey, libraries: Iterable[str], own: Iterable[str]) -> None:
+    def learn(self, key: WorkerKey, libraries: Iterable[str]) -> None:
         """Notes the modules that a worker had to import, so that its fork server imports them for later workers."""
-        imports = self._imports_of(key)
-        for known, names in ((imports.libraries, libraries), (imports.own.setdefault(key.code_index, {}), own)):
-            for name in names:
-                if len(known) < _NAMES:
-                    known[name] = None
+        known = self._imports_of(key).libraries
+        for name in libraries:
+            if len(known) < _NAMES:
+                known[name] = None
         server = self._by_key.get(key)
         if server is not None and server.ready and server.postponed is None:
             self._teach_unless_busy(server)
@@ -208,8 +205,7 @@ class ForkServerClients:
     def _teach(self, server: ForkServerClient) -> None:
         """Sends a fork server the modules that workers have needed and that it has not been told to import yet."""
         imports = self._imports_of(server.worker_key)
-        known = [*imports.libraries, *imports.own.get(server.worker_key.code_index, ())]
-        names = [name for name in known if name not in server.taught]
+        names = [name for name in imports.libraries if name not in server.taught]
         left_out = imports.unforkable | imports.of_projects
         if not server.taught:
             server.left_out = left_out
@@ -272,7 +268,6 @@ class ForkServerClients:
                 log.warning("workers are not forked any more: what their tasks import does not allow it")
         if self._by_key.get(server.worker_key) is server:
             del self._by_key[server.worker_key]
-            imports.own.pop(server.worker_key.code_index, None)
         elif server in self._ending:
             self._ending.remove(server)
         self._readable(server)  # Workers that it forked before its end must not be started again.

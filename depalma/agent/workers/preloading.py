@@ -18,7 +18,6 @@ from depalma.agent.workers.environment import (
     GPU_VARIABLES,
     PER_TASK_VARIABLES,
     RANK_VARIABLES,
-    current_entries,
     variables_used,
 )
 from depalma.agent.workers.forks import open_files, would_lose_threads
@@ -71,8 +70,8 @@ def _with_parents(name: str) -> Iterable[str]:
     return accumulate(name.split("."), lambda parent, child: f"{parent}.{child}")
 
 
-def _has_interrupted_user(error: BaseException) -> bool:
-    return any(is_user_module(frame.f_globals) for frame, _ in traceback.walk_tb(error.__traceback__))
+def _has_interrupted_module(error: BaseException) -> bool:
+    return any(frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 class Preloader:
@@ -137,27 +136,26 @@ class Preloader:
         """Imports one module, and returns whether forks of this process would still behave like new processes.
 
         They would not if the import has started threads or children, opened files, read a task's variables, listed all
-        modules, asked for the working directory, or drawn random numbers or set variables for a user's module. Nor
-        would they after half an import, whose effects stay, and which a task would run a second time.
+        modules, or asked for the working directory. Nor would they after half an import, whose effects stay, and which
+        a task would run a second time.
         """
-        files_before, modules_before, entries_before = Counter(open_files()), len(sys.modules), current_entries()
+        files_before, modules_before = Counter(open_files()), len(sys.modules)
         lookups = self._lookups = _Lookups()
         with randomness_used(lookups.note_call) as randomness, variables_used() as variables:
             try:
                 importlib.import_module(name)
             except BaseException as error:  # The task that needs the module will import it, and see why that fails.
-                if _has_interrupted_user(error):
+                if _has_interrupted_module(error):
                     return False
                 self._failed.add(name)
         if not lookups.modules.isdisjoint(self._unforkable):
             return False  # It was aborted, or after a bare `except:` it has gone on without that package.
-        is_users = is_user_module(getattr(sys.modules.get(name), "__dict__", {}))
+        if is_user_module(getattr(sys.modules.get(name), "__dict__", {})):
+            return False  # A newer code tree hides the library of this name.
         if name in sys.modules:
             earlier_imports.note_settings(package, variables, lookups.missed_paths)
             earlier_imports.note_modules(package, lookups.modules)
 
-        if current_entries() != entries_before and is_users:
-            return False  # Its variables would reach the tasks that do not import it, and their libraries.
         if lookups.has_listed_modules:
             return False  # It looks for plugins, which a project may have.
         if process_tree.children(os.getpid()) or would_lose_threads():
@@ -168,20 +166,14 @@ class Preloader:
             return False
         if "HF_HUB_CACHE" in variables and "DEPALMA_HUB_DATA" in os.environ:
             return False  # Each worker of such a job has a cache of its own.
-        if package not in sys.modules:
-            # The import has failed. If submodules are left, the next import would not bind them to their package.
-            return not any(each.startswith(f"{package}.") for each in sys.modules)
         if variables & (PER_TASK_VARIABLES | GPU_VARIABLES | {"PWD"}):
             return False
         if variables & RANK_VARIABLES and "DEPALMA_GANG_SIZE" in os.environ:
             return False
         if lookups.has_used_directory:
             return False  # The working directory of a task is not the one of this process.
-        if not randomness:
-            return True
-        if is_users:
-            return False  # Every task would get the same numbers.
-        for module in list(sys.modules.values())[modules_before:]:
-            if type(module) is ModuleType:
-                note_numpy_generators(vars(module).values())
+        if randomness:
+            for module in list(sys.modules.values())[modules_before:]:
+                if type(module) is ModuleType:
+                    note_numpy_generators(vars(module).values())
         return True

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import os
-import pickle
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
-#: Modules with a global generator: its class, and the function that returns its state.
-_GLOBAL = {"random": ("Random", "getstate"), "numpy.random": ("RandomState", "get_state")}
+#: Modules with a global generator, and its class.
+_GLOBAL = {"random": "Random", "numpy.random": "RandomState"}
 #: By id: the generators without a seed that libraries made when they were imported ahead.
 _unseeded: dict[int, Any] = {}
 _unseeded_of_numpy: dict[int, Any] = {}
@@ -52,7 +51,7 @@ class GlobalGenerators:
 
     def find(self) -> None:
         """Makes a private copy for each global generator whose module has been imported since the last call."""
-        for name, (kind, _) in _GLOBAL.items():
+        for name, kind in _GLOBAL.items():
             if name not in self._twins and hasattr(sys.modules.get(name), kind):
                 self._twins[name] = sys.modules[name], getattr(sys.modules[name], kind)()
 
@@ -68,7 +67,7 @@ class GlobalGenerators:
 
 @contextmanager
 def randomness_used(on_call: Callable[[FrameType, str, object], None]) -> Iterator[set[str]]:
-    """Collects the sources of randomness that the block uses, and notes its generators for `reseed_after_fork`.
+    """Collects the sources of entropy that the block uses, and notes its generators for `reseed_after_fork`.
 
     It watches as a profiler does, which slows the block down. There can be only one profiler, so it also passes on
     the errors of built-in functions, and the calls of those of `os`.
@@ -76,7 +75,6 @@ def randomness_used(on_call: Callable[[FrameType, str, object], None]) -> Iterat
     import random
 
     used: set[str] = set()
-    states = _global_states()
     urandom, seed_code = os.urandom, random.Random.seed.__code__
 
     def observe(frame: FrameType, event: str, called: object) -> None:
@@ -99,11 +97,3 @@ def randomness_used(on_call: Callable[[FrameType, str, object], None]) -> Iterat
     finally:
         if sys.getprofile() is observe:
             sys.setprofile(profiler)
-        used.update(name for name, _ in states.items() - _global_states().items())
-
-
-def _global_states() -> dict[str, bytes]:
-    modules = ((name, sys.modules.get(name), getter) for name, (_, getter) in _GLOBAL.items())
-    return {
-        name: pickle.dumps(getattr(module, getter)()) for name, module, getter in modules if hasattr(module, getter)
-    }

@@ -45,11 +45,12 @@ from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
 from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.kept_objects import drop_kept_state
-from depalma.agent.workers.library_globals import LibraryGlobals, is_user_module
+from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_baseline import ObjectBaseline
 from depalma.agent.workers.old_subclasses import OldSubclasses
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
+from depalma.agent.workers.own_packages import own_packages
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.python_path import (
     EMPTY_ENTRY_WARNING,
@@ -96,7 +97,7 @@ class WorkerJob:
 
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
-        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs, self.has_files = rest
+        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs, self.files_digest = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
         python_path = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), python_path
@@ -136,6 +137,7 @@ class Worker:
         self.jobs: dict[int, WorkerJob] = {}
         self.pid = os.getpid()
         self._code_dir = sys.path[0]
+        self._search_path: list[str] = []  #: `sys.path` before the first task
         #: The job whose environment and code are set up in this process.
         self._entered: WorkerJob | None = None
         self._job_of_last_call: int | None = None
@@ -225,7 +227,8 @@ class Worker:
         """Runs the checks that are due between two jobs. Returns why this worker cannot run another job, or None."""
         if self._dropped is not None and self._dropped.are_too_many() and not last.environment.get(KEEP_STATE):
             return "many files in its image"
-        if self._baseline is not None and self._baseline.knows_directory and following.cwd != last.cwd:
+        has_other_files = following.cwd != last.cwd or following.files_digest != last.files_digest
+        if self._baseline is not None and self._baseline.knows_directory and has_other_files:
             return "a module that may have read its working directory"
         if self._old_subclasses.free(None):
             return "the subclasses of a class of the user's modules"
@@ -351,30 +354,24 @@ class Worker:
         """
         if newest_module() == self._newest or os.getpid() != self.pid:
             return
-        if self._baseline is not None and self._baseline.unshareable:
-            self._say("unforkable", [name.partition(".")[0] for name in self._baseline.unshareable[:_MODULES]])
         self._tell(new_modules(self._newest), self._baseline.configured.packages if self._baseline else set())
         self._newest = newest_module()
 
     def _tell(self, found: list[tuple[str, str]], configured: set[str]) -> None:
-        """Tells the agent which modules a fork server may import: no shipped, pip-installed or project code.
+        """Tells the agent which modules a fork server may import: none of the user's (ADR 0069) or of a task's pip.
 
         Nor may it import the `configured` packages, which have followed a variable that the user's code has set.
         """
-        if (job := self._entered) is not None:
-            # An import can depend on the task's files in more ways than a worker could watch.
-            of_user = _packages_of_user(found) if job.has_files else set()
-            if unforkable := (configured | of_user) - job.unforkable:
-                job.unforkable |= unforkable
-                self._say("unforkable", list(unforkable))
-        tree = self._code_dir + "/"
-        found = [(name, file) for name, file in found if not loading.is_shipped(name)]
-        found = [(name, file) for name, file in found if not file.startswith(attempt_packages.site_of(self.scratch))]
-        if self._project is not None:  # A fork server outlasts edits of the project.
-            found = [(name, file) for name, file in found if not file.startswith(self._project.top)]
-        libraries = [name for name, file in found[:_MODULES] if not file.startswith(tree)]
-        own = [name for name, file in found[:_MODULES] if file.startswith(tree)]
-        self._say("learnt", libraries, own)
+        job, left_out = self._entered, configured | own_packages(found, self._search_path)
+        if job is not None and (unforkable := left_out - job.unforkable):
+            job.unforkable |= unforkable
+            self._say("unforkable", list(unforkable))
+        # What is learnt outlasts the files in these directories, whether or not they look installed.
+        passing: tuple[str, ...] = self._code_dir + "/", attempt_packages.site_of(self.scratch)
+        if self._project is not None:
+            passing += (self._project.top,)
+        libraries = [name for name, file in found if not (file.startswith(passing) or loading.is_shipped(name))]
+        self._say("learnt", libraries[:_MODULES])
 
     def _work(self, task: WorkerTask) -> Outcome:
         """Calls the task's function, and packs what it returns or raises."""
@@ -478,6 +475,7 @@ class Worker:
             job.python_path.add_absolute_entries(project=project, last=attempt_packages.site_of(self.scratch))
         loading.enter(self.root, job.user_code, of_user=job.of_user)
         if self._entered is None:  # They have the same project and shipped modules too.
+            self._search_path = [entry for entry in sys.path if os.path.isabs(entry)]
             in_project = [entry for entry in sys.path if self._project and entry.startswith(self._project.top)]
             self._warnings_of_modules = list(earlier_imports.warnings_of_modules(in_project))
         self._entered, self._task_variables = job, {}
@@ -582,15 +580,6 @@ class Worker:
     def _new_trash(self) -> str:
         self._trashed += 1
         return f"{self.root}/trash/{self.pid}.{self._trashed}"
-
-
-def _packages_of_user(modules: list[tuple[str, str]]) -> set[str]:
-    """Returns the top-level names of those modules, each given with its file, that are not installed."""
-    return {
-        name.partition(".")[0]
-        for name, file in modules
-        if file.endswith((".py", ".pyc", ".so")) and is_user_module({"__name__": name, "__file__": file})
-    }
 
 
 def _pip_variables(whole: dict[str, str]) -> dict[str, str]:

@@ -8,8 +8,11 @@ import marshal
 import os
 import socket
 from collections.abc import Iterator
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from depalma.agent.core.events import DROPPED_FILES, LocalAttempt
 from depalma.agent.core.warning_text import as_warning
@@ -55,7 +58,7 @@ class WorkerHandle:
         self.exit_problem = ""  #: why it has not ended with exit code 0
         self.suspended: set[str] = set()  #: the reasons, maybe from before the monitor knew it
         self.imported: set[str] = set()  #: modules, as far as is known
-        self._imports: list[tuple[list[str], list[str]]] = []
+        self._imports: list[str] = []
         self.unforkable: set[str] = set()  #: packages of which it has found that out
         self.tainted: tuple[int, str] | None = None  #: why it ends: the job, and what its task has changed
         self.key = 0  #: the monitor's name for it
@@ -84,8 +87,9 @@ class WorkerHandle:
         limits = tuple(limits_of(spec)) if self.worker_key.isolated else ()
         shared = (plan.job.key, spec.function, inline, function_path, plan.variables.resolve(), plan.cwd, limits)
         has_one_task = spec.count == 1 and not spec.open
-        key = self.worker_key
-        rest = key.user_code, unforkable, bool(plan.user), has_one_task, spec.outputs, key.has_files
+        files = spec.inputs, spec.data, [dependency for dependency in spec.after if dependency.files]
+        files_digest = sha256(msgspec.msgpack.encode(files)).digest()
+        rest = self.worker_key.user_code, unforkable, bool(plan.user), has_one_task, spec.outputs, files_digest
         data = marshal.dumps(shared)
         if len(data) <= ARGUMENT_LIMIT_BYTES:
             return shared, rest
@@ -189,9 +193,9 @@ class WorkerHandle:
                     self.sent[ref].warnings[text] = text
             case ("preparing", ref, str(name)):
                 self.sent[ref].preparation = printable(name)
-            case ("learnt", libraries, of_code_tree):
-                self._imports.append((libraries, of_code_tree))
-                self.imported.update(libraries, of_code_tree)
+            case ("learnt", libraries):
+                self._imports += libraries
+                self.imported.update(libraries)
             case ("unforkable", packages):
                 self.unforkable.update(map(str, packages))
             case ("tainted", str(change)):
@@ -204,8 +208,8 @@ class WorkerHandle:
                 raise ValueError("a message of an unknown kind")
         return None
 
-    def take_imports(self) -> list[tuple[list[str], list[str]]]:
-        """Returns the modules that it had to import since the last call: of libraries, and of its code tree."""
+    def take_imports(self) -> list[str]:
+        """Returns the modules of libraries that it had to import since the last call."""
         taken, self._imports = self._imports, []
         return taken
 

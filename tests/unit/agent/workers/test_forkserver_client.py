@@ -169,11 +169,11 @@ async def test_imports_ahead_wait_for_a_free_core_or_the_next_fork() -> None:
         ends[0].send(marshal.dumps(("ready",)))
         await wait_until(lambda: server.ready, "its word")
 
-        servers.learn(key, ["numpy"], [])
+        servers.learn(key, ["numpy"])
         assert not server.taught
         servers.fork(second)
         assert second.imported == {"numpy"}
-        servers.learn(key, ["scipy"], [])
+        servers.learn(key, ["scipy"])
         assert server.taught == {"numpy"}
         busy[0] = False
         await wait_until(lambda: "scipy" in server.taught, "the import")
