@@ -347,3 +347,15 @@ def test_a_task_sees_the_kind_of_a_loader(cluster, isolate):
 
     with cluster.client() as client:
         assert list(client.map(has_source, ["this"], isolate=isolate).results()) == [True]
+
+
+@pytest.mark.parametrize(
+    ("options", "tasks", "is_warned"),
+    [({}, 3, True), ({"isolate": True}, 3, True), ({"isolate": True}, 1, False), ({"keep_state": True}, 3, False)],
+)
+def test_tasks_that_may_repeat_a_seed_are_warned(cluster, tmp_path, options, tasks, is_warned):
+    text = "import random\nrandom.seed(1)\nSEEN = []\ndraw = lambda n: SEEN.append(n) or random.random()"
+    with cluster.client() as client:
+        job = client.map("study:draw", range(tasks), env=with_modules(tmp_path, {"study.py": text}), **options)
+        assert len(list(job.results())) == tasks
+        assert {"study sets a seed" in job.logs(task, stream="stderr") for task in range(tasks)} == {is_warned}

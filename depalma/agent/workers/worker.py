@@ -44,6 +44,7 @@ from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
 from depalma.agent.workers.forks import new_modules, newest_module
+from depalma.agent.workers.import_seeds import seed_warnings
 from depalma.agent.workers.kept_objects import drop_kept_state
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
@@ -99,6 +100,8 @@ class WorkerJob:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
         self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs, self.files_digest = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
+        # A worker that keeps its state is like that of a pool, and a single isolated task is like a run at home.
+        self.may_repeat_seeds = not self.has_one_task if self.limits else self.is_cleaned_up
         python_path = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), python_path
         self.python_path = PythonPath(python_path)
@@ -142,6 +145,7 @@ class Worker:
         self._entered: WorkerJob | None = None
         self._job_of_last_call: int | None = None
         self._warnings_of_modules: list[str] = []
+        self._warnings_of_seeds: list[str] = []  #: for the running task
         self._variable_watch: earlier_imports.VariableWatch | None = None  #: during a job's first call
         self._project: ProjectCopy | None = None
         self._prepared: PreparedFiles | None = None  #: in the scratch directory, if there are any
@@ -290,6 +294,9 @@ class Worker:
         ref = task.job, task.task, task.attempt
         if self._dropped is not None and (warning := self._dropped.after_call()):
             self._warn(task, warning, "dropped")
+        self._tell_modules()
+        while self._warnings_of_seeds:
+            self._warn(task, self._warnings_of_seeds.pop(), "warning")
         wrote = False
         if self._output.end_task():
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
@@ -303,7 +310,6 @@ class Worker:
         left_files = self._renew_scratch(task.keep_scratch)
         if self._prepared:
             left_files |= self._prepared.share_with_first_call(task.keep_scratch)
-        self._tell_modules()
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
     def _warn_of_stopped_work(self, task: WorkerTask, outcome: Outcome, names: list[str]) -> None:
@@ -361,16 +367,19 @@ class Worker:
         """Tells the agent which modules a fork server may import: none of the user's (ADR 0069) or of a task's pip.
 
         Nor may it import the `configured` packages, which have followed a variable that the user's code has set.
+        Warnings about the `found` modules are kept for the task's answer.
         """
         job, left_out = self._entered, configured | own_packages(found, self._search_path)
         if job is not None and (unforkable := left_out - job.unforkable):
             job.unforkable |= unforkable
             self._say("unforkable", list(unforkable))
+        if job is not None and job.may_repeat_seeds:
+            self._warnings_of_seeds += seed_warnings(found)
         # What is learnt outlasts the files in these directories, whether or not they look installed.
-        passing: tuple[str, ...] = self._code_dir + "/", attempt_packages.site_of(self.scratch)
+        short_lived: tuple[str, ...] = self._code_dir + "/", attempt_packages.site_of(self.scratch)
         if self._project is not None:
-            passing += (self._project.top,)
-        libraries = [name for name, file in found if not (file.startswith(passing) or loading.is_shipped(name))]
+            short_lived += (self._project.top,)
+        libraries = [name for name, file in found if not (file.startswith(short_lived) or loading.is_shipped(name))]
         self._say("learnt", libraries[:_MODULES])
 
     def _work(self, task: WorkerTask) -> Outcome:
