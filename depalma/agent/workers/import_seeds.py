@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from codecs import BOM_UTF8
 from collections.abc import Iterator
 from functools import lru_cache
 
@@ -14,9 +15,10 @@ _WARNING = (
 )
 #: A line that is not indented, such as `torch.manual_seed(0)`, `seed_everything()` or `rng = default_rng(0)`.
 #: The state of a generator does not tell whether it came from a seed, so the source is searched.
+#: Only the start of a line counts, because a long line of data would cost much time and memory.
 _SEEDING_LINE = rb"""(?mx)
-    ^ (?= \w ) (?! .* \b (?: def | class | lambda | __name__ ) \b )  # a statement that runs at once
-    [^\n\#]*?                                                        # anything but a comment
+    ^ (?= \w )
+    (?: (?! \b (?: def | class | lambda | __name__ ) \b ) [^\n\#] ){0,1000}?  # code that runs at once, and no comment
     (?: seed \w* \(  |  \b (?: default_rng | RandomState | Random | PCG64 ) \( [^)] )
 """
 
@@ -32,7 +34,7 @@ def seed_warnings(modules: list[tuple[str, str]]) -> Iterator[str]:
 def _sets_seed(path: str) -> bool:
     try:
         with open(path, "rb") as file:
-            source = file.read()
+            source = file.read().removeprefix(BOM_UTF8)
     except OSError:
         return False
     has_a_word = any(word in source for word in (b"seed", b"default_rng", b"Random", b"PCG64"))  # a quick test
