@@ -20,6 +20,18 @@ def cluster(start_cluster, tmp_path_factory):
             yield made
 
 
+def with_modules(directory, texts):
+    """Returns the variables of a job that has these modules. Those in `site-packages` are libraries."""
+    for path, text in texts.items():
+        (directory / path).parent.mkdir(parents=True, exist_ok=True)
+        (directory / path).write_text(f"import os\n{text}")
+    return {"PYTHONPATH": f"{directory}:{directory}/site-packages"}
+
+
+def installed_tool(directory, text):
+    return with_modules(directory, {"site-packages/tool.py": f"import configparser, pathlib\n{text}"})
+
+
 def test_a_module_that_reads_pwd_is_imported_anew_only_for_another_directory(cluster, tmp_path):
     (tmp_path / "rooted.py").write_text("import os\nROOT = os.getenv('PWD')\ndef root(_): return ROOT, os.getpid()")
     with cluster.client() as client:
@@ -44,20 +56,18 @@ def test_a_function_imports_what_a_command_would_or_is_warned(cluster, tmp_path,
         assert ("PYTHONPATH has an empty entry" in str(job.tasks()[0].warnings)) is is_warned
 
 
-@pytest.mark.parametrize("places", [["project"], ["lib", "project"]], ids=["from the start", "added later"])
+@pytest.mark.parametrize("places", [["project"], ["site-packages", "project"]], ids=["from the start", "added later"])
 def test_a_forked_worker_has_the_projects_module_and_not_its_namesake(cluster, tmp_path, places):
-    for name in ("lib", "project"):
-        (tmp_path / name).mkdir()
+    (tmp_path / "project").mkdir()
     (tmp_path / "project/pyproject.toml").write_text("[project]\nname = 'twice'\nversion = '1'")
-    (tmp_path / "lib/tool.py").write_text("import os, twice\ndef place(_): os.getlogin = str; return twice.place")
-    (tmp_path / "lib/twice.py").write_text("place = 'lib'")
+    variables = installed_tool(tmp_path, "import twice\ndef place(_): os.getlogin = str; return twice.place")
+    variables["PYTHONPATH"] = f":{variables['PYTHONPATH']}"
+    (tmp_path / "site-packages/twice.py").write_text("place = 'site-packages'")
     for place in places:
         (tmp_path / place / "twice.py").write_text(f"place = {place!r}")
         with cluster.client() as client:
             # Each call patches `os`, so the next one needs a new worker.
-            job = client.map(
-                "tool:place", range(12), project=f"{tmp_path}/project", env={"PYTHONPATH": f":{tmp_path}/lib"}
-            )
+            job = client.map("tool:place", range(12), project=f"{tmp_path}/project", env=variables)
             assert set(job.results()) == {place}
 
 
@@ -80,10 +90,10 @@ def test_a_library_finds_what_only_the_project_has(cluster, tmp_path, search, fi
     project = tmp_path / "project"
     (project / file).parent.mkdir(parents=True)
     (project / "pyproject.toml").write_text("[project]\nname = 'lab'\nversion = '1'")
-    (tmp_path / "tool.py").write_text(f"import os\n{search}\ndef finds(_): os.getlogin = str; return bool(local)")
+    variables = installed_tool(tmp_path, f"{search}\ndef finds(_): os.getlogin = str; return bool(local)")
     for is_there in (False, True):
         with cluster.client() as client:
-            job = client.map("tool:finds", range(12), project=str(project), env={"PYTHONPATH": str(tmp_path)})
+            job = client.map("tool:finds", range(12), project=str(project), env=variables)
             assert set(job.results()) == {is_there}
         (project / file).write_text(text)
 
@@ -113,13 +123,6 @@ def test_each_isolated_task_finds_the_file_that_its_module_reads_at_import(clust
         client.map("rates:finds", range(8), **options).wait()  # What this job has imported must not serve the next.
         job = client.map("rates:finds", range(8), cwd=str(tmp_path), **options)
         assert list(job.results()) == [True] * 8
-
-
-def installed_tool(directory, text):
-    """Returns the variables of a job that has the library `tool`."""
-    (directory / "site-packages").mkdir()
-    (directory / "site-packages/tool.py").write_text(f"import configparser, os, pathlib\n{text}")
-    return {"PYTHONPATH": str(directory / "site-packages")}
 
 
 @pytest.mark.parametrize("isolate", [False, True])
@@ -170,7 +173,6 @@ def test_a_library_that_remembers_the_working_directory_writes_to_that_of_its_ta
 @pytest.mark.parametrize("isolate", [False, True])
 def test_a_task_is_warned_if_a_library_has_missed_a_variable_that_it_sets(cluster, tmp_path, isolate):
     variables = installed_tool(tmp_path, "BACKEND = os.environ.get('BACKEND')")
-    variables["PYTHONPATH"] += f":{tmp_path}"
     (tmp_path / "train.py").write_text(
         "import os\nos.environ['BACKEND'] = 'mine'\nimport tool\ndef backend(_): os.getlogin = str; return tool.BACKEND"
     )
@@ -185,7 +187,6 @@ def test_a_task_is_warned_if_a_library_has_missed_a_variable_that_it_sets(cluste
 @pytest.mark.parametrize("setting", ["import settings", "import settings, tool", "os.environ.update(BACKEND='mine')"])
 def test_a_library_is_imported_after_the_variables_that_precede_it(cluster, tmp_path, setting, isolate):
     variables = installed_tool(tmp_path, "BACKEND = dict(os.environ).get('BACKEND')")
-    variables["PYTHONPATH"] += f":{tmp_path}"
     (tmp_path / "settings.py").write_text("import os\nos.environ.setdefault('BACKEND', 'mine')")
     at_import, in_call = (setting, "pass") if setting.startswith("import") else ("", setting)
     (tmp_path / "train.py").write_text(
@@ -213,7 +214,6 @@ def test_a_task_is_warned_if_a_library_has_read_a_variable_that_it_removes(clust
 
 def test_a_variable_that_a_library_sets_keeps_no_other_from_being_imported_ahead(cluster, tmp_path):
     variables = installed_tool(tmp_path, "os.environ['BACKEND'] = 'default'")
-    variables["PYTHONPATH"] += f":{tmp_path}"
     (tmp_path / "site-packages/later.py").write_text("import os\nPID = os.getpid()")
     (tmp_path / "train.py").write_text(
         "import os, tool\ndef is_ahead(_): import later; return later.PID != os.getpid()"
@@ -236,14 +236,6 @@ def test_a_module_of_the_user_reads_the_files_of_each_working_directory(cluster,
             (tmp_path / name / "rate").write_text(name)
             job = client.map("rates:rate", [0], cwd=str(tmp_path / name), env={"PYTHONPATH": str(tmp_path)})
             assert list(job.results()) == [name]
-
-
-def with_modules(directory, texts):
-    """Returns the variables of a job that has these modules. Those in `site-packages` are libraries."""
-    for path, text in texts.items():
-        (directory / path).parent.mkdir(parents=True, exist_ok=True)
-        (directory / path).write_text(f"import os\n{text}")
-    return {"PYTHONPATH": f"{directory}:{directory}/site-packages"}
 
 
 @pytest.mark.parametrize(
