@@ -12,7 +12,7 @@ from contextlib import suppress
 from importlib.machinery import PathFinder
 from types import FrameType
 
-from depalma.agent.workers.environment import SEARCH_PATH_VARIABLES, current_entries
+from depalma.agent.workers.environment import SEARCH_PATH_VARIABLES, current_entries, differing_names
 from depalma.shipping import loading
 
 _WARNING = (
@@ -101,7 +101,7 @@ class VariableWatch:
         if not self._read:
             return
         entries = current_entries()
-        for name in sorted({name for name, _ in entries.items() ^ self._before.items()}):
+        for name in sorted(differing_names(entries, self._before)):
             entry = entries.get(name)
             unrecorded = ("dask", None) if self._has_dask and name.startswith(b"DASK_") else ("", entry)
             package, entry_at_import = self._read.get(name, unrecorded)

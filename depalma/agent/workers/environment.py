@@ -66,12 +66,12 @@ class Environment:
 
     def set_by_task(self, entries: Entries) -> list[str]:
         """Returns the names in which these entries differ from the clean ones."""
-        return [os.fsdecode(name) for name in _differing(entries, self._clean)]
+        return [os.fsdecode(name) for name in differing_names(entries, self._clean)]
 
     def accept_since(self, before: Entries) -> None:
         """Adds the variables that have changed since `before` to the clean state."""
         now = current_entries()
-        for name in _differing(now, before):
+        for name in differing_names(now, before):
             self.set(name, _value(now, name))
 
     def seems_clean(self) -> bool:
@@ -83,7 +83,7 @@ class Environment:
         if _entry_list() == list(self._clean.values()):
             return
         self._was_put_back = True
-        for name in _differing(current_entries(), self._clean):
+        for name in differing_names(current_entries(), self._clean):
             self.set(name, _value(self._clean, name))
         self._clean = current_entries()  # The order may have changed, and the comparison above depends on it.
 
@@ -99,7 +99,8 @@ def current_entries() -> Entries:
     return {entry.partition(b"=")[0]: entry for entry in _entry_list()}
 
 
-def _differing(one: Entries, other: Entries) -> set[bytes]:
+def differing_names(one: Entries, other: Entries) -> set[bytes]:
+    """Returns the names that only one side has, or that have two values."""
     return {name for name, _ in one.items() ^ other.items()}
 
 
