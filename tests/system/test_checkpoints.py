@@ -471,6 +471,40 @@ def test_a_retry_is_warned_of_a_save_whose_program_failed_after_the_commit(clien
     assert ("in an earlier attempt: the checkpoint is committed, but" in task) == has_script
 
 
+#: The child's request has the agent look for programs, and see the open file.
+HIDES_ITS_CHILDS_CRASH = """
+import depalma, multiprocessing, os, signal, sys
+if os.path.exists("ckpt/a"):
+    exit(print(open("ckpt/a").read()))
+signal.signal(signal.SIGUSR1, lambda *_: None)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+def train():
+    file = os.open("ckpt/a", os.O_WRONLY | os.O_CREAT)
+    os.write(file, b"good")
+    depalma.checkpoint()
+    print("ready")
+    if "wait" in sys.argv:
+        signal.sigwait([signal.SIGUSR1])
+    os.pwrite(file, b"half", 0)
+    os.kill(os.getpid(), signal.SIGKILL)
+multiprocessing.get_context("fork").Process(target=train).start()
+"""
+
+
+@needs_exit_codes
+def test_a_program_does_not_hide_the_crashed_save_of_its_child(client, evict):
+    job = python_in_script(client, HIDES_ITS_CHILDS_CRASH, "exec train wait", signal="USR1@100")
+    evict(job)
+    assert (job.logs(), attempts(job)) == ("good\n", ["moved", "succeeded"])
+
+
+@needs_exit_codes
+def test_the_crash_of_a_child_is_warned_of_if_its_parent_succeeds(client):
+    job = python_in_script(client, HIDES_ITS_CHILDS_CRASH).wait(60)
+    assert job.state == "succeeded"
+    assert "died of signal 9 and may have left the files half written" in str(job.tasks()[0])
+
+
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):
     helper = "mkfifo up; timeout 100 sh -c ': >up; sleep 100' & : <up"
     job = shell(client, f"{helper}; echo 1 >ckpt/a; depalmactl checkpoint; echo 2 >ckpt/a").wait(60)

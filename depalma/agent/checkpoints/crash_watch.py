@@ -7,6 +7,9 @@ after failures that do no harm, and a false alarm fails a job that has done its 
   gets a warning, whoever made that change: any later program may copy or convert a half-written file.
 - A *crash* is a suspect that ran during a change which no other program explains. It prevents the commit.
 
+A program can hide the crash of its child too. But it may be the real writer, or have dealt with the failure, so a child
+is a suspect only if it ran during a change, and a crash only if it was seen writing and nothing has changed since.
+
 File times are too coarse to tell a program's last write from that of the script's next line. One epoll instance
 therefore holds both an inotify descriptor and the pidfds of the programs, and lists them in the order of their events.
 """
@@ -16,120 +19,16 @@ from __future__ import annotations
 import contextlib
 import os
 import select
-import signal
+from collections import deque
 from collections.abc import Iterable, Set
 
 from depalma.agent.checkpoints.directory_changes import DirectoryChanges
 from depalma.agent.checkpoints.directory_watch import DirectoryWatch
-from depalma.agent.monitor import process_roles, process_tree
+from depalma.agent.checkpoints.programs import Program
+from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.process_roles import TaskProcess
 
 _MOST_RUNNING, _MOST_ENDED = 32, 200
-#: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
-_STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
-_SHELL_SIGNAL_BASE = 128
-_TIMEOUT_HAS_EXPIRED = 124
-#: These wait, watch, or pass a program's output on. Their exit codes say nothing about a save.
-_BYSTANDERS = frozenset(
-    [
-        "sleep", "tee", "cat", "head", "tail", "grep", "sed", "awk", "gawk", "mawk", "cut", "tr", "sort", "uniq",
-        "ts", "logger", "pv", "gzip", "xz", "zstd", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat",
-    ]
-)  # fmt: skip
-
-
-class Program:
-    """A process that a script has started, directly or through launchers."""
-
-    def __init__(self, process: TaskProcess) -> None:
-        self.process = process
-        script = process.python_program()  # A script may run several programs that are all called `python`.
-        self._name = script if script.endswith(".py") or script == "srun" else process.name
-        self.is_launcher = process_roles.is_launcher(process)
-        # A shell starts its background commands with SIGINT and SIGQUIT ignored.
-        self.is_in_background = signal.SIGQUIT in process_tree.signals_in(process.pid, b"SigIgn") or any(
-            signal.SIGINT in process_tree.signals_in(above.pid, b"SigIgn") for above in process.ancestors()
-        )
-        # Times are the numbers of the watch's events, and 0 stands for none.
-        self.first_change = self.last_change = 0  #: of the directory, while the program ran
-        self.seen_at = self.ended_at = 0
-        #: The samples that saw it beside a foreground program, minus those that saw it without one.
-        self.looks_beside_foreground = 0
-        self.exit_code: int | None = None  #: negative for a signal
-
-    @property
-    def is_helper(self) -> bool:
-        """Whether it has run in the background, and mostly beside a program in the foreground."""
-        return self.is_in_background and self.looks_beside_foreground > 0
-
-    @property
-    def fatal_signal(self) -> int:
-        """The signal that killed the program or, by an exit code of 128 + n, a launcher's child; 0 for none."""
-        code = self.exit_code or 0
-        return -code if code < 0 else max(code - _SHELL_SIGNAL_BASE, 0)
-
-    def has_failed(self) -> bool:
-        """Returns whether the program ended with an error, rather than by a deliberate stop such as `kill $!`."""
-        code = self.exit_code
-        if not code or (self.process.name, code) == ("timeout", _TIMEOUT_HAS_EXPIRED):
-            return False
-        number = self.fatal_signal
-        return not (number in _STOP_SIGNALS or (number == signal.SIGKILL and self.is_in_background))
-
-    def has_ended_early(self) -> bool:
-        """Returns whether the program failed or was killed, and so may have left work unfinished.
-
-        A background helper that the script stops, as in `helper & train; kill $!`, does not count.
-        """
-        is_stopped_helper = self.is_helper and self.fatal_signal in _STOP_SIGNALS
-        return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
-
-    def end(self) -> str:
-        """Returns a phrase such as `train.py exited with 1`, for a message."""
-        code = self.exit_code or 0
-        return f"{self._name} died of signal {-code}" if code < 0 else f"{self._name} exited with {code}"
-
-    def failure(self) -> str:
-        """Returns a phrase that says how the program ended, and what that may have done to the checkpoint files."""
-        if not self.last_change:
-            return f"{self.end()} before the files were written, and they may be made of its unfinished output"
-        return f"{self.end()} and may have left the files half written"
-
-    def problem(self) -> str:
-        """Returns the message for a refused commit: the program's failure, and what the user can do."""
-        return (
-            f"{self.failure()}, although the script went on; "
-            "if that failure is expected, run `depalmactl checkpoint` after it"
-        )
-
-    def _has_launched(self, other: Program) -> bool:
-        """Returns whether this program is a launcher of `other`: an ancestor of it, and not a shell."""
-        return any(above == self.process and not above.is_shell for above in other.process.ancestors())
-
-    def excuses(self, failed: Program) -> bool:
-        """Returns whether this program clears `failed` of having left the checkpoint half written.
-
-        It does if it has not failed itself, and may be the real writer or a successful retry. A launcher and its child
-        count as one program, so neither excuses the other.
-        """
-        is_same_command = self._has_launched(failed) or failed._has_launched(self)
-        if is_same_command or self.has_failed() or (self.is_in_background and self.exit_code):
-            return False
-        if failed.is_in_background or not self.is_in_background:
-            return self.last_change >= failed.first_change
-        if self.last_change == failed.last_change:  # A helper such as `nvidia-smi -l &` outlives the writer.
-            return 0 < self.ended_at < failed.ended_at
-        return self.last_change > failed.last_change
-
-
-def programs_among(pids: Iterable[int], script: TaskProcess | None = None) -> list[Program]:
-    """Returns the programs of the scripts among the processes of a task, except the bystanders. Blocks.
-
-    The outermost `script` counts once it has become a program, as `bash -c` does for its last command.
-    """
-    processes = process_roles.look_at(pids)
-    programs = (one for one in processes if process_roles.is_run_by_script(one) or (one == script and not one.is_shell))
-    return [Program(one) for one in programs if _BYSTANDERS.isdisjoint((one.name, one.executable))]
 
 
 class CrashWatch:
@@ -149,6 +48,7 @@ class CrashWatch:
             self._epoll.register(fd, select.EPOLLIN | select.EPOLLET)
         self._by_pidfd: dict[int, Program] = {}  #: those whose exit code is not known yet
         self._ended: list[Program] = []
+        self._ended_children: deque[Program] = deque(maxlen=_MOST_ENDED)  #: only suspects
         self.script: TaskProcess | None = None  #: the outermost one
         self._changes = DirectoryChanges()
         self._events = 0
@@ -161,13 +61,20 @@ class CrashWatch:
         return self._epoll.fileno()
 
     def add(self, programs: Iterable[Program]) -> None:
-        """Starts to watch for the exits of those programs that are not followed yet, up to `_MOST_RUNNING`."""
+        """Starts to watch for the exits of those programs that are not followed yet, up to `_MOST_RUNNING`.
+
+        As many children are followed besides.
+        """
         self.take_events()  # Earlier changes are not theirs.
-        known = {program.process for program in self._by_pidfd.values()}
+        known = {program.process: program for program in self._by_pidfd.values()}
         for program in programs:
-            if shells := [above for above in program.process.ancestors() if above.is_shell]:
+            shells = [above for above in program.process.ancestors() if above.is_shell]
+            if shells and not program.is_child:
                 self.script = shells[-1]
-            if program.process not in known and len(self._by_pidfd) < _MOST_RUNNING:
+            if followed := known.get(program.process):
+                followed.is_writing = program.is_writing
+                followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
+            elif sum(one.is_child == program.is_child for one in self._by_pidfd.values()) < _MOST_RUNNING:
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
                     pidfd = process_tree.open_pidfd(program.process.pid)
                     self._by_pidfd[pidfd], program.seen_at = program, self._events
@@ -177,7 +84,7 @@ class CrashWatch:
             program.looks_beside_foreground += step
 
     def _runs_in_foreground(self) -> bool:
-        return any(not (one.ended_at or one.is_in_background) for one in self._by_pidfd.values())
+        return any(not (one.ended_at or one.is_in_background or one.is_child) for one in self._by_pidfd.values())
 
     def take_events(self) -> None:
         """Numbers the directory changes and program exits since the last call in their order, and records them."""
@@ -198,7 +105,10 @@ class CrashWatch:
                 self._epoll.unregister(pidfd)
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
-                if program.last_change or program.has_ended_early():
+                if program.is_child:
+                    if self._is_suspect(program):
+                        self._ended_children.append(program)
+                elif program.last_change or program.has_ended_early():
                     self._remember(program)
 
     def _remember(self, program: Program) -> None:
@@ -243,7 +153,7 @@ class CrashWatch:
         came after the task's last request for a commit.
         """
         self.take_events()
-        return list(filter(self._is_suspect, self._ended))
+        return list(filter(self._is_suspect, (*self._ended_children, *self._ended)))
 
     def has_accepted_suspect(self) -> bool:
         """Returns whether a failed program's last write is in a commit that the task did not ask for."""
@@ -257,7 +167,7 @@ class CrashWatch:
         suspects = [one for one in self.suspects() if one.has_failed() and self._has_written(one)]
         # The monitor has killed the others as leftovers or, after a signal, judges their exits itself.
         suspects = [one for one in suspects if not self._has_outlived_script(one)]
-        programs = [*self._ended, *self._by_pidfd.values()]
+        programs = [*self._ended, *(one for one in self._by_pidfd.values() if not one.is_child)]
         return [suspect for suspect in suspects if not any(other.excuses(suspect) for other in programs)]
 
     def has_spared_state(self, crash: Program, committed: Set[str], present: Set[str]) -> bool:
@@ -279,6 +189,9 @@ class CrashWatch:
 
         Changes before the task's last request for a commit do not count, since the request vouches for them.
         """
+        if program.is_child:
+            is_idle_leftover = self._has_outlived_script(program) and not program.is_writing
+            return program.has_ended_early() and program.last_change > self._requested_at and not is_idle_leftover
         # A script may leave its program to be killed, as with `trap 'exit 0' USR1; train & wait`.
         if self._has_outlived_script(program) and (program.is_launcher or program.is_helper):
             return False
@@ -291,6 +204,8 @@ class CrashWatch:
         """Returns whether a program has probably written files that no commit has accepted yet."""
         if program.last_change <= self._requested_at:
             return False
+        if program.is_child:
+            return program.is_writing and self._accepted_change < program.last_change == self._last_change
         if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.
             was_awaited = self._last_in_foreground < program.ended_at  # as in `program | tee log & wait`
             its_changes = range(program.first_change, program.last_change + 1)

@@ -8,8 +8,9 @@ from collections import deque
 from collections.abc import Set
 
 from depalma.agent.attempt_listener import AttemptListener, Running
-from depalma.agent.checkpoints.crash_watch import CrashWatch, Program, programs_among
+from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.checkpoints.programs import Program, programs_among
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LocalAttempt, WarnUser
 from depalma.agent.monitor import messages as msg
@@ -64,6 +65,8 @@ class ScriptCrashes(AttemptListener):
         if watch is None:
             return
         for crash in watch.crashes():
+            if crash.is_child:
+                continue  # Its parent has succeeded, and may have saved a whole state by itself.
             if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
                 raise CrashedSave(crash.problem())
         self.warn_of_suspects(attempt.ref)
@@ -125,7 +128,7 @@ class ScriptCrashes(AttemptListener):
     async def _follow(self, attempt: LocalAttempt, pids: list[int]) -> None:
         """Adds the programs among `pids` to the attempt's crash watch, and has it watch any new directories."""
         script = self._watches[attempt.ref].script if attempt.ref in self._watches else None
-        programs = await asyncio.to_thread(programs_among, pids, script)
+        programs = await asyncio.to_thread(programs_among, pids, attempt.job.spec.checkpoint, script)
         async with self._in_thread:
             scratch = self._runner.scratch_of(attempt)
             if not (programs and scratch and (watch := self._watch_of(attempt, main_pid=pids[0]))):

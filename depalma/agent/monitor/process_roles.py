@@ -25,7 +25,7 @@ _LAUNCHERS = frozenset(
 )  # fmt: skip
 #: The name that PyTorch gives the workers of a DataLoader. If one of them dies, an exception is raised in the training
 #: wherever that is, even in the middle of a save.
-_DATA_WORKER = "pt_data_worker"
+DATA_WORKER_NAME = "pt_data_worker"
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
 
 
@@ -125,7 +125,7 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
     for reader in readers_of(writers, [process for process in processes if process.role is Role.OTHER]):
         reader.role = Role.READER
     for process in processes:
-        if process.name == _DATA_WORKER and any(above.role is Role.SAVER for above in process.ancestors()):
+        if process.name == DATA_WORKER_NAME and any(above.role is Role.SAVER for above in process.ancestors()):
             process.role = Role.DATA_WORKER
     return processes
 
@@ -161,7 +161,7 @@ def _mark_savers_and_wrappers(processes: list[TaskProcess], reacting: set[TaskPr
             process.role = Role.SCRIPT
         elif process in above_saver and is_launcher(process):
             process.role = Role.LAUNCHER
-        elif process in reacting and process.name != _DATA_WORKER and not is_launcher(process):
+        elif process in reacting and process.name != DATA_WORKER_NAME and not is_launcher(process):
             process.role = Role.SAVER
             above_saver.update(process.ancestors())
 

@@ -134,12 +134,17 @@ def link(pid: int, entry: str) -> str:
         return ""
 
 
+def files_written_in(pid: int, directory_name: str) -> set[str]:
+    """Returns the files that a process has open for writing below any directory of this name. Errors: OSError."""
+    paths = {number: link(pid, f"fd/{number}") for number in os.listdir(f"/proc/{pid}/fd")}
+    below = [number for number, path in paths.items() if f"/{directory_name}/" in path]
+    return {paths[number] for number in below if os.lstat(f"/proc/{pid}/fd/{number}").st_mode & S_IWUSR}
+
+
 def may_write_in(pid: int, directory_name: str) -> bool:
     """Returns whether a process has a file open for writing below any directory of this name; True if in doubt."""
     try:
-        entries = [f"fd/{number}" for number in os.listdir(f"/proc/{pid}/fd")]
-        below = [entry for entry in entries if f"/{directory_name}/" in link(pid, entry)]
-        return any(os.lstat(f"/proc/{pid}/{entry}").st_mode & S_IWUSR for entry in below)
+        return bool(files_written_in(pid, directory_name))
     except OSError:
         return True
 

@@ -10,8 +10,9 @@ import sys
 import pytest
 
 from depalma.agent.checkpoints import crash_watch
-from depalma.agent.checkpoints.crash_watch import CrashWatch, programs_among
+from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.checkpoints.programs import programs_among
 from depalma.agent.images import tools
 from depalma.agent.monitor import process_tree
 
@@ -41,12 +42,18 @@ open("up", "w").close()
 open("stop").close()
 sys.exit(int(sys.argv[1]))
 """
+#: `./parent COMMAND...` runs each command, and ignores its exit code.
+PARENT = """
+import os, sys
+for command in sys.argv[1:]:
+    os.system(f"exec {command}")
+"""
 
 
 def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
     (directory / "ckpt/deep").mkdir(parents=True)
     (directory / "ckpt/old").touch()
-    for name, text in {"run": PROGRAM, "helper": HELPER}.items():
+    for name, text in {"run": PROGRAM, "helper": HELPER, "parent": PARENT}.items():
         (directory / name).write_text(f"#!{sys.executable} -S{text}")
         (directory / name).chmod(0o755)
     for name in ("up", "stop"):
@@ -58,9 +65,8 @@ def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
     ):
         watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
         for waiting in script.stdout:
-            watch.add(
-                programs_among([script.pid, *(pid for pid, _ in process_tree.descendants(script.pid))], watch.script)
-            )
+            pids = [script.pid, *(pid for pid, _ in process_tree.descendants(script.pid))]
+            watch.add(programs_among(pids, "ckpt", watch.script))
             if watch.directories.has_new_directories:
                 watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
             os.kill(int(waiting), signal.SIGUSR1)
@@ -179,6 +185,26 @@ def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
     assert bool(problem_after(line, tmp_path, with_warnings=True)) == warns
 
 
+@pytest.mark.parametrize(
+    ("line", "verdict"),
+    [
+        ("./parent './run ckpt/a 3 >ckpt/a'", "crash"),
+        ("exec ./parent './run ckpt/a -9 >ckpt/a'", "crash"),
+        ("./parent './run ckpt/a -9 >ckpt/a' & wait", "crash"),
+        ("./parent './run ckpt/a -15 >ckpt/a'", "suspect"),
+        ("./parent './run ckpt/a 3'", "suspect"),
+        ("./parent './run ckpt/a 3' >ckpt/log", "suspect"),
+        ("./parent './run ckpt/a 3 >ckpt/a' './run ckpt/a 0'", "suspect"),
+        ("./parent './run ckpt/a -15' >ckpt/log", ""),
+        ("./parent './run ckpt/a 0 >ckpt/a'", ""),
+        ("./parent './run log 3' './run ckpt/a 0'", ""),
+    ],
+)
+def test_the_child_of_a_program_is_judged_by_what_it_was_writing(line, verdict, tmp_path):
+    assert bool(problem_after(line, tmp_path / "crash")) == (verdict == "crash")
+    assert bool(problem_after(line, tmp_path / "suspect", with_warnings=True)) == bool(verdict)
+
+
 def test_srun_is_a_launcher_also_if_an_image_runs_it_through_the_hosts_loader(tmp_path):
     (tmp_path / "steps.pyz").write_text("import subprocess, sys; subprocess.run(sys.argv[2:], close_fds=False)")
     loader, libraries = tools._loader_and_libraries()
@@ -206,7 +232,7 @@ def test_a_writer_that_is_killed_after_its_script_is_a_suspect(tmp_path, has_wri
         contextlib.closing(CrashWatch(script.pid, checkpoint_exit_code=0)) as watch,
     ):
         watch.directories.watch(CheckpointDirectory(str(tmp_path), "ckpt").directories())
-        (program,) = programs_among([script.pid, int(script.stdout.readline())])
+        (program,) = programs_among([script.pid, int(script.stdout.readline())], "ckpt")
         watch.add([program])
         if has_written:
             (tmp_path / "ckpt/half").touch()

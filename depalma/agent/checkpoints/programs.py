@@ -1,0 +1,143 @@
+"""The processes of a task whose failures `crash_watch.py` follows, and what their ends mean."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Sequence
+
+from depalma.agent.monitor import process_roles, process_tree
+from depalma.agent.monitor.process_roles import TaskProcess
+
+#: Reading the open files of more children at each sample would take too long.
+_MOST_CHILDREN = 32
+#: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
+_STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
+_SHELL_SIGNAL_BASE = 128
+_TIMEOUT_HAS_EXPIRED = 124
+#: These wait, watch, or pass a program's output on. Their exit codes say nothing about a save.
+_BYSTANDERS = frozenset(
+    [
+        "sleep", "tee", "cat", "head", "tail", "grep", "sed", "awk", "gawk", "mawk", "cut", "tr", "sort", "uniq",
+        "ts", "logger", "pv", "gzip", "xz", "zstd", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat",
+    ]
+)  # fmt: skip
+
+
+class Program:
+    """A process that a script has started, directly or through launchers, or a child of another program."""
+
+    def __init__(self, process: TaskProcess, *, is_child: bool = False, is_writing: bool = False) -> None:
+        self.process = process
+        self.is_child = is_child
+        self.is_writing = is_writing  #: At the last sample, this child had a file of the checkpoint open for writing.
+        script = process.python_program()  # A script may run several programs that are all called `python`.
+        self._name = script if script.endswith(".py") or script == "srun" else process.name
+        self.is_launcher = process_roles.is_launcher(process)
+        # A shell starts its background commands with SIGINT and SIGQUIT ignored.
+        self.is_in_background = signal.SIGQUIT in process_tree.signals_in(process.pid, b"SigIgn") or any(
+            signal.SIGINT in process_tree.signals_in(above.pid, b"SigIgn") for above in process.ancestors()
+        )
+        # Times are the numbers of the watch's events, and 0 stands for none.
+        self.first_change = self.last_change = 0  #: of the directory, while the program ran
+        self.seen_at = self.ended_at = 0
+        #: The samples that saw it beside a foreground program, minus those that saw it without one.
+        self.looks_beside_foreground = 0
+        self.exit_code: int | None = None  #: negative for a signal
+
+    @property
+    def is_helper(self) -> bool:
+        """Whether it has run in the background, and mostly beside a program in the foreground."""
+        return self.is_in_background and self.looks_beside_foreground > 0
+
+    @property
+    def fatal_signal(self) -> int:
+        """The signal that killed the program or, by an exit code of 128 + n, a launcher's child; 0 for none."""
+        code = self.exit_code or 0
+        return -code if code < 0 else max(code - _SHELL_SIGNAL_BASE, 0)
+
+    def has_failed(self) -> bool:
+        """Returns whether the program ended with an error, rather than by a deliberate stop such as `kill $!`."""
+        code = self.exit_code
+        if not code or (self.process.name, code) == ("timeout", _TIMEOUT_HAS_EXPIRED):
+            return False
+        number = self.fatal_signal
+        may_be_killed_by_script = self.is_in_background and not self.is_child
+        return not (number in _STOP_SIGNALS or (number == signal.SIGKILL and may_be_killed_by_script))
+
+    def has_ended_early(self) -> bool:
+        """Returns whether the program failed or was killed, and so may have left work unfinished.
+
+        A background helper that the script stops, as in `helper & train; kill $!`, does not count. Nor does a child
+        that is stopped while it writes nothing, as the workers of a pool are.
+        """
+        if self.is_child:
+            return self.has_failed() or (bool(self.fatal_signal) and self.is_writing)
+        is_stopped_helper = self.is_helper and self.fatal_signal in _STOP_SIGNALS
+        return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
+
+    def end(self) -> str:
+        """Returns a phrase such as `train.py exited with 1`, for a message."""
+        code = self.exit_code or 0
+        name = f"the child process {self._name}" if self.is_child else self._name
+        return f"{name} died of signal {-code}" if code < 0 else f"{name} exited with {code}"
+
+    def failure(self) -> str:
+        """Returns a phrase that says how the program ended, and what that may have done to the checkpoint files."""
+        if not self.last_change:
+            return f"{self.end()} before the files were written, and they may be made of its unfinished output"
+        return f"{self.end()} and may have left the files half written"
+
+    def problem(self) -> str:
+        """Returns the message for a refused commit: the program's failure, and what the user can do."""
+        return (
+            f"{self.failure()}, although {'its parent' if self.is_child else 'the script'} went on; "
+            "if that failure is expected, run `depalmactl checkpoint` after it"
+        )
+
+    def _has_launched(self, other: Program) -> bool:
+        """Returns whether this program is a launcher of `other`: an ancestor of it, and not a shell."""
+        return any(above == self.process and not above.is_shell for above in other.process.ancestors())
+
+    def excuses(self, failed: Program) -> bool:
+        """Returns whether this program clears `failed` of having left the checkpoint half written.
+
+        It does if it has not failed itself, and may be the real writer or a successful retry. A launcher and its child
+        count as one program, so neither excuses the other.
+        """
+        is_same_command = self._has_launched(failed) or failed._has_launched(self)
+        if is_same_command or self.has_failed() or (self.is_in_background and self.exit_code):
+            return False
+        if failed.is_in_background or not self.is_in_background:
+            return self.last_change >= failed.first_change
+        if self.last_change == failed.last_change:  # A helper such as `nvidia-smi -l &` outlives the writer.
+            return 0 < self.ended_at < failed.ended_at
+        return self.last_change > failed.last_change
+
+
+def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | None = None) -> list[Program]:
+    """Returns the programs of a task's scripts, and the newest children of its programs, except bystanders. Blocks.
+
+    The main process is the first of `pids`. The outermost `script` counts once it has become a program, as `bash -c`
+    does for its last command.
+    """
+    programs, children = [], []
+    for one in process_roles.look_at(pids):
+        if one.is_shell or not _BYSTANDERS.isdisjoint((one.name, one.executable)):
+            continue
+        if process_roles.is_run_by_script(one) or one == script:
+            programs.append(Program(one))
+        elif one.pid != pids[0] and one.name != process_roles.DATA_WORKER_NAME:
+            children.append(one)
+    newest = sorted(children, key=lambda one: one.stat.start, reverse=True)[:_MOST_CHILDREN]
+    return programs + [Program(one, is_child=True, is_writing=_writes_own_file(one, checkpoint)) for one in newest]
+
+
+def _writes_own_file(child: TaskProcess, checkpoint: str) -> bool:
+    """Returns whether a process has a file of the checkpoint open for writing, other than a log of its parent."""
+    name = os.path.basename(os.path.normpath(checkpoint))
+    try:
+        files = process_tree.files_written_in(child.pid, name)
+        return bool(files and files - process_tree.files_written_in(child.stat.ppid, name))
+    except OSError:  # It has ended, or belongs to another account.
+        return False
