@@ -22,8 +22,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from depalma.agent.monitor import last_filters, output_pipes, process_tree, sandbox, task_signals
 from depalma.agent.monitor import messages as msg
-from depalma.agent.monitor import output_pipes, process_tree, sandbox, task_signals
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
@@ -510,18 +510,31 @@ class Monitor:
     # ------------------------------------------------------------ ends
 
     def reap(self) -> None:
-        """Reaps all ended children, except a main process whose task is still in its grace time, and then sweeps."""
+        """Reaps all ended children, except a main process whose task has more time, and then sweeps."""
         ended = False
         self._unreaped.clear()
         while (pid := process_tree.ended_child(without=self._unreaped)) is not None:
             ended = True
             process = self.by_pid.get(pid)
-            if process is not None and (process.is_in_grace(boottime()) or self._awaits_programs(process)):
+            if process is not None and self._outlasts_main_process(process):
                 self._unreaped.add(pid)
             else:
                 self._reap_child(pid)
         if ended:
             self.sweep()
+
+    def _outlasts_main_process(self, task: SpawnedProcess) -> bool:
+        return task.is_in_grace(boottime()) or self._awaits_filters(task) or self._awaits_programs(task)
+
+    def _awaits_filters(self, command: SpawnedProcess) -> bool:
+        """Returns whether a command has ended by itself, but a filter of its output is still at work."""
+        if command.slot < 0 or command.kill_at is not None:
+            return False
+        self._attribute_orphans()
+        if not command.orphans:
+            return False
+        command.lingers_since_s = command.lingers_since_s or boottime()
+        return last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s)
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.

@@ -77,6 +77,21 @@ def test_processes_that_are_killed_at_the_end_are_named(monitor: Any, script: st
     assert monitor.exits[1].left_running == names
 
 
+@pytest.mark.parametrize(
+    ("script", "names"),
+    [
+        ("echo all > >(tac | tac)", ()),
+        ("exec > >(tac); exec > >(tac); echo all", ()),
+        pytest.param("echo all > >(cat; exec sleep 1000)", ("sleep",), marks=pytest.mark.long),
+    ],
+)
+def test_a_filter_has_some_time_for_the_rest_of_its_input(monitor: Any, script: str, names: tuple[str, ...]) -> None:
+    monitor.lease()
+    monitor.spawn(1, "bash", "-c", script)
+    assert monitor.exit(1) == (0, "")
+    assert ((monitor.root / "output/1.out").read_text(), monitor.exits[1].left_running) == ("all\n", names)
+
+
 def test_a_command_that_makes_its_output_non_blocking_does_not_do_so_for_the_next(monitor: Any) -> None:
     monitor.lease()
     monitor.spawn(1, sys.executable, "-Sc", "import os; os.set_blocking(1, False); os.set_blocking(2, False)")

@@ -1,0 +1,28 @@
+"""Tells whether a command that has ended has left a filter with work to finish. Standard library only.
+
+No shell waits for the `tee` of `exec > >(tee log)`. Killed with its script, it would lose the last lines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from depalma.agent.monitor import process_roles, process_tree
+
+#: A filter gets so long for the rest of its input. A program that ignores the end of its input costs this time.
+_FINISH_S = 5.0
+#: A filter gets so long to start, or to catch up with a pipe that a helper in the background keeps open.
+_CATCH_UP_S = 0.5
+
+
+def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
+    """Returns whether to wait any longer for the orphans of a command, which ended `waited_s` ago."""
+    if waited_s >= _FINISH_S:
+        return False
+    # In this order of looks, a process that starts or ends meanwhile hides no filter.
+    busy = [process for process in process_roles.look_at(orphans) if process.stat.state in ("R", "D")]
+    inputs = {pid: source for pid in orphans if (source := process_tree.link(pid, "fd/0")).startswith("pipe:")}
+    outputs = {process_tree.link(pid, entry) for pid in orphans for entry in ("fd/1", "fd/2")}
+    has_input_ended = not outputs.issuperset(inputs.values())
+    is_catching_up = waited_s < _CATCH_UP_S and any(process.is_shell or process.pid in inputs for process in busy)
+    return has_input_ended or is_catching_up
