@@ -78,6 +78,7 @@ class Executor(StandardExecutor):
             raise TypeError(f"client: {client!r} given; allowed: a Client, or None for the current context")
         initializer, initargs = options.pop("initializer", None), options.pop("initargs", ())
         self._options = option_checks.of_executor(options, max_workers)
+        option_checks.of_context(mp_context)
         self._initializer = None if initializer is None else self._initializer_type(initializer, initargs or ())
         self._own_client = client is None
         self._client = client or CoreOwner(lifetime.registered(ClientCore(contexts.resolve())))

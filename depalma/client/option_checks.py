@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import logging
+import os
 from collections.abc import Mapping
 from typing import Any
 
@@ -11,8 +13,11 @@ from depalma.client.functions import Function
 from depalma.client.job_fields import bad_option
 from depalma.client.project.request import request_of
 from depalma.client.specs import FunctionOptions
+from depalma.model.hash_seeds import HASH_SEED
 from depalma.model.jobs import OPTIONS
 from depalma.shipping.stored_value import StoredValue
+
+log = logging.getLogger("depalma")
 
 _KEYWORDS = frozenset(FunctionOptions.__annotations__)
 _KINDS: dict[str, tuple[tuple[type, ...], str]] = {
@@ -22,6 +27,9 @@ _KINDS: dict[str, tuple[tuple[type, ...], str]] = {
     "str": ((str,), "a text"),
 }
 _MAY_BE_NEGATIVE = {name for name, one in OPTIONS.items() if one.default == -1 or (one.range and one.range[0] < 0)}
+#: It is read once, because helpers that set seeds assign it too, which does not change the hashes of this process.
+_OWN_HASH_SEED = os.environ.get(HASH_SEED, "")
+_HASH_SEEDS = range(2**32)  #: With any other, Python does not start.
 
 
 def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOptions:
@@ -48,8 +56,19 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
         if not hasattr(max_workers, "__index__") or max_workers <= 0:
             raise ValueError(f"max_workers must be greater than 0, and a whole number; {max_workers!r} given")
         given["max_running"] = min(int(max_workers), given.get("max_running") or int(max_workers))
+    if _OWN_HASH_SEED.isdecimal() and int(_OWN_HASH_SEED) in _HASH_SEEDS:
+        given["env"] = {HASH_SEED: _OWN_HASH_SEED, **(given.get("env") or {})}
     checked: FunctionOptions = given
     return checked
+
+
+def of_context(mp_context: object) -> None:
+    """Warns a program that asks for forked workers, since it may count on what they inherit."""
+    if hasattr(mp_context, "get_start_method") and mp_context.get_start_method(allow_none=True) == "fork":
+        log.warning(
+            "depalma: despite mp_context, workers are no forks of this process; they do not inherit its open files, "
+            "its changes of modules or, unless it was started with PYTHONHASHSEED, its hashes and order of sets"
+        )
 
 
 def _check(name: str, value: Any) -> None:

@@ -15,6 +15,7 @@ from enum import IntEnum
 from typing import NamedTuple
 
 from depalma.agent.core.worker_key import THREAD_VARIABLES
+from depalma.model.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
 
 #: Those of Depalma's defaults that Python, the loader or a preloaded library reads when a worker starts.
 _DEFAULTS_AT_START = ("PYTHONUNBUFFERED", "LD_LIBRARY_PATH", *THREAD_VARIABLES)
@@ -103,6 +104,8 @@ class Variables:
         of_job = [name for name, value in self._by_source[Source.JOB].items() if _is_set_at_start(name, value)]
         wanted = {*_DEFAULTS_AT_START, *of_job, *activated, *extended}.difference(IMPORT_VARIABLES)
         variables = {name: value for name, value in self.resolve(Source.JOB).items() if name in wanted}
+        if HASH_SEED not in self.inherited:
+            variables.setdefault(HASH_SEED, DEFAULT_OF_WORKERS)
         # A worker follows the job's PYTHONPATH only after its own imports: that path may hold another Depalma.
         return variables | {name: activated[name] for name in IMPORT_VARIABLES if name in activated}
 

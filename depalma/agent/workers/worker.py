@@ -61,6 +61,7 @@ from depalma.agent.workers.python_path import (
 )
 from depalma.agent.workers.usage import UsageMeter
 from depalma.model.function_names import find
+from depalma.model.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
 from depalma.model.in_task import CHECKPOINT_VARIABLE, OUTPUT_NOT_WRITTEN
 from depalma.model.kept_state import KEEP_STATE
 from depalma.model.log_levels import LOG_LEVELS
@@ -642,6 +643,8 @@ def prepare(code_dir: str) -> None:
     """Prepares this interpreter to run the functions of a code tree."""
     sys.path[0] = code_dir
     sys.argv = ["depalma-worker"]
+    if os.environ.get(HASH_SEED) == DEFAULT_OF_WORKERS:
+        del os.environ[HASH_SEED]  # It has had its effect, and a function gets the same variables as a command.
     prepare_streams()
     faulthandler.enable()
     main_module.install()

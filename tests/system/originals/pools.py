@@ -725,6 +725,34 @@ def variable_of_the_caller(_here):
     return once(os.getenv, "COLOUR")
 
 
+def hash_in_pool(method):
+    context = multiprocessing.get_context(method)
+    with ProcessPoolExecutor(1, context) if sys.argv[1] == "theirs" else pool(initializer=int) as executor:
+        return executor.submit(hash, "cat").result()
+
+
+@program
+def workers_agree_on_hashes(_here):
+    return hash_in_pool("forkserver") == hash_in_pool("forkserver")
+
+
+def restart_with_hash_seed(seed):
+    if os.environ.get("PYTHONHASHSEED") != seed:
+        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": seed})
+
+
+@program
+def hashes_of_a_caller_with_a_seed(_here):
+    restart_with_hash_seed("7")
+    return once(hash, "cat"), parallel()(calls(hash, ["cat"]))
+
+
+@program
+def hashes_of_a_caller_without_a_seed(_here):
+    restart_with_hash_seed("random")
+    return hash_in_pool("fork") == hash("cat")
+
+
 decimal.getcontext().prec = 5
 
 
