@@ -63,6 +63,7 @@ class JobDirectories(Struct, frozen=True):
     first_killed: dict[str, str] = {}  #: the first of these tasks, each with its `error`
     has_outputs: bool = False  #: the cluster has named output files of some task
     has_checkpoint: bool = False
+    script: str = ""  #: the path from which a Slurm script was submitted
 
 
 def left_files(report: DirectoryReport | None) -> LeftoverFiles | None:

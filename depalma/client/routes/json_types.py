@@ -699,6 +699,7 @@ class JobDirectoriesJson(TypedDict, total=False):
     first_killed: dict[str, str]
     has_outputs: bool
     has_checkpoint: bool
+    script: str
 
 
 class JobFilesJson(TypedDict, total=False):

@@ -18,9 +18,10 @@ from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
 from depalma.model import slurm_arrays
+from depalma.model.slurm_scripts import script_path
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import JobUsageJson, JobViewJson, TaskViewJson
+    from depalma.client.routes.json_types import JobDirectoriesJson, JobUsageJson, JobViewJson, TaskViewJson
 
 CODES = {
     "PENDING": "PD", "RUNNING": "R", "SUSPENDED": "S", "COMPLETED": "CD", "FAILED": "F", "CANCELLED": "CA",
@@ -57,10 +58,22 @@ class Job:
         return self.lab.session.run(job_reports.usage(self.id))
 
     @cached_property
+    def _directories(self) -> JobDirectoriesJson:
+        return directories_of(self.lab.session, self.id) or {}
+
+    @property
     def directory(self) -> str:
         """The job's working directory. It is empty for a scratch directory, and if the caller may not see it."""
-        found = directories_of(self.lab.session, self.id)
-        return str(found["cwd"] or found["submit_dir"]) if found else ""
+        return self._directories.get("cwd") or self._directories.get("submit_dir", "")
+
+    @property
+    def command(self) -> str:
+        """The job's command, with the whole path of a script. Within the job, that is the path on its host."""
+        is_own = os.environ.get("DEPALMA_JOB_ID") == str(self.id)
+        path = (is_own and script_path(os.environ)) or self._directories.get("script", "")
+        name, command = os.path.basename(path), self.view["command"]
+        # A copy with another command inherits the path too.
+        return path + command.removeprefix(name) if f"{command} ".startswith(f"{name} ") else command
 
     def tag(self, name: str) -> str:
         """Returns the value of a Slurm option that the job keeps as a tag `name:value`, such as `account`, or ""."""

@@ -140,5 +140,5 @@ def _job_lines(row: Row) -> Iterator[str]:
     yield f"Partition={value['partition']}"
     yield f"NodeList={row.hosts or '(null)'}"
     yield f"NumNodes={value['nodes']} NumCPUs={value['cpus']} MinMemoryNode={value['memory']}"
-    yield f"Command={row.job.view['command']}"
+    yield f"Command={row.job.command}"
     yield f"WorkDir={row.job.directory or '(null)'}"

@@ -59,7 +59,7 @@ _COLUMNS: dict[str, Column[Row]] = {
     "R": Column("reasonlist", "NODELIST(REASON)", lambda row: row.hosts if row.reason == "None" else f"({row.reason})"),
     "Q": Column("prioritylong", "PRIORITY", FIELDS["priority"]),
     "p": Column("priority", "PRIORITY", FIELDS["priority"]),
-    "o": Column("command", "COMMAND", lambda row: row.job.view["command"]),
+    "o": Column("command", "COMMAND", lambda row: row.job.command),
     "Z": Column("workdir", "WORK_DIR", lambda row: row.job.directory or "(null)"),
     "E": Column("dependency", "DEPENDENCY", lambda row: FIELDS["dependency"](row) or "(null)"),
     "f": Column("feature", "FEATURES", lambda row: row.job.tag("slurm-constraint") or "(null)"),

@@ -35,6 +35,7 @@ from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.images import Image
 from depalma.model.jobs import Project
 from depalma.model.slurm_arrays import ARRAY_TAG
+from depalma.model.slurm_scripts import SCRIPT_PATH
 
 
 def script_spec(
@@ -80,7 +81,7 @@ def script_spec(
             lines.append(f"PATH={shlex.quote(taken.pop('PATH'))}:$PATH")
         for name in [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:  # a spec holds only UTF-8
             lines.append("export " + shlex.quote(f"{name}={taken.pop(name)}"))
-        spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {})
+        spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {}) | {SCRIPT_PATH: _path_of(script)}
         stdin = script.slurm.values.get("input", "")
         is_here = os.path.isfile(stdin) and (os.path.isabs(stdin) or "chdir" not in script.slurm.values)
         if not options["stdin"] and is_here and "after" not in spec:  # else the host opens it
@@ -105,6 +106,14 @@ def script_spec(
             inputs = [*options["inputs"], f"{directory}=.depalma"]
             stage_files(session, options | {"inputs": inputs}, spec)
     return spec
+
+
+def _path_of(script: Script) -> str:
+    """Returns the path of a script, relative if it lies below the working directory; empty if it is no file."""
+    if script.path is None:
+        return ""
+    path = script.path.relative_to(Path.cwd()) if script.path.is_relative_to(Path.cwd()) else script.path
+    return path.as_posix().encode(errors="replace").decode()  # A spec holds only UTF-8.
 
 
 def _skips_entry_point(script: Script, options: dict[str, Any], image: Image, *, is_new_image: bool) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 
+from depalma.model.slurm_scripts import script_path
 from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 from depalma.model.working_directory import KILLED_AT_END, JobDirectories, LeftoverFiles, left_files
 from depalma.state.jobs import Job
@@ -46,4 +47,5 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
         first_killed,
         has_outputs=has_outputs and not job.removed,
         has_checkpoint=has_checkpoint and not job.removed,
+        script=script_path(job.spec.env),
     )

@@ -431,3 +431,27 @@ scancel_unknown_user() {
     scancel --user=4242
     echo $?
 }
+
+scontrol_path_of_the_script() {
+    mkdir sub
+    echo near >sub/settings
+    echo far >settings
+    cat >sub/job.sh <<'END'
+#!/bin/bash
+cat "$(dirname "$(scontrol show job "$SLURM_JOB_ID" | awk -F'[= ]+' '/Command=/ {print $3}')")/settings"
+END
+    for words in 'sub/job.sh one two/three' "--chdir=/ $PWD/sub/job.sh" '--array=3 sub/job.sh'; do
+        submit --output="$PWD/out" $words
+        ended "$job"
+        cat out
+        { scontrol show job "$job" | grep Command=; squeue -h -t all -j "$job" -o %o; } | sed "s|$PWD|HERE|"
+    done
+}
+
+squeue_other_forms_of_a_command() {
+    echo '#!/bin/sh' >job.sh
+    for word in ./job.sh --wrap=true; do
+        submit --hold "$word"
+        squeue -h -j "$job" -o %o | sed "s|$PWD|HERE|"
+    done
+}
