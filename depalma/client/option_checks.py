@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import logging
-import os
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,7 +12,6 @@ from depalma.client.functions import Function
 from depalma.client.job_fields import bad_option
 from depalma.client.project.request import request_of
 from depalma.client.specs import FunctionOptions
-from depalma.model.hash_seeds import HASH_SEED
 from depalma.model.jobs import OPTIONS
 from depalma.shipping.stored_value import StoredValue
 
@@ -27,9 +25,6 @@ _KINDS: dict[str, tuple[tuple[type, ...], str]] = {
     "str": ((str,), "a text"),
 }
 _MAY_BE_NEGATIVE = {name for name, one in OPTIONS.items() if one.default == -1 or (one.range and one.range[0] < 0)}
-#: It is read once, because helpers that set seeds assign it too, which does not change the hashes of this process.
-_OWN_HASH_SEED = os.environ.get(HASH_SEED, "")
-_HASH_SEEDS = range(2**32)  #: With any other, Python does not start.
 
 
 def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOptions:
@@ -56,8 +51,6 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
         if not hasattr(max_workers, "__index__") or max_workers <= 0:
             raise ValueError(f"max_workers must be greater than 0, and a whole number; {max_workers!r} given")
         given["max_running"] = min(int(max_workers), given.get("max_running") or int(max_workers))
-    if _OWN_HASH_SEED.isdecimal() and int(_OWN_HASH_SEED) in _HASH_SEEDS:
-        given["env"] = {HASH_SEED: _OWN_HASH_SEED, **(given.get("env") or {})}
     checked: FunctionOptions = given
     return checked
 

@@ -19,7 +19,7 @@ from depalma.client.job_inputs import split_inputs
 from depalma.client.options import FunctionOptions as FunctionOptions
 from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
-from depalma.model import JobSpec
+from depalma.model import JobSpec, hash_seeds
 from depalma.model.function_names import name_of
 from depalma.model.job_names import default_name
 from depalma.model.kept_state import KEEP_STATE
@@ -31,6 +31,8 @@ T = TypeVar("T")
 CommandArgument = str | float | os.PathLike[str]
 _JOB_KEYWORDS = frozenset(JobOptions.__annotations__)
 _OF_FUNCTIONS = tuple(FunctionOptions.__annotations__.keys() - _JOB_KEYWORDS)
+#: It is read once, because helpers that set seeds assign it too, which does not change the hashes of this process.
+_OWN_HASH_SEED = hash_seeds.passed_on(os.environ)
 
 
 def fields(options: Mapping[str, Any], also: Iterable[str] = (), **further: Any) -> dict[str, Any]:
@@ -71,14 +73,14 @@ def _is_collected(path: str, values: Mapping[str, Any]) -> bool:
 
 
 def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, Any]:
-    """Returns `FunctionOptions` as fields of a JobSpec, with the levels of the caller's loggers among the variables."""
+    """Returns `FunctionOptions` as fields of a JobSpec, with the caller's log levels and hash seed as variables."""
     of_any_job = dict(options)
     own = {name: of_any_job.pop(name) for name in options if name in _OF_FUNCTIONS}
     for name in ("durable", "echo", "keep_state"):
         if name in own and not isinstance(own[name], bool | None):
             raise bad_option(name, own[name], "True, False or None" if name == "echo" else "True or False")
     own.pop("echo", None)  # It concerns only this client.
-    variables = log_levels.variables() | ({KEEP_STATE: "1"} if own.pop("keep_state", None) else {})
+    variables = log_levels.variables() | _OWN_HASH_SEED | ({KEEP_STATE: "1"} if own.pop("keep_state", None) else {})
     values = fields(of_any_job, (*_OF_FUNCTIONS, *also), **own)
     if variables:
         values["env"] = variables | values.get("env", {})

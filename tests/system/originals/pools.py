@@ -725,20 +725,9 @@ def variable_of_the_caller(_here):
     return once(os.getenv, "COLOUR")
 
 
-def hash_in_pool(method):
-    context = multiprocessing.get_context(method)
-    with ProcessPoolExecutor(1, context) if sys.argv[1] == "theirs" else pool(initializer=int) as executor:
-        return executor.submit(hash, "cat").result()
-
-
-@program
-def workers_agree_on_hashes(_here):
-    return hash_in_pool("forkserver") == hash_in_pool("forkserver")
-
-
 def restart_with_hash_seed(seed):
     if os.environ.get("PYTHONHASHSEED") != seed:
-        os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": seed})
+        os.execvp("env", ["env", f"PYTHONHASHSEED={seed}" if seed else "-uPYTHONHASHSEED", *sys.orig_argv])
 
 
 @program
@@ -749,8 +738,27 @@ def hashes_of_a_caller_with_a_seed(_here):
 
 @program
 def hashes_of_a_caller_without_a_seed(_here):
-    restart_with_hash_seed("random")
-    return hash_in_pool("fork") == hash("cat")
+    restart_with_hash_seed(None)
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) if sys.argv[1] == "theirs" else pool() as executor:
+        return executor.submit(hash, "cat").result() == hash("cat")
+
+
+def hash_and_seed():
+    return hash("cat"), os.getenv("PYTHONHASHSEED")
+
+
+@program
+def workers_agree_on_hashes(_here):
+    from depalma import LocalCluster
+
+    restart_with_hash_seed(None)
+    with contextlib.ExitStack() as stack:
+        if sys.argv[1] == "theirs":
+            make = partial(ProcessPoolExecutor, 1, multiprocessing.get_context("forkserver"))
+        else:  # The shared cluster has inherited the seed of the tests.
+            make = stack.enter_context(stack.enter_context(LocalCluster(1, 1)).client()).executor
+        seen = {stack.enter_context(make(initializer=int)).submit(hash_and_seed).result() for _ in range(2)}
+    return [seed for _, seed in seen]
 
 
 decimal.getcontext().prec = 5

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import importlib.util
+import os
 import pickle
 import sys
 from collections.abc import Callable
@@ -17,7 +18,7 @@ from depalma.client.futures import LoneFuture, TaskFuture
 from depalma.client.job_fields import fields_of
 from depalma.client.task_outcome import original_error, value_of
 from depalma.errors import JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
-from depalma.model import Payload
+from depalma.model import Payload, hash_seeds
 from depalma.model.arrays import Array
 from depalma.model.function_names import name_of
 from depalma.model.wire import TaskResult
@@ -129,7 +130,7 @@ def test_a_map_is_one_spec_with_its_function_beside_it() -> None:
     calls = functions.one_call_each(range(3))
     work = specs.function_job(lambda x: x, calls, options={"tags": "a", "memory": "1G", "env": {"N": 1}})
     assert (work.spec.count, work.spec.tags, work.spec.memory_bytes) == (3, ("a",), 1 << 30)
-    assert work.spec.env == {"N": "1"}
+    assert work.spec.env == {"N": "1"} | hash_seeds.passed_on(os.environ)
     assert work.spec.python == functions.python_version()
     assert pickle.loads(work.function)(7) == 7
     assert work.spec.user
