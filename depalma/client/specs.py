@@ -7,6 +7,7 @@ import os
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
+from functools import cache
 from typing import IO, Any, Protocol, TypeVar
 
 from msgspec import Struct
@@ -31,8 +32,6 @@ T = TypeVar("T")
 CommandArgument = str | float | os.PathLike[str]
 _JOB_KEYWORDS = frozenset(JobOptions.__annotations__)
 _OF_FUNCTIONS = tuple(FunctionOptions.__annotations__.keys() - _JOB_KEYWORDS)
-#: It is read once, because helpers that set seeds assign it too, which does not change the hashes of this process.
-_OWN_HASH_SEED = hash_seeds.passed_on(os.environ)
 
 
 def fields(options: Mapping[str, Any], also: Iterable[str] = (), **further: Any) -> dict[str, Any]:
@@ -72,6 +71,18 @@ def _is_collected(path: str, values: Mapping[str, Any]) -> bool:
     return any(fnmatchcase(f"{path.removeprefix('./')}/", f"{glob}/*") for glob in globs)
 
 
+@cache
+def _own_hash_seed() -> dict[str, str]:
+    """Returns the seed with which this process has started. Helpers such as `seed_everything` assign others in vain."""
+    try:
+        with open("/proc/self/environ", "rb") as file:
+            entries = os.fsdecode(file.read()).split("\0")
+    except OSError:  # This is not Linux.
+        entries = []
+    at_start = dict(entry.split("=", 1) for entry in entries if "=" in entry)
+    return hash_seeds.passed_on(at_start or os.environ)  # `setproctitle` erases those of the start.
+
+
 def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, Any]:
     """Returns `FunctionOptions` as fields of a JobSpec, with the caller's log levels and hash seed as variables."""
     of_any_job = dict(options)
@@ -80,7 +91,7 @@ def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dic
         if name in own and not isinstance(own[name], bool | None):
             raise bad_option(name, own[name], "True, False or None" if name == "echo" else "True or False")
     own.pop("echo", None)  # It concerns only this client.
-    variables = log_levels.variables() | _OWN_HASH_SEED | ({KEEP_STATE: "1"} if own.pop("keep_state", None) else {})
+    variables = log_levels.variables() | _own_hash_seed() | ({KEEP_STATE: "1"} if own.pop("keep_state", None) else {})
     values = fields(of_any_job, (*_OF_FUNCTIONS, *also), **own)
     if variables:
         values["env"] = variables | values.get("env", {})

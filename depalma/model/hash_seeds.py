@@ -11,6 +11,7 @@ _SEEDS = range(2**32)  #: With any other number, Python does not start.
 
 
 def passed_on(of_caller: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variable with which workers get the hashes of a caller; nothing if its seed is random."""
+    """Returns the variable with which workers get the hashes of a caller; nothing if none helps or is needed."""
     seed = of_caller.get(HASH_SEED, "")
-    return {HASH_SEED: seed} if seed.isdecimal() and int(seed) in _SEEDS else {}
+    is_fixed = seed.isdecimal() and int(seed) in _SEEDS
+    return {HASH_SEED: seed} if is_fixed and seed != DEFAULT_OF_WORKERS else {}

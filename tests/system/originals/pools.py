@@ -736,11 +736,22 @@ def hashes_of_a_caller_with_a_seed(_here):
     return once(hash, "cat"), parallel()(calls(hash, ["cat"]))
 
 
+def forked_worker_has_our_hashes():
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) if sys.argv[1] == "theirs" else pool() as executor:
+        return executor.submit(hash, "cat").result() == hash("cat")
+
+
+@program
+def hashes_of_a_caller_that_assigns_another_seed(_here):
+    restart_with_hash_seed("7")
+    os.environ["PYTHONHASHSEED"] = "42"
+    return forked_worker_has_our_hashes()
+
+
 @program
 def hashes_of_a_caller_without_a_seed(_here):
     restart_with_hash_seed(None)
-    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) if sys.argv[1] == "theirs" else pool() as executor:
-        return executor.submit(hash, "cat").result() == hash("cat")
+    return forked_worker_has_our_hashes()
 
 
 def hash_and_seed():
