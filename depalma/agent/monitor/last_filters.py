@@ -12,7 +12,7 @@ from depalma.agent.monitor import process_roles, process_tree
 #: A filter gets so long for the rest of its input. A program that ignores the end of its input costs this time.
 _FINISH_S = 5.0
 #: A filter gets so long to start, or to catch up with a pipe that a helper in the background keeps open.
-_CATCH_UP_S = 0.5
+_CATCH_UP_S = 1.0
 
 
 def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
@@ -20,9 +20,9 @@ def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
     if waited_s >= _FINISH_S:
         return False
     # In this order of looks, a process that starts or ends meanwhile hides no filter.
-    busy = [process for process in process_roles.look_at(orphans) if process.stat.state in ("R", "D")]
-    inputs = {pid: source for pid in orphans if (source := process_tree.link(pid, "fd/0")).startswith("pipe:")}
+    may_be_starting = any(one.is_shell and one.stat.state in ("R", "D") for one in process_roles.look_at(orphans))
+    inputs = {source for pid in orphans if (source := process_tree.link(pid, "fd/0")).startswith("pipe:")}
     outputs = {process_tree.link(pid, entry) for pid in orphans for entry in ("fd/1", "fd/2")}
-    has_input_ended = not outputs.issuperset(inputs.values())
-    is_catching_up = waited_s < _CATCH_UP_S and any(process.is_shell or process.pid in inputs for process in busy)
+    has_input_ended = bool(inputs - outputs)
+    is_catching_up = waited_s < _CATCH_UP_S and (may_be_starting or bool(inputs))
     return has_input_ended or is_catching_up

@@ -533,7 +533,8 @@ class Monitor:
         self._attribute_orphans()
         if not command.orphans:
             return False
-        command.lingers_since_s = command.lingers_since_s or boottime()
+        if not command.lingers_since_s:
+            command.lingers_since_s, command.ended_at = boottime(), time.time()
         return last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s)
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:

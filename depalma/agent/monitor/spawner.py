@@ -183,7 +183,7 @@ class SpawnedProcess:
         """Reaps the main process, which has ended, and notes its usage. Returns its peak memory in bytes."""
         doing = self.messages.doing(self.pid) if self.messages is not None else ""
         _, self.status, usage = os.wait4(self.pid, 0)
-        self.ended_at = time.time()
+        self.ended_at = self.ended_at or time.time()  # It may have waited for its filters since.
         if doing and os.WIFSIGNALED(self.status):
             self.stuck = f"it had not begun: {doing}"
         self.usage = usage.ru_utime + usage.ru_stime, _own_peak.above(usage.ru_maxrss) * 1024

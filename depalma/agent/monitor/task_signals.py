@@ -23,7 +23,7 @@ _CLEANUP_PART, _MOST_CLEANUP_S = 0.2, 5.0
 def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     """Asks a task to end, also if it is stopped, and has what is left of it killed after the grace time."""
     task.kill_at = now + grace_s
-    if task.status is not None:
+    if task.status is not None or task.lingers_since_s:
         return
     processes = process_roles.survey(task.pids(), signal.SIGTERM, ends_scripts=True)
     _watch(task, processes, signal.SIGTERM, awaited=processes)
@@ -47,6 +47,8 @@ def send(task: SpawnedProcess, named: str) -> str:
 
     Returns a warning for its user if the recipients had to be guessed, or a wrapper has got it for a program.
     """
+    if task.lingers_since_s:
+        return ""  # The command has ended. Its filters would die of the signal, and not be named as killed.
     target, _, name = named.rpartition(":")
     number = signal.Signals[f"SIG{name}"]
     if target.startswith(POLLER):

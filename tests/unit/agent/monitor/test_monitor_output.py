@@ -82,6 +82,7 @@ def test_processes_that_are_killed_at_the_end_are_named(monitor: Any, script: st
     [
         ("echo all > >(tac | tac)", ()),
         ("exec > >(tac); exec > >(tac); echo all", ()),
+        ("exec > >(read -r word; env echo $word); sleep 100 & echo all", ("sleep",)),
         pytest.param("echo all > >(cat; exec sleep 1000)", ("sleep",), marks=pytest.mark.long),
     ],
 )
