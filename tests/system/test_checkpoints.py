@@ -505,6 +505,40 @@ def test_the_crash_of_a_child_is_warned_of_if_its_parent_succeeds(client):
     assert "died of signal 9 and may have left the files half written" in str(job.tasks()[0])
 
 
+KILLS_ITS_HELPER = """
+import depalma, pathlib, signal, subprocess, sys
+state = pathlib.Path("ckpt/a")
+if state.exists():
+    exit(print(state.read_text()))
+signal.signal(signal.SIGUSR1, lambda *_: None)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+logs = "import signal; log = open('ckpt/log', 'w'); print(); signal.pause()"
+helper = subprocess.Popen([sys.executable, "-c", logs], stdout=subprocess.PIPE)
+helper.stdout.readline()
+state.write_text("old")
+depalma.checkpoint()
+print("ready")
+signal.sigwait([signal.SIGUSR1])
+state.write_text("newer")
+helper.kill()
+helper.wait()
+"""
+
+
+def test_a_killed_child_with_a_log_does_not_cost_the_save_of_its_parent(client, evict):
+    job = python_in_script(client, KILLS_ITS_HELPER, signal="USR1@100")
+    evict(job)
+    assert job.logs() == "newer\n"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", [{}, {"signal": "USR1@1"}])
+def test_the_wait_for_a_filter_does_not_count_against_the_time_limit(client, options):
+    job = python_in_script(client, "", "echo all > >(cat; exec sleep 100)", timeout_s=4.5, **options).wait(60)
+    assert job.state == "succeeded"
+    assert "were killed: sleep" in job.tasks()[0].error
+
+
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):
     helper = "mkfifo up; timeout 100 sh -c ': >up; sleep 100' & : <up"
     job = shell(client, f"{helper}; echo 1 >ckpt/a; depalmactl checkpoint; echo 2 >ckpt/a").wait(60)

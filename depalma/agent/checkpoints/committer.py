@@ -144,11 +144,14 @@ class Committer(AttemptListener):
         self, attempt: LocalAttempt, directory: CheckpointDirectory, *, has_succeeded: bool
     ) -> None:
         """Raises CheckpointFailed if a program that crashed inside the script may have damaged the last state."""
-        if not has_succeeded:
-            self._crashes.check(attempt.ref)
-        elif self._crashes.has_suspects(attempt.ref):
-            present = {file.name for file in await asyncio.to_thread(directory.listing)}
+        if not self._crashes.has_suspects(attempt.ref):
+            return
+        files = await asyncio.to_thread(directory.listing)
+        if has_succeeded:
+            present = {file.name for file in files}
             self._crashes.check_last_state(attempt, self._staging.committed_names(attempt.ref), present)
+        else:
+            self._crashes.check(attempt.ref, self._staging.changed_names(attempt.ref, directory.name, files))
 
     async def _warn_of_own_requeue(self, attempt: LocalAttempt, directory: CheckpointDirectory) -> None:
         """Warns that a signal handler may have requeued the job between two files of one save."""
@@ -320,7 +323,7 @@ class Committer(AttemptListener):
             if expected is not None:
                 if files != expected:
                     raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
-                self._crashes.check(attempt.ref)
+                self._crashes.check(attempt.ref, self._staging.changed_names(attempt.ref, directory.name, files))
                 self._crashes.accept_changes(attempt.ref, is_requested=False)
             # Every member of a gang has to commit, even if one of them writes the state of all.
             all_commit = attempt.argument.gang and not attempt.job.spec.hosts

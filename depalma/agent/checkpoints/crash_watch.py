@@ -61,10 +61,7 @@ class CrashWatch:
         return self._epoll.fileno()
 
     def add(self, programs: Iterable[Program]) -> None:
-        """Starts to watch for the exits of those programs that are not followed yet, up to `_MOST_RUNNING`.
-
-        As many children are followed besides.
-        """
+        """Starts to watch for the exits of those programs that are not followed yet, as far as there is room."""
         self.take_events()  # Earlier changes are not theirs.
         known = {program.process: program for program in self._by_pidfd.values()}
         for program in programs:
@@ -72,9 +69,9 @@ class CrashWatch:
             if shells and not program.is_child:
                 self.script = shells[-1]
             if followed := known.get(program.process):
-                followed.is_writing = program.is_writing
+                followed.own_files = program.own_files
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
-            elif sum(one.is_child == program.is_child for one in self._by_pidfd.values()) < _MOST_RUNNING:
+            elif self._has_room_for(program):
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
                     pidfd = process_tree.open_pidfd(program.process.pid)
                     self._by_pidfd[pidfd], program.seen_at = program, self._events
@@ -82,6 +79,11 @@ class CrashWatch:
         step = 1 if self._runs_in_foreground() else -1
         for program in self._by_pidfd.values():
             program.looks_beside_foreground += step
+
+    def _has_room_for(self, program: Program) -> bool:
+        """Children do not crowd out the programs of scripts, nor the workers of a pool a child that writes."""
+        of_its_kind = sum(one.is_child == program.is_child for one in self._by_pidfd.values())
+        return of_its_kind < (2 * _MOST_RUNNING if program.own_files else _MOST_RUNNING)
 
     def _runs_in_foreground(self) -> bool:
         return any(not (one.ended_at or one.is_in_background or one.is_child) for one in self._by_pidfd.values())
@@ -190,7 +192,7 @@ class CrashWatch:
         Changes before the task's last request for a commit do not count, since the request vouches for them.
         """
         if program.is_child:
-            is_idle_leftover = self._has_outlived_script(program) and not program.is_writing
+            is_idle_leftover = self._has_outlived_script(program) and not program.own_files
             return program.has_ended_early() and program.last_change > self._requested_at and not is_idle_leftover
         # A script may leave its program to be killed, as with `trap 'exit 0' USR1; train & wait`.
         if self._has_outlived_script(program) and (program.is_launcher or program.is_helper):
@@ -205,7 +207,7 @@ class CrashWatch:
         if program.last_change <= self._requested_at:
             return False
         if program.is_child:
-            return program.is_writing and self._accepted_change < program.last_change == self._last_change
+            return bool(program.own_files) and self._accepted_change < program.last_change == self._last_change
         if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.
             was_awaited = self._last_in_foreground < program.ended_at  # as in `program | tee log & wait`
             its_changes = range(program.first_change, program.last_change + 1)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
 from depalma.agent.monitor import process_roles, process_tree
 from depalma.agent.monitor.process_roles import TaskProcess
@@ -13,6 +13,7 @@ from depalma.agent.monitor.process_roles import TaskProcess
 _MOST_CHILDREN = 32
 #: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
+_STDERR = 2
 _SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
 #: These wait, watch, or pass a program's output on. Their exit codes say nothing about a save.
@@ -27,10 +28,10 @@ _BYSTANDERS = frozenset(
 class Program:
     """A process that a script has started, directly or through launchers, or a child of another program."""
 
-    def __init__(self, process: TaskProcess, *, is_child: bool = False, is_writing: bool = False) -> None:
+    def __init__(self, process: TaskProcess, *, is_child: bool = False, own_files: Set[str] = frozenset()) -> None:
         self.process = process
         self.is_child = is_child
-        self.is_writing = is_writing  #: At the last sample, this child had a file of the checkpoint open for writing.
+        self.own_files = own_files  #: the files of the checkpoint that this child was writing at the last sample
         script = process.python_program()  # A script may run several programs that are all called `python`.
         self._name = script if script.endswith(".py") or script == "srun" else process.name
         self.is_launcher = process_roles.is_launcher(process)
@@ -72,9 +73,13 @@ class Program:
         that is stopped while it writes nothing, as the workers of a pool are.
         """
         if self.is_child:
-            return self.has_failed() or (bool(self.fatal_signal) and self.is_writing)
+            return self.has_failed() or bool(self.fatal_signal and self.own_files)
         is_stopped_helper = self.is_helper and self.fatal_signal in _STOP_SIGNALS
         return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
+
+    def was_writing(self, name: str) -> bool:
+        """Returns whether one of `own_files` has this name within the checkpoint directory."""
+        return any(path.endswith(f"/{name}") for path in self.own_files)
 
     def end(self) -> str:
         """Returns a phrase such as `train.py exited with 1`, for a message."""
@@ -130,14 +135,14 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
         elif one.pid != pids[0] and one.name != process_roles.DATA_WORKER_NAME:
             children.append(one)
     newest = sorted(children, key=lambda one: one.stat.start, reverse=True)[:_MOST_CHILDREN]
-    return programs + [Program(one, is_child=True, is_writing=_writes_own_file(one, checkpoint)) for one in newest]
+    return programs + [Program(one, is_child=True, own_files=_own_files(one, checkpoint)) for one in newest]
 
 
-def _writes_own_file(child: TaskProcess, checkpoint: str) -> bool:
-    """Returns whether a process has a file of the checkpoint open for writing, other than a log of its parent."""
+def _own_files(child: TaskProcess, checkpoint: str) -> set[str]:
+    """Returns the paths in the checkpoint that a process has open for writing, except its output and inherited logs."""
     name = os.path.basename(os.path.normpath(checkpoint))
     try:
-        files = process_tree.files_written_in(child.pid, name)
-        return bool(files and files - process_tree.files_written_in(child.stat.ppid, name))
+        files = {path for fd, path in process_tree.files_written_in(child.pid, name).items() if fd > _STDERR}
+        return files and files.difference(process_tree.files_written_in(child.stat.ppid, name).values())
     except OSError:  # It has ended, or belongs to another account.
-        return False
+        return set()

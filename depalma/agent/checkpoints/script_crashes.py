@@ -50,10 +50,15 @@ class ScriptCrashes(AttemptListener):
         """Returns whether all changes of some failed program are in the last commit."""
         return ref in self._watches and self._watches[ref].has_accepted_suspect()
 
-    def check(self, ref: AttemptRef) -> None:
-        """Raises CrashedSave if a crash may have left an attempt's directory half written; else warns of suspects."""
-        if ref in self._watches and (crashes := self._watches[ref].crashes()):
-            raise CrashedSave(crashes[0].problem())
+    def check(self, ref: AttemptRef, changed: Set[str]) -> None:
+        """Raises CrashedSave if a crash may have left an attempt's directory half written; else warns of suspects.
+
+        `changed` has the files that were written since its last version.
+        """
+        for crash in self._watches[ref].crashes() if ref in self._watches else ():
+            # A child may be a mere helper with a log, so its crash must cost no file but its own.
+            if not crash.is_child or (changed and all(map(crash.was_writing, changed))):
+                raise CrashedSave(crash.problem())
         self.warn_of_suspects(ref)
 
     def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:

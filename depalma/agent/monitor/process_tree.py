@@ -134,11 +134,11 @@ def link(pid: int, entry: str) -> str:
         return ""
 
 
-def files_written_in(pid: int, directory_name: str) -> set[str]:
-    """Returns the files that a process has open for writing below any directory of this name. Errors: OSError."""
+def files_written_in(pid: int, directory_name: str) -> dict[int, str]:
+    """Returns, by descriptor, what a process has open for writing below any directory of this name. Errors: OSError."""
     paths = {number: link(pid, f"fd/{number}") for number in os.listdir(f"/proc/{pid}/fd")}
     below = [number for number, path in paths.items() if f"/{directory_name}/" in path]
-    return {paths[number] for number in below if os.lstat(f"/proc/{pid}/fd/{number}").st_mode & S_IWUSR}
+    return {int(number): paths[number] for number in below if os.lstat(f"/proc/{pid}/fd/{number}").st_mode & S_IWUSR}
 
 
 def may_write_in(pid: int, directory_name: str) -> bool:

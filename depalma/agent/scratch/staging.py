@@ -159,6 +159,11 @@ class StagingDirectory:
         committed = self._committed.get(ref, _NOTHING_COMMITTED)
         return {name.removeprefix(f"{committed.directory}/") for name, *_ in committed.versions}
 
+    def changed_names(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> set[str]:
+        """Returns the files that are new since an attempt's last checkpoint, or have another size or time."""
+        changed = _versions(name, files) - self._committed.get(ref, _NOTHING_COMMITTED).versions
+        return {path.removeprefix(f"{name}/") for path, *_ in changed}
+
     def looks_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> bool:
         """Returns whether names, sizes and times are those of the version that an attempt got or committed last."""
         committed = self._committed.get(ref)

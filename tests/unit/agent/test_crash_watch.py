@@ -188,21 +188,29 @@ def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
 @pytest.mark.parametrize(
     ("line", "verdict"),
     [
-        ("./parent './run ckpt/a 3 >ckpt/a'", "crash"),
-        ("exec ./parent './run ckpt/a -9 >ckpt/a'", "crash"),
-        ("./parent './run ckpt/a -9 >ckpt/a' & wait", "crash"),
-        ("./parent './run ckpt/a -15 >ckpt/a'", "suspect"),
+        ("./parent './run ckpt/a 3 4>ckpt/a'", "crash"),
+        ("exec ./parent './run ckpt/a -9 4>ckpt/a'", "crash"),
+        ("./parent './run ckpt/a -9 4>ckpt/a' & wait", "crash"),
+        ("./parent './run ckpt/a -15 4>ckpt/a'", "suspect"),
         ("./parent './run ckpt/a 3'", "suspect"),
-        ("./parent './run ckpt/a 3' >ckpt/log", "suspect"),
-        ("./parent './run ckpt/a 3 >ckpt/a' './run ckpt/a 0'", "suspect"),
-        ("./parent './run ckpt/a -15' >ckpt/log", ""),
-        ("./parent './run ckpt/a 0 >ckpt/a'", ""),
+        ("./parent './run ckpt/a 3' 4>ckpt/log", "suspect"),
+        ("./parent './run ckpt/a 3 4>ckpt/a' './run ckpt/a 0'", "suspect"),
+        ("./parent './run ckpt/a -15' 4>ckpt/log", ""),
+        ("./parent './run ckpt/a 0 4>ckpt/a'", ""),
+        ("./parent './run ckpt/a -15 >ckpt/log'", ""),
         ("./parent './run log 3' './run ckpt/a 0'", ""),
     ],
 )
 def test_the_child_of_a_program_is_judged_by_what_it_was_writing(line, verdict, tmp_path):
     assert bool(problem_after(line, tmp_path / "crash")) == (verdict == "crash")
     assert bool(problem_after(line, tmp_path / "suspect", with_warnings=True)) == bool(verdict)
+
+
+def test_idle_children_leave_room_for_one_that_writes(tmp_path, monkeypatch):
+    monkeypatch.setattr(crash_watch, "_MOST_RUNNING", 1)
+    (tmp_path / "be-seen").write_text("trap exit USR1; echo $$ >&3; while :; do :; done")
+    inner = """'./parent "sh be-seen" "./run ckpt/a 3 4>ckpt/a"'"""
+    assert "the child process run exited with 3" in problem_after(f"./parent {inner}", tmp_path)
 
 
 def test_srun_is_a_launcher_also_if_an_image_runs_it_through_the_hosts_loader(tmp_path):
