@@ -328,6 +328,7 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
         scheduler: _SchedulerJob = self._owner.scheduler
         common = scheduler.job_options
         arguments = {"name": self._name, "addresses": scheduler.addresses, "has_cwd": bool(common.get("cwd"))}
+        arguments["has_hash_seed"] = "PYTHONHASHSEED" in (common.get("env") or {})
         env = dask_caller.nanny_variables() | dict(common.get("env") or {})
         env |= {WORKER: json.dumps(arguments), SETTINGS: dask_caller.packed_settings()}
         options: Any = {"restartable": True, "on_host": "", **self._job_options, "ports": (), "env": env}

@@ -73,11 +73,17 @@ def _apply_settings(packed: str) -> None:
     """Writes the caller's settings, as `dask_caller.packed_settings` has packed them, into `dask.config`."""
     for path, data in pickle.loads(zlib.decompress(base64.b64decode(packed))).items():
         section = dask.config.config
-        for key in path[:-1]:
+        for given in path[:-1]:
+            key = spelled_as_in(section, given)
             if not isinstance(section.get(key), dict):
                 section[key] = {}
             section = section[key]
-        section[path[-1]] = pickle.loads(zlib.decompress(data))
+        section[spelled_as_in(section, path[-1])] = pickle.loads(zlib.decompress(data))
+
+
+def spelled_as_in(section: dict[Any, Any], key: Any) -> Any:
+    """Returns the key under which a section has a setting. To Dask, `worker_ttl` and `worker-ttl` are the same."""
+    return dask.config.canonical_name(key, section) if isinstance(key, str) else key
 
 
 # ---------------------------------------------------------------- the scheduler
@@ -177,7 +183,12 @@ def _addresses() -> list[str]:
 
 
 async def _work(
-    security: Security, options: dict[str, Any], name: int, addresses: list[str], has_cwd: bool = True
+    security: Security,
+    options: dict[str, Any],
+    name: int,
+    addresses: list[str],
+    has_cwd: bool = True,
+    has_hash_seed: bool = False,
 ) -> None:
     """Runs a worker under a nanny until it is closed.
 
@@ -190,6 +201,8 @@ async def _work(
     # The plain pickle with which a nanny starts its process could not take a lambda among the options.
     make_worker = partial(_make_worker, cloudpickle.dumps({"dashboard_address": "127.0.0.1:0"} | options), has_cwd)
     nanny = _Nanny(address, name=name, security=security, worker_class=make_worker, **of_nanny)
+    if has_hash_seed:  # The user has given one in `env`, which the nanny would replace by its own.
+        nanny.env["PYTHONHASHSEED"] = nanny.pre_spawn_env["PYTHONHASHSEED"] = os.environ["PYTHONHASHSEED"]
     evicted = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, evicted.set)
     nanny.handlers[_IS_EVICTED] = evicted.is_set

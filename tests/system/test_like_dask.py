@@ -147,6 +147,15 @@ def test_a_local_cluster_listens_on_loopback_and_shows_no_setting(python) -> Non
     assert "mine.large is not passed on" in done.stderr
 
 
+def test_the_hash_seed_of_env_overrules_that_of_the_nanny(python) -> None:
+    done = python("""
+import distributed, os, sys
+with DepalmaCluster(1, env={"PYTHONHASHSEED": 0}) as cluster, distributed.Client(cluster) as client:
+    print(*client.submit(lambda: (sys.flags.hash_randomization, os.getenv("PYTHONHASHSEED"))).result())
+""")
+    assert done.stdout == "0 0\n"
+
+
 def test_a_worker_that_crashes_before_it_connects_is_replaced(python, tmp_path) -> None:
     """On Dask's own cluster this program waits for ever."""
     mark = str(tmp_path / "crashed")

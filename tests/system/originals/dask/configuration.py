@@ -7,8 +7,12 @@ from pathlib import Path
 from clusters import cluster_of
 
 if __name__ == "__main__":
-    Path("settings.yaml").write_text("mine: {from-file: 1}")
+    Path("settings.yaml").write_text("{mine: {from-file: 1}, distributed: {scheduler: {idle_timeout: 3h}}}")
     os.environ |= {"DASK_CONFIG": os.path.abspath("settings.yaml"), "DASK_MINE__FROM_VARIABLE": "2"}
+    # Dask's defaults spell these names with hyphens.
+    os.environ["DASK_DISTRIBUTED__SCHEDULER__WORKER_TTL"] = "2h"
+    os.environ["DASK_DISTRIBUTED__WORKER__MEMORY__MAX_SPILL"] = "1GB"
+    os.environ["DASK_DISTRIBUTED__SCHEDULER__ACTIVE_MEMORY_MANAGER__INTERVAL"] = "9s"
     assert "dask" not in sys.modules
     import dask
     from distributed import Client
@@ -21,6 +25,9 @@ if __name__ == "__main__":
         for key in ("array.chunk-size", "mine.from-file", "mine.from-variable", "mine.odd"):
             print(key, client.submit(dask.config.get, key, None).result())
         print(client.run_on_scheduler(lambda dask_scheduler: dask_scheduler.allowed_failures))
+        for key in ("idle-timeout", "worker-ttl", "active-memory-manager.interval", "active-memory-manager.measure"):
+            print(key, client.run_on_scheduler(dask.config.get, f"distributed.scheduler.{key}"))
+        print(*client.run(lambda dask_worker: dask_worker.memory_manager.max_spill).values())
         print(*client.run(lambda dask_worker: dask_worker.state.total_resources).values())
         print(*client.run(lambda dask_worker: dask_worker.memory_manager.memory_target_fraction).values())
         print(*client.run(lambda dask_worker: "/spill/" in dask_worker.local_directory).values())
