@@ -398,6 +398,9 @@ class Monitor:
         if process.slot == SANDBOX:
             process.cut_lifeline()
             process.kill_at = boottime() + SANDBOX_ENDS_S
+        elif process.lingers_since_s:
+            process.kill_at = boottime()
+            self.reap()  # It names the filters before it kills them.
         elif grace_s > 0:
             self._attribute_orphans()
             task_signals.terminate(process, boottime(), grace_s)

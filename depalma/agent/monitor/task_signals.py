@@ -23,7 +23,7 @@ _CLEANUP_PART, _MOST_CLEANUP_S = 0.2, 5.0
 def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     """Asks a task to end, also if it is stopped, and has what is left of it killed after the grace time."""
     task.kill_at = now + grace_s
-    if task.status is not None or task.lingers_since_s:
+    if task.status is not None:
         return
     processes = process_roles.survey(task.pids(), signal.SIGTERM, ends_scripts=True)
     _watch(task, processes, signal.SIGTERM, awaited=processes)
