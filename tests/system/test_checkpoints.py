@@ -532,11 +532,24 @@ def test_a_killed_child_with_a_log_does_not_cost_the_save_of_its_parent(client, 
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("options", [{}, {"signal": "USR1@1"}])
+@pytest.mark.parametrize("options", [{}, {"signal": "USR1@1"}, {"grace_s": 0}])
 def test_the_wait_for_a_filter_does_not_count_against_the_time_limit(client, options):
     job = python_in_script(client, "", "echo all > >(cat; exec sleep 100)", timeout_s=4.5, **options).wait(60)
     assert job.state == "succeeded"
     assert "were killed: sleep" in job.tasks()[0].error
+
+
+@pytest.mark.long
+def test_no_interval_commits_while_a_failed_command_waits_for_a_filter(client, tmp_path):
+    line = "exec > >(cat; sleep 100); printf whole >ckpt/a; depalmactl checkpoint; echo half >ckpt/a; exit 3"
+    job = python_in_script(client, "", line, checkpoint_every_s=3).wait(60)
+    assert (job.state, (job.checkpoint(tmp_path / "got") / "a").read_text()) == ("failed", "whole")
+
+
+def test_a_daemon_that_shares_the_log_of_its_script_is_no_suspect(client):
+    line = "mkfifo up; exec >ckpt/log; (train &); : <up; depalmactl checkpoint; echo last >ckpt/a"
+    job = python_in_script(client, "import signal; open('up', 'w'); signal.pause()", line).wait(60)
+    assert (job.state, "half written" in str(job.tasks()[0])) == ("succeeded", False)
 
 
 def test_a_helper_that_is_killed_with_its_script_has_not_crashed(client):

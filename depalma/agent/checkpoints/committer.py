@@ -280,6 +280,8 @@ class Committer(AttemptListener):
         if await self._is_unchanged(attempt, directory, before):
             return False
         await asyncio.to_thread(directory.check_closed)
+        if await self._crashes.may_have_exited(attempt):
+            return False
         await self._commit(attempt, directory, _now_ns(), expected=before)
         return True
 

@@ -8,7 +8,8 @@ after failures that do no harm, and a false alarm fails a job that has done its 
 - A *crash* is a suspect that ran during a change which no other program explains. It prevents the commit.
 
 A program can hide the crash of its child too. But it may be the real writer, or have dealt with the failure, so a child
-is a suspect only if it ran during a change, and a crash only if it was seen writing and nothing has changed since.
+is a suspect only if it held a file or ran during a change, and a crash only if it was seen writing and nothing has
+changed since.
 
 File times are too coarse to tell a program's last write from that of the script's next line. One epoll instance
 therefore holds both an inotify descriptor and the pidfds of the programs, and lists them in the order of their events.
@@ -69,7 +70,7 @@ class CrashWatch:
             if shells and not program.is_child:
                 self.script = shells[-1]
             if followed := known.get(program.process):
-                followed.own_files = program.own_files
+                followed.holds_files, followed.own_files = program.holds_files, program.own_files
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
             elif self._has_room_for(program):
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
@@ -108,10 +109,17 @@ class CrashWatch:
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
                 if program.is_child:
-                    if self._is_suspect(program):
-                        self._ended_children.append(program)
+                    self._remember_child(program)
                 elif program.last_change or program.has_ended_early():
                     self._remember(program)
+
+    def _remember_child(self, child: Program) -> None:
+        """Records an ended child if it is a suspect."""
+        # A write gives an event only when the file's last holder closes it, and that may be the parent.
+        if child.holds_files and child.last_change <= self._requested_at:
+            child.first_change = child.last_change = child.ended_at
+        if self._is_suspect(child):
+            self._ended_children.append(child)
 
     def _remember(self, program: Program) -> None:
         """Records an ended program, in a list of bounded length.

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Sequence, Set
+from collections.abc import Sequence
+from contextlib import suppress
 
 from depalma.agent.monitor import process_roles, process_tree
 from depalma.agent.monitor.process_roles import TaskProcess
@@ -13,7 +14,6 @@ from depalma.agent.monitor.process_roles import TaskProcess
 _MOST_CHILDREN = 32
 #: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
-_STDERR = 2
 _SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
 #: These wait, watch, or pass a program's output on. Their exit codes say nothing about a save.
@@ -28,10 +28,11 @@ _BYSTANDERS = frozenset(
 class Program:
     """A process that a script has started, directly or through launchers, or a child of another program."""
 
-    def __init__(self, process: TaskProcess, *, is_child: bool = False, own_files: Set[str] = frozenset()) -> None:
+    def __init__(self, process: TaskProcess, *, is_child: bool = False) -> None:
         self.process = process
         self.is_child = is_child
-        self.own_files = own_files  #: the files of the checkpoint that this child was writing at the last sample
+        self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
+        self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
         script = process.python_program()  # A script may run several programs that are all called `python`.
         self._name = script if script.endswith(".py") or script == "srun" else process.name
         self.is_launcher = process_roles.is_launcher(process)
@@ -135,14 +136,17 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
         elif one.pid != pids[0] and one.name != process_roles.DATA_WORKER_NAME:
             children.append(one)
     newest = sorted(children, key=lambda one: one.stat.start, reverse=True)[:_MOST_CHILDREN]
-    return programs + [Program(one, is_child=True, own_files=_own_files(one, checkpoint)) for one in newest]
+    return programs + [_child(one, pids[0], os.path.basename(os.path.normpath(checkpoint))) for one in newest]
 
 
-def _own_files(child: TaskProcess, checkpoint: str) -> set[str]:
-    """Returns the paths in the checkpoint that a process has open for writing, except its output and inherited logs."""
-    name = os.path.basename(os.path.normpath(checkpoint))
-    try:
-        files = {path for fd, path in process_tree.files_written_in(child.pid, name).items() if fd > _STDERR}
-        return files and files.difference(process_tree.files_written_in(child.stat.ppid, name).values())
-    except OSError:  # It has ended, or belongs to another account.
-        return set()
+def _child(process: TaskProcess, main_pid: int, directory_name: str) -> Program:
+    """Returns a child with the files of the checkpoint that it has open for writing."""
+    child = Program(process, is_child=True)
+    # A shell does not count as the parent, since dash opens the file of `program >state` itself.
+    parent = next((above.pid for above in process.ancestors() if not above.is_shell), main_pid)
+    with suppress(OSError):  # One of them has ended, or belongs to another account.
+        if files := process_tree.files_written_in(process.pid, directory_name):
+            child.holds_files = True
+            inherited = process_tree.files_written_in(parent, directory_name)
+            child.own_files = {path for fd, path in files.items() if inherited.get(fd) != path}
+    return child

@@ -94,6 +94,17 @@ class ScriptCrashes(AttemptListener):
                 self.warn_of_suspects(ref)
             self._watches[ref].accept_changes(is_requested=is_requested)
 
+    async def may_have_exited(self, attempt: LocalAttempt) -> bool:
+        """Returns whether a command has an exit that the monitor does not report yet, as while a filter finishes."""
+        try:
+            pids = (await self._sampler.processes()).get(attempt.ref)
+        except TimeoutError:
+            return True
+        if pids is None or not pids.own:
+            return False
+        main = pids.own[0]
+        return process_tree.stat(main) is not None and process_tree.is_stuck(main)
+
     def note_poll(self, attempt: LocalAttempt, pid: int) -> None:
         """Remembers a process to which `should_stop()` returns False.
 

@@ -197,7 +197,11 @@ def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
         ("./parent './run ckpt/a 3 4>ckpt/a' './run ckpt/a 0'", "suspect"),
         ("./parent './run ckpt/a -15' 4>ckpt/log", ""),
         ("./parent './run ckpt/a 0 4>ckpt/a'", ""),
-        ("./parent './run ckpt/a -15 >ckpt/log'", ""),
+        ("./parent './run ckpt/a 3 >ckpt/a'", "crash"),
+        # In these the file is closed only after the child's end.
+        ("./parent './run log 3' >ckpt/a", "suspect"),
+        ("""./parent 'dash -c "./run log 3 >ckpt/a; true"'""", "suspect"),
+        ("""./parent 'dash -c "./run log -15 >ckpt/a; true"'""", "suspect"),
         ("./parent './run log 3' './run ckpt/a 0'", ""),
     ],
 )
