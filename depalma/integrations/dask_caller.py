@@ -35,10 +35,9 @@ def changed_settings() -> Settings:
 
 def _changes(now: Mapping[str, Any], defaults: object, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:
     """Yields the path and value of each nested setting that differs from its default."""
+    section = defaults if isinstance(defaults, dict) else {}
     for key, value in list(now.items()):
-        default = (
-            defaults.get(dask_processes.spelled_as_in(defaults, key), _UNSET) if isinstance(defaults, dict) else _UNSET
-        )
+        default = section.get(dask_processes.spelled_as_in(section, key), _UNSET)
         if isinstance(value, dict) and value:
             yield from _changes(value, default, (*path, key))
         elif type(value) is not type(default) or repr(value) != repr(default):  # An array has no plain `!=`.
