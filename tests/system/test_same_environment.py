@@ -13,6 +13,7 @@ import pytest
 
 from depalma import Client
 from depalma.agent.monitor.process_tree import MARKER
+from depalma.client import specs
 from tests.support.gpus import Device, Nvml
 from tests.support.images import Layout, missing_programs
 from tests.system.calm import CALM, START_S
@@ -85,6 +86,8 @@ def test_all_processes_see_the_same(in_sandbox, in_image, cluster, top, image, c
     (tmp_path / "project").mkdir()
     monkeypatch.chdir(tmp_path / "project")
     shutil.copy(PROBE, "probe.py")
+    # bin/test sets a hash seed, which a caller adds to the `env` of functions only. Both jobs need the same `env`.
+    monkeypatch.setattr(specs, "_own_hash_seed", dict)
     login = {"DEPALMA_TOKEN_FILE": str(top / "token"), "DEPALMA_CA": cluster.ca} if in_sandbox else {}
     options = {"project": ".", "checkpoint": "ckpt", "ports": ["web"], "gpus": 1}
     options["env"] = {"SHAPE": "square", "LD_LIBRARY_PATH": "/opt/mine", "DEPALMA_SCRATCH": "/stale"}
