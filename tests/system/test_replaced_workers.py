@@ -17,4 +17,6 @@ def test_the_agent_survives_an_exit_that_it_hears_of_before_the_last_answer(fres
     with cluster.client() as client:
         job = client.map(patch, range(300))
         assert list(job.results(200)) == list(range(300))
-        assert {task.attempt for task in job.tasks()} == {1}
+        # On a busy machine, tasks that wait for a slot are returned unstarted. A dead agent would leave lost ones.
+        states = ("succeeded", "returned")
+        assert [attempt for task in job.tasks() for attempt in task.attempts if attempt.state not in states] == []
