@@ -334,6 +334,7 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
     gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
     checkpoint = job.resumption.digest_for(checkpoint_owner(job, ref[1])) if job.resumption else ""
     cards = state.hosts[attempt.host].cards_of(attempt.gpus) if attempt.gpus else ()
+    history = job.histories.get(ref[1] - job.first)
     return Assignment(
         *ref,
         attempt.fence,
@@ -345,6 +346,7 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         checkpoint=checkpoint,
         worker=attempt.worker,
         job_outputs=attempt_outputs_for(state, job.spec, ref[1]) if job.spec.after else (),
+        returned_attempts=sum(past.state == "returned" for past in history.attempts) if history else 0,
     )
 
 

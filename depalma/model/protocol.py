@@ -343,6 +343,7 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     worker: AttemptRef | None = None  #: the kept worker that is to run it
     #: since 0.6: the files of other jobs that may differ between tasks and attempts; the template has the others
     job_outputs: tuple[JobOutput, ...] = ()
+    returned_attempts: int = 0  #: since 0.6: how many earlier attempts are known to have been given back unstarted
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):

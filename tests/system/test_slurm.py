@@ -337,6 +337,25 @@ while sleep 0.1; do :; done
     assert [call(f"logs {job}.{index}").stdout for index in (0, 1)] == ["3:first\n", "7:1\n"]
 
 
+@pytest.mark.long
+def test_an_attempt_that_is_returned_unstarted_is_no_restart(fresh_cluster, environment, call, wait_until):
+    own = fresh_cluster(masters=1, agents=1, settings=STEADY)
+    environment.update(DEPALMA_MASTERS=own.masters[0], DEPALMA_TOKEN_FILE=own.token_file)
+    cache = own.directory / "h1/blobs/cache"
+    cache.rename(cache.with_suffix(".away"))
+    cache.touch()  # Now the host cannot fetch the script.
+    script = "echo ${SLURM_RESTART_COUNT-first}; exit 3"
+    job = call("sbatch --parsable --open-mode append -o out", script).stdout.strip()
+    wait_until(lambda: "returned" in call(f"show {job}.0").stdout)
+    cache.unlink()
+    cache.with_suffix(".away").rename(cache)
+    call(f"wait {job}", code=3)
+    call(f"scontrol requeue {job}")
+    call(f"wait {job}", code=3)
+    assert lines_of("out") == ["first", "1"]
+    assert call(f"sacct -nXPj {job} -o restarts").stdout == "1\n"
+
+
 def test_requeue_from_outside_takes_running_and_failed_jobs(call, wait_until):
     script = "echo ${SLURM_RESTART_COUNT:=0}; case $SLURM_RESTART_COUNT in 0) sleep 600 ;; 1) exit 3 ;; esac"
     job = call("sbatch --parsable --open-mode append -o out", script).stdout.strip()

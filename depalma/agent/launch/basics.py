@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from depalma.agent.core.events import LocalAttempt
 from depalma.agent.core.worker_key import thread_variables
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan
@@ -14,6 +15,7 @@ from depalma.agent.monitor.process_tree import OWNER
 from depalma.model.in_task import REPORT_DIRECTORY
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER, TASK_ID
+from depalma.model.slurm_scripts import SCRIPT_PATH
 
 #: Names the agent's Python, with which scontrol and scancel run inside a Slurm script.
 AGENT_PYTHON = "DEPALMA_PYTHON"
@@ -49,3 +51,10 @@ class Basics(Feature):
         if plan.job.alternative or spec.alternatives:
             facts["DEPALMA_ALTERNATIVE"] = str(plan.job.alternative)
         variables.set(Source.TASK, facts)
+        if SCRIPT_PATH in spec.env:
+            plan.attempt_variables.append((Source.TASK, _of_slurm_script))
+
+
+def _of_slurm_script(attempt: LocalAttempt) -> dict[str, str]:
+    """Returns what ctl/slurm/on_host/job.sh needs to count restarts: an attempt that never began is none."""
+    return {"SLURM_DEPALMA_RETURNED": str(attempt.argument.returned_attempts)}

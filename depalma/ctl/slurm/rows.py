@@ -145,6 +145,12 @@ class Row:
         return "" if self.state == "PENDING" else ",".join(task["host"] for task in self.members if task["host"])
 
     @property
+    def restarts(self) -> int:
+        """The number of attempts before the last, without those that a host has given back unstarted."""
+        returned = sum(attempt["state"] == "returned" for attempt in self.task["attempts"][:-1])
+        return max(0, self.task["attempt"] - 1 - returned)
+
+    @property
     def is_on_host(self) -> bool:
         """Whether the task may be running. An assigned task counts, as the masters hear of its start only later."""
         return self.view["state"] in ("assigned", "running", "suspended")
@@ -198,7 +204,7 @@ FIELDS: dict[str, Field] = {
     "priority": lambda row: row.job.view["priority"],
     "submit": lambda row: moment_text(row.job.view["submitted_at"]),
     "dependency": lambda row: row.job.tag("slurm-dependency") if row.view["state"] in ("blocked", "held") else "",
-    "restarts": lambda row: max(0, row.task["attempt"] - 1),
+    "restarts": lambda row: row.restarts,
     "exit": lambda row: f"{row.task['exit_code'] or 0}:{row.task['signal'] or 0}",
 }
 

@@ -37,7 +37,8 @@ begin_job() {
         _d_cuda_devices="$CUDA_VISIBLE_DEVICES" _d_rocm_devices="$ROCR_VISIBLE_DEVICES"
     # Agents before 0.4 name no Python, but their monitor, which has started us, runs on one.
     [ -n "$DEPALMA_PYTHON" ] || find_python
-    [ "$DEPALMA_ATTEMPT" -le 1 ] || export SLURM_RESTART_COUNT=$((DEPALMA_ATTEMPT - 1))
+    _d_restarts=$((DEPALMA_ATTEMPT - 1 - ${SLURM_DEPALMA_RETURNED:-0}))
+    [ "$_d_restarts" -le 0 ] || export SLURM_RESTART_COUNT="$_d_restarts"
     # Steps get these back from srun, as in Slurm, after a tool such as Snakemake has removed all SLURM_ variables.
     for _d_name in JOB_ID JOB_NAME JOB_USER JOB_ACCOUNT JOB_PARTITION JOB_NODELIST JOB_NUM_NODES NODEID CPUS_ON_NODE; do
         eval "export _d_kept_$_d_name=\"\$SLURM_$_d_name\""
