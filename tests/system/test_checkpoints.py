@@ -1,5 +1,6 @@
 """Checkpoints, warnings and ranges of memory on a real cluster, whose hosts share no directory."""
 
+import gzip
 import os
 import shlex
 import shutil
@@ -531,6 +532,13 @@ def test_a_killed_child_with_a_log_does_not_cost_the_save_of_its_parent(client, 
     assert job.logs() == "newer\n"
 
 
+def test_a_killed_child_does_not_cost_the_file_that_it_appends_to(client, evict):
+    program = KILLS_ITS_HELPER.replace("'ckpt/log', 'w'", "'ckpt/a', 'a'")
+    job = python_in_script(client, program, signal="USR1@100")
+    evict(job)
+    assert job.logs() == "newer\n"
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("options", [{}, {"signal": "USR1@1"}, {"grace_s": 0}])
 def test_the_wait_for_a_filter_does_not_count_against_the_time_limit(client, options):
@@ -544,6 +552,67 @@ def test_no_interval_commits_while_a_failed_command_waits_for_a_filter(client, t
     line = "exec > >(cat; sleep 100); printf whole >ckpt/a; depalmactl checkpoint; echo half >ckpt/a; exit 3"
     job = python_in_script(client, "", line, checkpoint_every_s=3).wait(60)
     assert (job.state, (job.checkpoint(tmp_path / "got") / "a").read_text()) == ("failed", "whole")
+
+
+RESUMES_COMPRESSED = "[ -e ckpt/a ] && exec gzip -dc <ckpt/a; echo old | gzip >ckpt/a; depalmactl checkpoint; "
+WAITS_FOR_ITS_TRAP = "; echo ready; while :; do sleep 0.1; done"
+PRINTS_ITS_STATE = """
+import signal
+signal.signal(signal.SIGTERM, lambda *_: exit(print("new")))
+print("ready", file=open(3, "w"), flush=True)
+signal.pause()
+"""
+#: Defines a save that leaves `gzip` stopped, with the end of its input before it.
+STOPS_ITS_COMPRESSOR = """
+save() {
+    exec 4> >(exec gzip >ckpt/a)
+    until [ "$(cat /proc/$!/comm)" = gzip ]; do :; done
+    kill -STOP $!; echo new >&4; exec 4>&-
+}
+"""
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "trap 'echo new > >(sleep 0.5; gzip >ckpt/a); exit 0' TERM" + WAITS_FOR_ITS_TRAP,
+        "exec 3>&1; train | gzip >ckpt/a",
+    ],
+)
+def test_a_compressor_finishes_a_save_on_sigterm(client, evict, line):
+    job = python_in_script(client, PRINTS_ITS_STATE, RESUMES_COMPRESSED + line, grace_s=50)
+    evict(job)
+    assert (job.logs(), job.tasks()[0].warnings) == ("new\n", ())
+
+
+@pytest.mark.long
+def test_a_compressor_that_is_killed_in_a_save_leaves_the_former_version(client, evict):
+    line = RESUMES_COMPRESSED + STOPS_ITS_COMPRESSOR + "trap 'save; exit 0' TERM" + WAITS_FOR_ITS_TRAP
+    job = python_in_script(client, "", line, grace_s=3)
+    evict(job)
+    assert job.logs() == "old\n"
+    assert "was killed before it had ended" in job.tasks()[0].attempts[0].reason
+
+
+@pytest.mark.long
+def test_a_slow_compressor_finishes_the_last_save(client, tmp_path):
+    job = python_in_script(client, "", STOPS_ITS_COMPRESSOR + "save; (sleep 7; kill -CONT $!) &").wait(60)
+    assert gzip.decompress((job.checkpoint(tmp_path / "got") / "a").read_bytes()) == b"new\n"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("line", "is_warned"),
+    [
+        ("echo new > >(exec sleep 100 >ckpt/a)", True),
+        ("echo new > >(sleep 100 | cat >ckpt/a)", True),
+        ("sleep 100 | gzip >ckpt/a & until grep -q gzip /proc/$!/comm; do :; done", True),
+        ("exec > >(tee ckpt/a); sleep 100 &", False),
+    ],
+)
+def test_a_filter_that_is_killed_with_an_unfinished_file_is_warned_of(client, line, is_warned):
+    job = python_in_script(client, "", line).wait(60)
+    assert (job.state, "half written" in str(job.tasks()[0].warnings)) == ("succeeded", is_warned)
 
 
 def test_a_daemon_that_shares_the_log_of_its_script_is_no_suspect(client):

@@ -71,6 +71,7 @@ class CrashWatch:
                 self.script = shells[-1]
             if followed := known.get(program.process):
                 followed.holds_files, followed.own_files = program.holds_files, program.own_files
+                followed.overwritten_files = program.overwritten_files
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
             elif self._has_room_for(program):
                 with contextlib.suppress(OSError):  # It has ended meanwhile.

@@ -33,6 +33,7 @@ class Program:
         self.is_child = is_child
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
         self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
+        self.overwritten_files: set[str] = set()  #: those of its own that it does not merely append to
         script = process.python_program()  # A script may run several programs that are all called `python`.
         self._name = script if script.endswith(".py") or script == "srun" else process.name
         self.is_launcher = process_roles.is_launcher(process)
@@ -78,9 +79,9 @@ class Program:
         is_stopped_helper = self.is_helper and self.fatal_signal in _STOP_SIGNALS
         return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
 
-    def was_writing(self, name: str) -> bool:
-        """Returns whether one of `own_files` has this name within the checkpoint directory."""
-        return any(path.endswith(f"/{name}") for path in self.own_files)
+    def was_overwriting(self, name: str) -> bool:
+        """Returns whether one of `overwritten_files` has this name within the checkpoint directory."""
+        return any(path.endswith(f"/{name}") for path in self.overwritten_files)
 
     def end(self) -> str:
         """Returns a phrase such as `train.py exited with 1`, for a message."""
@@ -148,5 +149,7 @@ def _child(process: TaskProcess, main_pid: int, directory_name: str) -> Program:
         if files := process_tree.files_written_in(process.pid, directory_name):
             child.holds_files = True
             inherited = process_tree.files_written_in(parent, directory_name)
-            child.own_files = {path for fd, path in files.items() if inherited.get(fd) != path}
+            own = {fd: path for fd, path in files.items() if inherited.get(fd) != path}
+            child.own_files = set(own.values())
+            child.overwritten_files = {own[fd] for fd in own if not process_tree.is_appending(process.pid, fd)}
     return child

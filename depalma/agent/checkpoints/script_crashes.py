@@ -57,7 +57,7 @@ class ScriptCrashes(AttemptListener):
         """
         for crash in self._watches[ref].crashes() if ref in self._watches else ():
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
-            if not crash.is_child or (changed and all(map(crash.was_writing, changed))):
+            if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
                 raise CrashedSave(crash.problem())
         self.warn_of_suspects(ref)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 import os
 import re
+import signal
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 
@@ -23,6 +24,8 @@ _LAUNCHERS = frozenset(
         "torchrun", "torch.distributed.run", "torch.distributed.launch", "accelerate", "tini", "dumb-init",
     ]
 )  # fmt: skip
+#: These end soon after their input, and what they write is unreadable before that.
+COMPRESSORS = frozenset(["gzip", "pigz", "bgzip", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4"])
 #: The name that PyTorch gives the workers of a DataLoader. If one of them dies, an exception is raised in the training
 #: wherever that is, even in the middle of a save.
 DATA_WORKER_NAME = "pt_data_worker"
@@ -90,6 +93,11 @@ class TaskProcess:
         names = (os.path.basename(word) for word in arguments if not word.startswith("-"))
         return next((name for name in names if name != "steps.pyz"), "")  # Our srun is `steps.pyz srun`.
 
+    def input_pipe(self) -> str:
+        """Returns the name of the pipe that is its standard input; empty if that is no pipe."""
+        source = process_tree.link(self.pid, f"fd/{_STDIN}")
+        return source if source.startswith("pipe:") else ""
+
     def is_alive(self) -> bool:
         """Returns whether the process can still do anything."""
         now = process_tree.stat(self.pid)
@@ -118,6 +126,8 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
         if process.is_shell and process.catches_signal:
             process.handles_signal, process.is_trap_guessed = shell_traps.find(process.pid, process.executable, number)
     reacting = {one for one in processes if one.handles_signal or (ends_scripts and one.catches_signal)}
+    if number == signal.SIGTERM:  # A compressor catches it only to clean up and die. In a pipe it may be a reader.
+        reacting -= {one for one in processes if one.name in COMPRESSORS and one.input_pipe()}
     _mark_savers_and_wrappers(processes, reacting)
     writers = [process for process in processes if process.role in (Role.SAVER, Role.LAUNCHER)]
     if ends_scripts:  # A trap that prints would die of SIGPIPE without its reader.
@@ -170,7 +180,7 @@ def readers_of(writers: list[TaskProcess], candidates: list[TaskProcess]) -> lis
     """Returns the candidates that get the output of the writers through one pipe or several."""
     by_input: dict[str, list[TaskProcess]] = {}
     for process in candidates:
-        if (source := process_tree.link(process.pid, f"fd/{_STDIN}")).startswith("pipe:"):
+        if source := process.input_pipe():
             by_input.setdefault(source, []).append(process)
     readers, pending = [], list(writers)
     while pending and by_input:

@@ -136,9 +136,20 @@ def link(pid: int, entry: str) -> str:
 
 def files_written_in(pid: int, directory_name: str) -> dict[int, str]:
     """Returns, by descriptor, what a process has open for writing below any directory of this name. Errors: OSError."""
+    return open_for_writing(pid, f"/{directory_name}/")
+
+
+def open_for_writing(pid: int, part: str) -> dict[int, str]:
+    """Returns, by descriptor, the files or pipes with `part` in their names that a process writes. Errors: OSError."""
     paths = {number: link(pid, f"fd/{number}") for number in os.listdir(f"/proc/{pid}/fd")}
-    below = [number for number, path in paths.items() if f"/{directory_name}/" in path]
-    return {int(number): paths[number] for number in below if os.lstat(f"/proc/{pid}/fd/{number}").st_mode & S_IWUSR}
+    found = [number for number, path in paths.items() if part in path]
+    return {int(number): paths[number] for number in found if os.lstat(f"/proc/{pid}/fd/{number}").st_mode & S_IWUSR}
+
+
+def is_appending(pid: int, fd: int) -> bool:
+    """Returns whether a process has opened a descriptor for appending; False if either is gone."""
+    flags = read(f"/proc/{pid}/fdinfo/{fd}").partition(b"flags:")[2].partition(b"\n")[0]
+    return bool(int(flags or b"0", 8) & os.O_APPEND)
 
 
 def may_write_in(pid: int, directory_name: str) -> bool:

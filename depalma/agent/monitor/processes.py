@@ -218,7 +218,8 @@ class Monitor:
             for process in self.by_key.values():
                 process.extend_lifeline(self.deadlines.last_s)
         for process in list(self.by_key.values()):
-            if process.kill_at is not None and now >= process.kill_at:
+            awaits_filters = process.lingers_since_s and process.status is None  # `reap` names and then kills them.
+            if process.kill_at is not None and now >= process.kill_at and not awaits_filters:
                 process.signal(signal.SIGKILL)
         for watch in self._watches_with_pauses():
             watch.tick(now)
@@ -399,8 +400,7 @@ class Monitor:
             process.cut_lifeline()
             process.kill_at = boottime() + SANDBOX_ENDS_S
         elif process.lingers_since_s:
-            process.kill_at = boottime()
-            self.reap()  # It names the filters before it kills them.
+            process.kill_at = boottime() + grace_s  # Its filters would die of SIGTERM, and not be named as killed.
         elif grace_s > 0:
             self._attribute_orphans()
             task_signals.terminate(process, boottime(), grace_s)
@@ -530,15 +530,17 @@ class Monitor:
         return task.is_in_grace(boottime()) or self._awaits_filters(task) or self._awaits_programs(task)
 
     def _awaits_filters(self, command: SpawnedProcess) -> bool:
-        """Returns whether a command has ended by itself, but a filter of its output is still at work."""
-        if command.slot < 0 or command.kill_at is not None:
+        """Returns whether a command has ended, but a filter of its output is still at work and has time left."""
+        if command.slot < 0 or (command.kill_at is not None and boottime() >= command.kill_at):
             return False
         self._attribute_orphans()
         if not command.orphans:
             return False
         if not command.lingers_since_s:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
-        return last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s)
+        if last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s):
+            return True
+        return bool(last_filters.writers_among(command.pids(), command.checkpoint_name).saving)
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.
@@ -594,6 +596,7 @@ class Monitor:
             self._attribute(pid)
         names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
         command.left_running = tuple(sorted(names))
+        command.killed_writers = last_filters.writers_among(command.pids(), command.checkpoint_name)
 
     def _attribute_orphans(self) -> set[int]:
         """Finds the task of each process that has lost its parent. Returns all children of the monitor."""
@@ -670,11 +673,15 @@ class Monitor:
                 self.stopping = AGENT_DIED  # The process around the sandbox was killed, so its tasks may still live.
         self.suspender.forget(process.key)
         image_problem, warning = self.slot_directories.leave_image(process)
+        if of_writers := process.killed_writers.warning:
+            output_pipes.add_to_stderr(f"depalma: {of_writers}\n".encode(), process.pipes)
+            warning = "; ".join(filter(None, (of_writers, warning)))
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
         status = process.status or 0
         deciding_exits = process.save_watch.deciding_exits(status) if process.save_watch is not None else ()
+        deciding_exits += tuple((name, -int(signal.SIGKILL)) for name in process.killed_writers.saving)
         self._free_resources(process)
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
         cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem or image_problem)
