@@ -71,14 +71,26 @@ def main(worker_options: dict[str, Any]) -> None:
 
 def _apply_settings(packed: str) -> None:
     """Writes the caller's settings, as `dask_caller.packed_settings` has packed them, into `dask.config`."""
-    for path, data in pickle.loads(zlib.decompress(base64.b64decode(packed))).items():
+    given = pickle.loads(zlib.decompress(base64.b64decode(packed)))
+    # All are respelled before any is written, or the caller's own `a_b` and `a-b` would become one.
+    respelled = {_spelled_as_here(path): data for path, data in given.items()}
+    for path, data in respelled.items():
         section = dask.config.config
-        for given in path[:-1]:
-            key = spelled_as_in(section, given)
+        for key in path[:-1]:
             if not isinstance(section.get(key), dict):
                 section[key] = {}
             section = section[key]
-        section[spelled_as_in(section, path[-1])] = pickle.loads(zlib.decompress(data))
+        section[path[-1]] = pickle.loads(zlib.decompress(data))
+
+
+def _spelled_as_here(path: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Returns the path of a setting, with the keys that `dask.config` has already in their spelling there."""
+    section, keys = dask.config.config, []
+    for key in path:
+        keys.append(spelled_as_in(section, key))
+        below = section.get(keys[-1])
+        section = below if isinstance(below, dict) else {}
+    return tuple(keys)
 
 
 def spelled_as_in(section: dict[Any, Any], key: Any) -> Any:
@@ -114,6 +126,15 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
         name = self._names.pop(worker, None)
         if stimulus_id.startswith(("retire-workers", "worker-close-gracefully")):
             self._queue.put_nowait(("retired", name))
+
+    def update_graph(self, scheduler: Scheduler, *, tasks: list[object], **_: object) -> None:
+        """Warns of a shuffle that assumes a common temporary directory. Dask's scheduler calls this hook."""
+        names = (key[0] for key in tasks if isinstance(key, tuple) and len(key) == 1)
+        if any(str(name).startswith(("partd-", "zpartd-")) for name in names):  # Those of bags, and of data frames.
+            self.warn(
+                "Dask shuffles this data through temporary files, so on several hosts, rows are lost; "
+                "make Dask's Client before the bag or data frame, and do not choose the shuffle method 'disk'"
+            )
 
     def warn(self, text: str, **_: object) -> None:
         """Queues a warning for the program that owns the cluster. Workers call this through the scheduler."""

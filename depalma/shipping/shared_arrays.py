@@ -1,4 +1,4 @@
-"""Warns of arrays through which the processes of one machine would share their results. A call gets only a copy."""
+"""Warns of values through which the processes of one machine would share their results. A call gets only a copy."""
 
 from __future__ import annotations
 
@@ -17,18 +17,24 @@ _TENSOR_IS_COPIED = (
     "calls get a copy of a tensor that a local pool would have in shared memory; "
     "if they change it, they have to return it"
 )
+_SHUFFLE_LOSES_ROWS = (
+    "Dask shuffles this data through temporary files, so on several hosts, rows are lost; "
+    'call dask.config.set({"dataframe.shuffle.method": "tasks"}) before you make the bag or data frame'
+)
 
 #: Set while an executor pickles arguments: for `ProcessPoolExecutor`, torch would share every tensor among them.
 all_tensors_are_shared = ContextVar("all_tensors_are_shared", default=False)
 
 
 def warn_if_shared(value: Any) -> None:
-    """Warns if writes to an array or tensor would reach a file or other processes. It imports neither library."""
+    """Warns if writes to an array, a tensor or Dask's shuffle would reach other processes. It imports no library."""
     for kind in type(value).__mro__:
         if kind.__name__ == "ndarray" and kind.__module__ == "numpy" and _is_shared_array(value):
             warnings.warn(_WRITES_ARE_LOST, stacklevel=1)
         elif kind.__name__ == "Tensor" and kind.__module__ == "torch" and _is_shared_tensor(value):
             warnings.warn(_TENSOR_IS_COPIED, stacklevel=1)
+        elif kind.__name__ == "File" and kind.__module__ == "partd.file":
+            warnings.warn(_SHUFFLE_LOSES_ROWS, stacklevel=1)
 
 
 def _is_shared_tensor(tensor: Any) -> bool:

@@ -47,6 +47,7 @@ TOLD = {
     "dies_at_each_start": r"RuntimeError: .*3 times.*No module named 'a_module_that_is_missing'",
     "dies_at_restart": r"Dask's worker 0 \(job \d+\) has failed, and starts again: signal 9",
     "dies_in_task": r"Dask's worker 0 \(job \d+\) has failed, and starts again: .*exit code 1",
+    "disk_shuffle": "on several hosts, rows are lost",
 }
 
 

@@ -20,7 +20,7 @@ if __name__ == "__main__":
     dask.config.set({"array.chunk-size": "1MiB", "distributed.scheduler.allowed-failures": 0})
     dask.config.set({"distributed.worker.resources.GPU": 2, "distributed.worker.memory.target": False})
     dask.config.set({"distributed.nanny.environ.COLOUR": "red", "temporary-directory": os.path.abspath("spill")})
-    dask.config.set({"mine.odd": {"a.b": (1, Path("x")), "empty": {}}})
+    dask.config.set({"mine.odd": {"a.b": (1, Path("x")), "empty": {}, "a_b": 1, "a-b": 2}})
     with cluster_of(1) as cluster, Client(cluster) as client:
         for key in ("array.chunk-size", "mine.from-file", "mine.from-variable", "mine.odd"):
             print(key, client.submit(dask.config.get, key, None).result())
