@@ -555,6 +555,7 @@ def test_no_interval_commits_while_a_failed_command_waits_for_a_filter(client, t
 
 
 RESUMES_COMPRESSED = "[ -e ckpt/a ] && exec gzip -dc <ckpt/a; echo old | gzip >ckpt/a; depalmactl checkpoint; "
+AWAITS_GZIP = "until grep -q gzip /proc/$!/comm; do :; done"
 WAITS_FOR_ITS_TRAP = "; echo ready; while :; do sleep 0.1; done"
 PRINTS_ITS_STATE = """
 import signal
@@ -577,6 +578,7 @@ save() {
     [
         "trap 'echo new > >(sleep 0.5; gzip >ckpt/a); exit 0' TERM" + WAITS_FOR_ITS_TRAP,
         "exec 3>&1; train | gzip >ckpt/a",
+        f"exec 4> >(exec gzip >ckpt/a); {AWAITS_GZIP}; trap 'echo new >&4; exit 0' TERM" + WAITS_FOR_ITS_TRAP,
     ],
 )
 def test_a_compressor_finishes_a_save_on_sigterm(client, evict, line):
@@ -587,8 +589,8 @@ def test_a_compressor_finishes_a_save_on_sigterm(client, evict, line):
 
 @pytest.mark.long
 def test_a_compressor_that_is_killed_in_a_save_leaves_the_former_version(client, evict):
-    line = RESUMES_COMPRESSED + STOPS_ITS_COMPRESSOR + "trap 'save; exit 0' TERM" + WAITS_FOR_ITS_TRAP
-    job = python_in_script(client, "", line, grace_s=3)
+    line = RESUMES_COMPRESSED + STOPS_ITS_COMPRESSOR + "trap 'save; exit 0' USR1" + WAITS_FOR_ITS_TRAP
+    job = python_in_script(client, "", line, signal="USR1@10", grace_s=1)
     evict(job)
     assert job.logs() == "old\n"
     assert "was killed before it had ended" in job.tasks()[0].attempts[0].reason
@@ -596,7 +598,9 @@ def test_a_compressor_that_is_killed_in_a_save_leaves_the_former_version(client,
 
 @pytest.mark.long
 def test_a_slow_compressor_finishes_the_last_save(client, tmp_path):
-    job = python_in_script(client, "", STOPS_ITS_COMPRESSOR + "save; (sleep 7; kill -CONT $!) &").wait(60)
+    # The filter's shell has more to do when its compressor has ended.
+    slow = f"gzip <&0 >ckpt/new & {AWAITS_GZIP}; kill -STOP $!; : >up; sleep 7; kill -CONT $!; wait; sleep 0.1"
+    job = python_in_script(client, "", f"mkfifo up; (: <up; echo new) > >({slow}; mv ckpt/new ckpt/a)").wait(60)
     assert gzip.decompress((job.checkpoint(tmp_path / "got") / "a").read_bytes()) == b"new\n"
 
 
@@ -606,13 +610,28 @@ def test_a_slow_compressor_finishes_the_last_save(client, tmp_path):
     [
         ("echo new > >(exec sleep 100 >ckpt/a)", True),
         ("echo new > >(sleep 100 | cat >ckpt/a)", True),
-        ("sleep 100 | gzip >ckpt/a & until grep -q gzip /proc/$!/comm; do :; done", True),
+        (f"sleep 100 | gzip >ckpt/a & {AWAITS_GZIP}", True),
+        (STOPS_ITS_COMPRESSOR + "save; (sleep 7; kill -KILL $!) &", True),
         ("exec > >(tee ckpt/a); sleep 100 &", False),
     ],
 )
 def test_a_filter_that_is_killed_with_an_unfinished_file_is_warned_of(client, line, is_warned):
     job = python_in_script(client, "", line).wait(60)
     assert (job.state, "half written" in str(job.tasks()[0].warnings)) == ("succeeded", is_warned)
+
+
+@pytest.mark.parametrize(
+    ("helper", "is_warned"),
+    [
+        (f"sleep 100 | gzip >ckpt/b & {AWAITS_GZIP}", True),
+        ("mkfifo up; (: >up; exec sleep 100) >ckpt/b & : <up", True),
+        ("exec 4>ckpt/log; sleep 100 & :", False),
+    ],
+)
+def test_a_writer_that_sigterm_ends_is_warned_of(client, evict, helper, is_warned):
+    job = python_in_script(client, "", f"{RESUMES_COMPRESSED}{helper}; trap 'exit 0' TERM{WAITS_FOR_ITS_TRAP}")
+    evict(job)
+    assert ("half written" in str(job.tasks()[0].warnings)) == is_warned
 
 
 def test_a_daemon_that_shares_the_log_of_its_script_is_no_suspect(client):

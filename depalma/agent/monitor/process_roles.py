@@ -25,7 +25,7 @@ _LAUNCHERS = frozenset(
     ]
 )  # fmt: skip
 #: These end soon after their input, and what they write is unreadable before that.
-COMPRESSORS = frozenset(["gzip", "pigz", "bgzip", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4"])
+_COMPRESSORS = frozenset(["gzip", "pigz", "bgzip", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4"])
 #: The name that PyTorch gives the workers of a DataLoader. If one of them dies, an exception is raised in the training
 #: wherever that is, even in the middle of a save.
 DATA_WORKER_NAME = "pt_data_worker"
@@ -52,6 +52,7 @@ class TaskProcess:
         self.name = "".join(filter(str.isprintable, process_tree.name(pid)))
         self.executable = _executable(pid, stat)
         self.is_shell = self.executable in shell_traps.SHELLS  # `name` may be that of its script
+        self.is_compressor = self.name in _COMPRESSORS
         self.catches_signal = False
         self.handles_signal = False  #: it catches the signal and, if it is a shell, has a trap for it
         self.is_trap_guessed = False
@@ -98,6 +99,13 @@ class TaskProcess:
         source = process_tree.link(self.pid, f"fd/{_STDIN}")
         return source if source.startswith("pipe:") else ""
 
+    def output_pipes(self) -> set[str]:
+        """Returns the names of all pipes that it has open for writing."""
+        try:
+            return set(process_tree.open_for_writing(self.pid, "pipe:").values())
+        except OSError:  # It has ended, or belongs to another account.
+            return set()
+
     def is_alive(self) -> bool:
         """Returns whether the process can still do anything."""
         now = process_tree.stat(self.pid)
@@ -127,12 +135,16 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
             process.handles_signal, process.is_trap_guessed = shell_traps.find(process.pid, process.executable, number)
     reacting = {one for one in processes if one.handles_signal or (ends_scripts and one.catches_signal)}
     if number == signal.SIGTERM:  # A compressor catches it only to clean up and die. In a pipe it may be a reader.
-        reacting -= {one for one in processes if one.name in COMPRESSORS and one.input_pipe()}
+        reacting -= {one for one in processes if one.is_compressor and one.input_pipe()}
     _mark_savers_and_wrappers(processes, reacting)
     writers = [process for process in processes if process.role in (Role.SAVER, Role.LAUNCHER)]
     if ends_scripts:  # A trap that prints would die of SIGPIPE without its reader.
         writers += [process for process in reacting if process.role is Role.SCRIPT]
-    for reader in readers_of(writers, [process for process in processes if process.role is Role.OTHER]):
+    others = [process for process in processes if process.role is Role.OTHER]
+    # A saver may also feed a compressor by a pipe of its own. Another program there might never end without the signal.
+    compressors = [one for one in others if one.is_compressor] if number == signal.SIGTERM else []
+    fed = [one for one in compressors if any(one.input_pipe() in writer.output_pipes() for writer in writers)]
+    for reader in (*fed, *readers_of(writers + fed, others)):
         reader.role = Role.READER
     for process in processes:
         if process.name == DATA_WORKER_NAME and any(above.role is Role.SAVER for above in process.ancestors()):

@@ -538,9 +538,10 @@ class Monitor:
             return False
         if not command.lingers_since_s:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
-        if last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s):
-            return True
-        return bool(last_filters.writers_among(command.pids(), command.checkpoint_name).saving)
+        waited_s = boottime() - command.lingers_since_s
+        if command.checkpoint_writers is not None:
+            return command.checkpoint_writers.are_finishing(command.pids(), command.orphans, waited_s)
+        return last_filters.are_finishing(command.orphans, waited_s)
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.
@@ -572,6 +573,8 @@ class Monitor:
             for task in self.by_key.values():
                 if task.save_watch is not None:
                     task.save_watch.note_reaped(pid, status)
+                if task.checkpoint_writers is not None:
+                    task.checkpoint_writers.note_reaped(pid, status)
             self.unkillable.pids.discard(pid)
             self._forget_orphan(pid)
             return
@@ -596,7 +599,8 @@ class Monitor:
             self._attribute(pid)
         names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
         command.left_running = tuple(sorted(names))
-        command.killed_writers = last_filters.writers_among(command.pids(), command.checkpoint_name)
+        if command.checkpoint_writers is not None:
+            command.checkpoint_writers.note_leftovers(command.pids())
 
     def _attribute_orphans(self) -> set[int]:
         """Finds the task of each process that has lost its parent. Returns all children of the monitor."""
@@ -673,15 +677,16 @@ class Monitor:
                 self.stopping = AGENT_DIED  # The process around the sandbox was killed, so its tasks may still live.
         self.suspender.forget(process.key)
         image_problem, warning = self.slot_directories.leave_image(process)
-        if of_writers := process.killed_writers.warning:
-            output_pipes.add_to_stderr(f"depalma: {of_writers}\n".encode(), process.pipes)
-            warning = "; ".join(filter(None, (of_writers, warning)))
+        writers = process.checkpoint_writers
+        if writers is not None and writers.warning:
+            output_pipes.add_to_stderr(f"depalma: {writers.warning}\n".encode(), process.pipes)
+            warning = "; ".join(filter(None, (writers.warning, warning)))
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
         status = process.status or 0
         deciding_exits = process.save_watch.deciding_exits(status) if process.save_watch is not None else ()
-        deciding_exits += tuple((name, -int(signal.SIGKILL)) for name in process.killed_writers.saving)
+        deciding_exits += writers.deciding_exits if writers is not None else ()
         self._free_resources(process)
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
         cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem or image_problem)

@@ -31,11 +31,11 @@ from depalma.agent.monitor import (
     submit_directory,
 )
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
+from depalma.agent.monitor.checkpoint_writers import CheckpointWriters
 from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
-from depalma.agent.monitor.last_filters import Writers
 from depalma.agent.monitor.lifeline import DEADLINE
 from depalma.agent.monitor.messages import ExecRequest, SpawnRequest
 from depalma.agent.monitor.mounts import MayHang
@@ -89,7 +89,7 @@ class SpawnedProcess:
 
     __slots__ = (
         "cause",
-        "checkpoint_name",
+        "checkpoint_writers",
         "ended_alone",
         "ended_at",
         "exec_processes",
@@ -101,7 +101,6 @@ class SpawnedProcess:
         "keeping",
         "key",
         "kill_at",
-        "killed_writers",
         "leaf",
         "left_files",
         "left_running",
@@ -139,7 +138,7 @@ class SpawnedProcess:
         self.limit_watch: LimitWatch | None = None  #: if it has limits
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
         self.in_image = False
-        self.checkpoint_name = ""  #: the last part of its checkpoint directory; the rest may lead through links
+        self.checkpoint_writers: CheckpointWriters | None = None  #: if it is a command with a checkpoint
         self.keeping: Iterator[None] | None = None  #: the remaining steps that move its files out of its image
         self.wrote = False  #: there is output of it
         self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
@@ -154,7 +153,6 @@ class SpawnedProcess:
         self.report_pipes: list[OutputPipe] = []  #: that of its reported lines, if it has one
         self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
         self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
-        self.killed_writers = Writers()
         self.lingers_since_s = 0.0  #: when its main process was found to have ended before others (CLOCK_BOOTTIME)
         self.ended_alone = False  #: no other process of it was there when its main one ended
         self.save_watch: SaveWatch | None = None  #: of a command that has been sent a signal
@@ -416,8 +414,8 @@ class Spawner:
         slot, cwd = request.slot, request.cwd
         process.keep_scratch = request.keep_scratch
         process.in_image = LAUNCH.encode() in request.variables
-        checkpoint = request.variables.get(b"DEPALMA_CHECKPOINT", b"")
-        process.checkpoint_name = os.fsdecode(os.path.basename(checkpoint.rstrip(b"/")))
+        if slot >= 0 and (checkpoint := request.variables.get(b"DEPALMA_CHECKPOINT")):
+            process.checkpoint_writers = CheckpointWriters(os.fsdecode(os.path.basename(os.path.normpath(checkpoint))))
         environment = self._environment(request)
         if slot < 0:
             environment[GROUPS.encode()] = self.groups.shared().encode()

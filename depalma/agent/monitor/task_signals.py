@@ -31,9 +31,13 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     pauses = task.save_watch.pauses if task.save_watch is not None else None
     if pauses is not None:
         spared += pauses.delay_sigterm(processes, task.kill_at - min(grace_s * _CLEANUP_PART, _MOST_CLEANUP_S))
+    recipients = [process for process in processes if process not in spared]
+    # Without a saver, nothing is committed anyway.
+    if task.checkpoint_writers is not None and any(process.role is Role.SAVER for process in processes):
+        task.checkpoint_writers.note_sigterm(recipients)
     if spared:
         # Scripts get it too, or they would go on with their next line as if the program had finished its work.
-        _send_each([process for process in processes if process not in spared], signal.SIGTERM)
+        _send_each(recipients, signal.SIGTERM)
     else:
         task.signal(signal.SIGTERM)  # A signal to the group also reaches a process that is being forked.
     if pauses:

@@ -1,0 +1,87 @@
+"""Follows the processes that write a command's checkpoint files while the command ends. Standard library only.
+
+Nobody looks at the exit code of the `xz` in `save > >(xz >ckpt/state)`, so the command's own says nothing about its
+file. The monitor knows more, since it is mostly the one that ends such a process.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Collection, Iterable
+
+from depalma.agent.monitor import last_filters, process_roles, process_tree
+from depalma.agent.monitor.process_roles import TaskProcess
+
+
+class CheckpointWriters:
+    """The writers of one command.
+
+    A compressor whose input has ended is *saving*: it ends by itself, and until then the save is incomplete. To kill it
+    prevents the commit. Any other writer may be a helper with a log, so its death only gives a warning.
+    """
+
+    def __init__(self, directory_name: str) -> None:
+        self._directory_name = directory_name  #: only the last part, since the rest may lead through links
+        self._awaited: set[TaskProcess] = set()
+        self._last_awaited_s = 0.0  #: how long after the command's end one of these was last seen alive
+        self._doubtful: set[str] = set()
+        self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
+
+    @property
+    def warning(self) -> str:
+        """What the user has to know of writers that have ended early; empty if there are none."""
+        names = ", ".join(sorted(self._doubtful))
+        return names and f"files in the checkpoint directory may be half written: {names} could not finish"
+
+    def note_sigterm(self, recipients: Iterable[TaskProcess]) -> None:
+        """Notes the writers that a SIGTERM is about to end. A file that one has inherited is taken for a common log."""
+        for process in recipients:
+            files = self._files_of(process)
+            if not files or signal.SIGTERM in process_tree.signals_in(process.pid, b"SigIgn"):
+                continue
+            is_inherited = process.parent is None or files.items() <= self._files_of(process.parent).items()
+            if process.is_compressor or not (process.handles_signal or is_inherited):
+                self._doubtful.add(process.name)
+
+    def are_finishing(self, pids: Collection[int], orphans: Collection[int], waited_s: float) -> bool:
+        """Returns whether to wait for filters. Their time begins anew when a saving compressor has ended.
+
+        That serves `>(xz >new && mv new state)`. `pids` are all processes of the command, which ended `waited_s` ago.
+        """
+        saving = self._saving(_with_ended_input(process_roles.look_at(pids)))
+        if waited_s < last_filters.FINISH_S:  # Later ones may come from a loop, which must not gain time for ever.
+            self._awaited.update(saving)
+        if any(process.is_alive() for process in self._awaited):
+            self._last_awaited_s = waited_s
+            return True
+        return bool(saving) or last_filters.are_finishing(orphans, waited_s - self._last_awaited_s)
+
+    def note_reaped(self, pid: int, status: int) -> None:
+        """Notes the failure of an awaited compressor, or of the shell around it."""
+        for compressor in self._awaited if status else ():
+            self._doubtful.update(one.name for one in (compressor, *compressor.ancestors()) if one.pid == pid)
+
+    def note_leftovers(self, pids: Collection[int]) -> None:
+        """Notes the unfinished filters among the processes of an ended command, before they are killed."""
+        processes = process_roles.look_at(pids)
+        draining = _with_ended_input(processes)
+        self.deciding_exits = tuple((one.name, -int(signal.SIGKILL)) for one in self._saving(draining))
+        compressors = [one for one in processes if one.is_compressor]
+        unfinished = *draining, *process_roles.readers_of(draining, processes), *compressors
+        self._doubtful.update(one.name for one in unfinished if self._files_of(one))
+
+    def _saving(self, draining: list[TaskProcess]) -> list[TaskProcess]:
+        return [one for one in draining if one.is_compressor and self._files_of(one)]
+
+    def _files_of(self, process: TaskProcess) -> dict[int, str]:
+        try:
+            return process_tree.files_written_in(process.pid, self._directory_name)
+        except OSError:  # It has ended, or belongs to another account.
+            return {}
+
+
+def _with_ended_input(processes: list[TaskProcess]) -> list[TaskProcess]:
+    """Returns the processes that read from a pipe which none of them writes, and compressors that have closed it."""
+    open_pipes = {pipe for process in processes for pipe in process.output_pipes()}
+    reading = [one for one in processes if (pipe := one.input_pipe()) and pipe not in open_pipes]
+    return reading + [one for one in processes if one.is_compressor and not process_tree.link(one.pid, "fd/0")]
