@@ -577,7 +577,9 @@ save() {
     "line",
     [
         "trap 'echo new > >(sleep 0.5; gzip >ckpt/a); exit 0' TERM" + WAITS_FOR_ITS_TRAP,
-        "exec 3>&1; train | gzip >ckpt/a",
+        "exec 3>&1; trap : TERM; train | gzip >ckpt/a",
+        f"mkfifo up; exec 4> >(gzip <&0 >new & {AWAITS_GZIP}; : >up; wait; mv new ckpt/a); : <up; "
+        f"trap 'echo new >&4; exit 0' TERM{WAITS_FOR_ITS_TRAP}",
         f"exec 4> >(exec gzip >ckpt/a); {AWAITS_GZIP}; trap 'echo new >&4; exit 0' TERM" + WAITS_FOR_ITS_TRAP,
     ],
 )
@@ -585,6 +587,13 @@ def test_a_compressor_finishes_a_save_on_sigterm(client, evict, line):
     job = python_in_script(client, PRINTS_ITS_STATE, RESUMES_COMPRESSED + line, grace_s=50)
     evict(job)
     assert (job.logs(), job.tasks()[0].warnings) == ("new\n", ())
+
+
+def test_a_script_that_sigterm_ends_before_it_renames_a_compressed_save_is_warned_of(client, evict):
+    line = f"exec 3>&1 4> >(exec gzip >new); {AWAITS_GZIP}; train >&4; mv new ckpt/a"
+    job = python_in_script(client, PRINTS_ITS_STATE, RESUMES_COMPRESSED + line)
+    evict(job)
+    assert "a later line such as `mv` has not run" in str(job.tasks()[0].warnings)
 
 
 @pytest.mark.long
@@ -624,6 +633,7 @@ def test_a_filter_that_is_killed_with_an_unfinished_file_is_warned_of(client, li
     ("helper", "is_warned"),
     [
         (f"sleep 100 | gzip >ckpt/b & {AWAITS_GZIP}", True),
+        (f"sleep 100 | sort | gzip >ckpt/b & {AWAITS_GZIP}", True),
         ("mkfifo up; (: >up; exec sleep 100) >ckpt/b & : <up", True),
         ("exec 4>ckpt/log; sleep 100 & :", False),
     ],

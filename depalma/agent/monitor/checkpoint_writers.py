@@ -10,7 +10,12 @@ import signal
 from collections.abc import Collection, Iterable
 
 from depalma.agent.monitor import last_filters, process_roles, process_tree
-from depalma.agent.monitor.process_roles import TaskProcess
+from depalma.agent.monitor.process_roles import Role, TaskProcess
+
+_SCRIPT_WAS_ENDED = (
+    "SIGTERM has ended the script around a compressor, so a later line such as `mv` has not run; "
+    "if a save needs one, use --signal USR1"
+)
 
 
 class CheckpointWriters:
@@ -25,16 +30,23 @@ class CheckpointWriters:
         self._awaited: set[TaskProcess] = set()
         self._last_awaited_s = 0.0  #: how long after the command's end one of these was last seen alive
         self._doubtful: set[str] = set()
+        self._has_lost_script = False
         self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
 
     @property
     def warning(self) -> str:
         """What the user has to know of writers that have ended early; empty if there are none."""
         names = ", ".join(sorted(self._doubtful))
-        return names and f"files in the checkpoint directory may be half written: {names} could not finish"
+        parts = [f"files in the checkpoint directory may be half written: {names} could not finish"] if names else []
+        if self._has_lost_script:
+            parts.append(_SCRIPT_WAS_ENDED)
+        return "; ".join(parts)
 
-    def note_sigterm(self, recipients: Iterable[TaskProcess]) -> None:
+    def note_sigterm(self, processes: Iterable[TaskProcess], recipients: Iterable[TaskProcess]) -> None:
         """Notes the writers that a SIGTERM is about to end. A file that one has inherited is taken for a common log."""
+        spared = [one for one in processes if one.is_compressor and one.role is Role.READER]
+        scripts = [above for one in spared for above in one.ancestors() if above.is_shell]
+        self._has_lost_script = any(one.role is not Role.READER and not one.handles_signal for one in scripts)
         for process in recipients:
             files = self._files_of(process)
             if not files or signal.SIGTERM in process_tree.signals_in(process.pid, b"SigIgn"):

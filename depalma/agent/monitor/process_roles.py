@@ -134,16 +134,15 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
         if process.is_shell and process.catches_signal:
             process.handles_signal, process.is_trap_guessed = shell_traps.find(process.pid, process.executable, number)
     reacting = {one for one in processes if one.handles_signal or (ends_scripts and one.catches_signal)}
-    if number == signal.SIGTERM:  # A compressor catches it only to clean up and die. In a pipe it may be a reader.
-        reacting -= {one for one in processes if one.is_compressor and one.input_pipe()}
+    # These catch SIGTERM only to clean up and die. They need no reader, and a compressor may be one itself.
+    dying = {one for one in processes if one.is_compressor or one.name == "sort"} if number == signal.SIGTERM else set()
+    reacting -= {one for one in dying if one.is_compressor and one.input_pipe()}
     _mark_savers_and_wrappers(processes, reacting)
-    writers = [process for process in processes if process.role in (Role.SAVER, Role.LAUNCHER)]
+    writers = [one for one in processes if one.role in (Role.SAVER, Role.LAUNCHER) and one not in dying]
     if ends_scripts:  # A trap that prints would die of SIGPIPE without its reader.
         writers += [process for process in reacting if process.role is Role.SCRIPT]
     others = [process for process in processes if process.role is Role.OTHER]
-    # A saver may also feed a compressor by a pipe of its own. Another program there might never end without the signal.
-    compressors = [one for one in others if one.is_compressor] if number == signal.SIGTERM else []
-    fed = [one for one in compressors if any(one.input_pipe() in writer.output_pipes() for writer in writers)]
+    fed = _compressors_fed_by(writers, others) if number == signal.SIGTERM else []
     for reader in (*fed, *readers_of(writers + fed, others)):
         reader.role = Role.READER
     for process in processes:
@@ -202,6 +201,17 @@ def readers_of(writers: list[TaskProcess], candidates: list[TaskProcess]) -> lis
             readers += found
             pending += found  # The pipeline may go on.
     return readers
+
+
+def _compressors_fed_by(writers: list[TaskProcess], candidates: list[TaskProcess]) -> list[TaskProcess]:
+    """Returns the compressors that read any pipe of the writers, and the shells around them, which have that pipe too.
+
+    Another program at such a pipe might never end without the signal.
+    """
+    pipes = {one.input_pipe() for one in candidates if one.is_compressor}
+    if pipes:
+        pipes &= {pipe for writer in writers for pipe in writer.output_pipes()}
+    return [one for one in candidates if one.input_pipe() in pipes]
 
 
 def is_launcher(process: TaskProcess) -> bool:

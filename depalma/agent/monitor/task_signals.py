@@ -34,7 +34,7 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     recipients = [process for process in processes if process not in spared]
     # Without a saver, nothing is committed anyway.
     if task.checkpoint_writers is not None and any(process.role is Role.SAVER for process in processes):
-        task.checkpoint_writers.note_sigterm(recipients)
+        task.checkpoint_writers.note_sigterm(processes, recipients)
     if spared:
         # Scripts get it too, or they would go on with their next line as if the program had finished its work.
         _send_each(recipients, signal.SIGTERM)
