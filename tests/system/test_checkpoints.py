@@ -564,12 +564,12 @@ print("ready", file=open(3, "w"), flush=True)
 signal.pause()
 """
 #: Defines a save that leaves `gzip` stopped, with the end of its input before it.
-STOPS_ITS_COMPRESSOR = """
-save() {
+STOPS_ITS_COMPRESSOR = f"""
+save() {{
     exec 4> >(exec gzip >ckpt/a)
-    until [ "$(cat /proc/$!/comm)" = gzip ]; do :; done
+    {AWAITS_GZIP}
     kill -STOP $!; echo new >&4; exec 4>&-
-}
+}}
 """
 
 
@@ -587,6 +587,12 @@ def test_a_compressor_finishes_a_save_on_sigterm(client, evict, line):
     job = python_in_script(client, PRINTS_ITS_STATE, RESUMES_COMPRESSED + line, grace_s=50)
     evict(job)
     assert (job.logs(), job.tasks()[0].warnings) == ("new\n", ())
+
+
+def test_a_compressor_finishes_a_save_although_sigterm_ends_its_script(client, evict):
+    job = python_in_script(client, PRINTS_ITS_STATE, RESUMES_COMPRESSED + "exec 3>&1; train | gzip >ckpt/a", grace_s=50)
+    evict(job)
+    assert job.logs() == "new\n"
 
 
 def test_a_script_that_sigterm_ends_before_it_renames_a_compressed_save_is_warned_of(client, evict):
@@ -635,7 +641,10 @@ def test_a_filter_that_is_killed_with_an_unfinished_file_is_warned_of(client, li
         (f"sleep 100 | gzip >ckpt/b & {AWAITS_GZIP}", True),
         (f"sleep 100 | sort | gzip >ckpt/b & {AWAITS_GZIP}", True),
         ("mkfifo up; (: >up; exec sleep 100) >ckpt/b & : <up", True),
+        ("mkfifo up; ( (: >up; exec sleep 100) >ckpt/b & ); : <up", True),
+        ("mkfifo rows; sort rows >ckpt/b & exec 4>rows", True),
         ("exec 4>ckpt/log; sleep 100 & :", False),
+        ("exec 4>ckpt/log; (sleep 100 &)", False),
     ],
 )
 def test_a_writer_that_sigterm_ends_is_warned_of(client, evict, helper, is_warned):

@@ -7,7 +7,7 @@ file. The monitor knows more, since it is mostly the one that ends such a proces
 from __future__ import annotations
 
 import signal
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 from depalma.agent.monitor import last_filters, process_roles, process_tree
 from depalma.agent.monitor.process_roles import Role, TaskProcess
@@ -42,8 +42,11 @@ class CheckpointWriters:
             parts.append(_SCRIPT_WAS_ENDED)
         return "; ".join(parts)
 
-    def note_sigterm(self, processes: Iterable[TaskProcess], recipients: Iterable[TaskProcess]) -> None:
-        """Notes the writers that a SIGTERM is about to end. A file that one has inherited is taken for a common log."""
+    def note_sigterm(self, processes: Sequence[TaskProcess], recipients: Iterable[TaskProcess]) -> None:
+        """Notes the writers that a SIGTERM is about to end. A file that one has inherited is taken for a common log.
+
+        The first of `processes` is the main one. It stands in for the parent of an orphan.
+        """
         spared = [one for one in processes if one.is_compressor and one.role is Role.READER]
         scripts = [above for one in spared for above in one.ancestors() if above.is_shell]
         self._has_lost_script = any(one.role is not Role.READER and not one.handles_signal for one in scripts)
@@ -51,8 +54,8 @@ class CheckpointWriters:
             files = self._files_of(process)
             if not files or signal.SIGTERM in process_tree.signals_in(process.pid, b"SigIgn"):
                 continue
-            is_inherited = process.parent is None or files.items() <= self._files_of(process.parent).items()
-            if process.is_compressor or not (process.handles_signal or is_inherited):
+            is_inherited = files.items() <= self._files_of(process.parent or processes[0]).items()
+            if process.dies_of_sigterm or not (process.handles_signal or is_inherited):
                 self._doubtful.add(process.name)
 
     def are_finishing(self, pids: Collection[int], orphans: Collection[int], waited_s: float) -> bool:

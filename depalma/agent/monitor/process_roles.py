@@ -53,6 +53,7 @@ class TaskProcess:
         self.executable = _executable(pid, stat)
         self.is_shell = self.executable in shell_traps.SHELLS  # `name` may be that of its script
         self.is_compressor = self.name in _COMPRESSORS
+        self.dies_of_sigterm = self.is_compressor or self.name == "sort"  #: It catches SIGTERM only to clean up.
         self.catches_signal = False
         self.handles_signal = False  #: it catches the signal and, if it is a shell, has a trap for it
         self.is_trap_guessed = False
@@ -134,8 +135,8 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
         if process.is_shell and process.catches_signal:
             process.handles_signal, process.is_trap_guessed = shell_traps.find(process.pid, process.executable, number)
     reacting = {one for one in processes if one.handles_signal or (ends_scripts and one.catches_signal)}
-    # These catch SIGTERM only to clean up and die. They need no reader, and a compressor may be one itself.
-    dying = {one for one in processes if one.is_compressor or one.name == "sort"} if number == signal.SIGTERM else set()
+    # These need no reader, and a compressor may be one itself.
+    dying = {one for one in processes if one.dies_of_sigterm and number == signal.SIGTERM}
     reacting -= {one for one in dying if one.is_compressor and one.input_pipe()}
     _mark_savers_and_wrappers(processes, reacting)
     writers = [one for one in processes if one.role in (Role.SAVER, Role.LAUNCHER) and one not in dying]
