@@ -578,6 +578,7 @@ save() {{
     [
         "trap 'echo new > >(sleep 0.5; gzip >ckpt/a); exit 0' TERM" + WAITS_FOR_ITS_TRAP,
         "exec 3>&1; trap : TERM; train | gzip >ckpt/a",
+        "exec 3>&1; trap '' TERM; train | gzip >new; mv new ckpt/a",
         f"mkfifo up; exec 4> >(gzip <&0 >new & {AWAITS_GZIP}; : >up; wait; mv new ckpt/a); : <up; "
         f"trap 'echo new >&4; exit 0' TERM{WAITS_FOR_ITS_TRAP}",
         f"exec 4> >(exec gzip >ckpt/a); {AWAITS_GZIP}; trap 'echo new >&4; exit 0' TERM" + WAITS_FOR_ITS_TRAP,
@@ -595,8 +596,9 @@ def test_a_compressor_finishes_a_save_although_sigterm_ends_its_script(client, e
     assert job.logs() == "new\n"
 
 
-def test_a_script_that_sigterm_ends_before_it_renames_a_compressed_save_is_warned_of(client, evict):
-    line = f"exec 3>&1 4> >(exec gzip >new); {AWAITS_GZIP}; train >&4; mv new ckpt/a"
+@pytest.mark.parametrize("trap", ["-", "exit 143"])
+def test_a_script_that_sigterm_ends_before_it_renames_a_compressed_save_is_warned_of(client, evict, trap):
+    line = f"trap '{trap}' TERM; exec 3>&1 4> >(exec gzip >new); {AWAITS_GZIP}; train >&4; mv new ckpt/a"
     job = python_in_script(client, PRINTS_ITS_STATE, RESUMES_COMPRESSED + line)
     evict(job)
     assert "a later line such as `mv` has not run" in str(job.tasks()[0].warnings)

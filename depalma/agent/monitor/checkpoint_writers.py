@@ -6,6 +6,7 @@ file. The monitor knows more, since it is mostly the one that ends such a proces
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Collection, Iterable, Sequence
 
@@ -16,6 +17,8 @@ _SCRIPT_WAS_ENDED = (
     "SIGTERM has ended the script around a compressor, so a later line such as `mv` has not run; "
     "if a save needs one, use --signal USR1"
 )
+#: A trap passes SIGTERM on with `kill $$` or `exit 143`.
+_CODES_OF_SIGTERM = (-signal.SIGTERM, 128 + signal.SIGTERM)
 
 
 class CheckpointWriters:
@@ -30,15 +33,15 @@ class CheckpointWriters:
         self._awaited: set[TaskProcess] = set()
         self._last_awaited_s = 0.0  #: how long after the command's end one of these was last seen alive
         self._doubtful: set[str] = set()
-        self._has_lost_script = False
+        self._scripts: list[TaskProcess] = []  #: those around the compressors that SIGTERM has spared
         self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
 
-    @property
-    def warning(self) -> str:
-        """What the user has to know of writers that have ended early; empty if there are none."""
+    def warning(self, main_status: int) -> str:
+        """Returns what the user has to know of writers that have ended early; empty if there are none."""
         names = ", ".join(sorted(self._doubtful))
         parts = [f"files in the checkpoint directory may be half written: {names} could not finish"] if names else []
-        if self._has_lost_script:
+        was_interrupted = os.waitstatus_to_exitcode(main_status) in _CODES_OF_SIGTERM
+        if any(was_interrupted or not script.handles_signal for script in self._scripts):
             parts.append(_SCRIPT_WAS_ENDED)
         return "; ".join(parts)
 
@@ -48,11 +51,11 @@ class CheckpointWriters:
         The first of `processes` is the main one. It stands in for the parent of an orphan.
         """
         spared = [one for one in processes if one.is_compressor and one.role is Role.READER]
-        scripts = [above for one in spared for above in one.ancestors() if above.is_shell]
-        self._has_lost_script = any(one.role is not Role.READER and not one.handles_signal for one in scripts)
+        shells = [above for one in spared for above in one.ancestors() if above.is_shell]
+        self._scripts = [one for one in shells if one.role is not Role.READER and not _ignores_sigterm(one)]
         for process in recipients:
             files = self._files_of(process)
-            if not files or signal.SIGTERM in process_tree.signals_in(process.pid, b"SigIgn"):
+            if not files or _ignores_sigterm(process):
                 continue
             is_inherited = files.items() <= self._files_of(process.parent or processes[0]).items()
             if process.dies_of_sigterm or not (process.handles_signal or is_inherited):
@@ -93,6 +96,10 @@ class CheckpointWriters:
             return process_tree.files_written_in(process.pid, self._directory_name)
         except OSError:  # It has ended, or belongs to another account.
             return {}
+
+
+def _ignores_sigterm(process: TaskProcess) -> bool:
+    return signal.SIGTERM in process_tree.signals_in(process.pid, b"SigIgn")
 
 
 def _with_ended_input(processes: list[TaskProcess]) -> list[TaskProcess]:

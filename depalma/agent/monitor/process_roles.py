@@ -83,14 +83,17 @@ class TaskProcess:
             yield above
             above = above.parent
 
+    def command_line(self) -> list[str]:
+        """Returns its words; none while it waits for a file server, since reading them might then hang."""
+        return [] if self.stat.state == "D" else os.fsdecode(process_tree.read(f"/proc/{self.pid}/cmdline")).split("\0")
+
     def python_program(self) -> str:
         """Returns the name of the script or module that it runs; empty if it is no Python, or has neither."""
         # In an image, Depalma's own tools run as `LOADER --library-path DIRECTORIES PYTHON …` (agent/images/tools.py).
         is_loader = self.executable.startswith(("ld-", "ld.so", "ld64."))
-        # Reading the command line of a process that waits for a file server might hang.
-        if self.stat.state == "D" or not (is_loader or self.executable.startswith("python")):
+        if not (is_loader or self.executable.startswith("python")):
             return ""
-        words = os.fsdecode(process_tree.read(f"/proc/{self.pid}/cmdline")).split("\0")
+        words = self.command_line()
         arguments = takewhile(lambda word: word != "-c", words[4:] if is_loader else words[1:])
         names = (os.path.basename(word) for word in arguments if not word.startswith("-"))
         return next((name for name in names if name != "steps.pyz"), "")  # Our srun is `steps.pyz srun`.
@@ -106,6 +109,14 @@ class TaskProcess:
             return set(process_tree.open_for_writing(self.pid, "pipe:").values())
         except OSError:  # It has ended, or belongs to another account.
             return set()
+
+    def reads_argument(self) -> bool:
+        """Returns whether it reads a file that its command line names, as `gzip -c file` does."""
+        try:
+            names = {os.path.basename(path) for path in process_tree.open_for_reading(self.pid).values()}
+        except OSError:  # It has ended, or belongs to another account.
+            return False
+        return any(os.path.basename(word) in names for word in self.command_line()[1:] if word)
 
     def is_alive(self) -> bool:
         """Returns whether the process can still do anything."""
@@ -138,12 +149,14 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
     # These need no reader, and a compressor may be one itself.
     dying = {one for one in processes if one.dies_of_sigterm and number == signal.SIGTERM}
     reacting -= {one for one in dying if one.is_compressor and one.input_pipe()}
+    fed = _compressors_fed_by(filter(_may_save, reacting - dying), processes) if number == signal.SIGTERM else []
+    reacting -= {one for one in fed if not one.handles_signal}  # An exit trap makes no saver of a compressor's shell.
     _mark_savers_and_wrappers(processes, reacting)
     writers = [one for one in processes if one.role in (Role.SAVER, Role.LAUNCHER) and one not in dying]
     if ends_scripts:  # A trap that prints would die of SIGPIPE without its reader.
         writers += [process for process in reacting if process.role is Role.SCRIPT]
     others = [process for process in processes if process.role is Role.OTHER]
-    fed = _compressors_fed_by(writers, others) if number == signal.SIGTERM else []
+    fed = [one for one in fed if one.role is Role.OTHER]
     for reader in (*fed, *readers_of(writers + fed, others)):
         reader.role = Role.READER
     for process in processes:
@@ -183,9 +196,13 @@ def _mark_savers_and_wrappers(processes: list[TaskProcess], reacting: set[TaskPr
             process.role = Role.SCRIPT
         elif process in above_saver and is_launcher(process):
             process.role = Role.LAUNCHER
-        elif process in reacting and process.name != DATA_WORKER_NAME and not is_launcher(process):
+        elif process in reacting and _may_save(process):
             process.role = Role.SAVER
             above_saver.update(process.ancestors())
+
+
+def _may_save(process: TaskProcess) -> bool:
+    return process.name != DATA_WORKER_NAME and not is_launcher(process)
 
 
 def readers_of(writers: list[TaskProcess], candidates: list[TaskProcess]) -> list[TaskProcess]:
@@ -204,12 +221,12 @@ def readers_of(writers: list[TaskProcess], candidates: list[TaskProcess]) -> lis
     return readers
 
 
-def _compressors_fed_by(writers: list[TaskProcess], candidates: list[TaskProcess]) -> list[TaskProcess]:
+def _compressors_fed_by(writers: Iterable[TaskProcess], candidates: list[TaskProcess]) -> list[TaskProcess]:
     """Returns the compressors that read any pipe of the writers, and the shells around them, which have that pipe too.
 
     Another program at such a pipe might never end without the signal.
     """
-    pipes = {one.input_pipe() for one in candidates if one.is_compressor}
+    pipes = {one.input_pipe() for one in candidates if one.is_compressor and not one.reads_argument()}
     if pipes:
         pipes &= {pipe for writer in writers for pipe in writer.output_pipes()}
     return [one for one in candidates if one.input_pipe() in pipes]

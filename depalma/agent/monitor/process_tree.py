@@ -16,7 +16,7 @@ import time
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Set
 from functools import cache
-from stat import S_IWUSR
+from stat import S_IRUSR, S_IWUSR
 from typing import NamedTuple
 
 from depalma.agent.monitor.namespaces import call
@@ -141,9 +141,18 @@ def files_written_in(pid: int, directory_name: str) -> dict[int, str]:
 
 def open_for_writing(pid: int, part: str) -> dict[int, str]:
     """Returns, by descriptor, the files or pipes with `part` in their names that a process writes. Errors: OSError."""
+    return _open_for(S_IWUSR, pid, part)
+
+
+def open_for_reading(pid: int) -> dict[int, str]:
+    """Returns, by descriptor, the files that a process reads. Errors: OSError."""
+    return _open_for(S_IRUSR, pid, "/")
+
+
+def _open_for(access: int, pid: int, part: str) -> dict[int, str]:
     paths = {number: link(pid, f"fd/{number}") for number in os.listdir(f"/proc/{pid}/fd")}
     found = [number for number, path in paths.items() if part in path]
-    return {int(number): paths[number] for number in found if os.lstat(f"/proc/{pid}/fd/{number}").st_mode & S_IWUSR}
+    return {int(number): paths[number] for number in found if os.lstat(f"/proc/{pid}/fd/{number}").st_mode & access}
 
 
 def is_appending(pid: int, fd: int) -> bool:

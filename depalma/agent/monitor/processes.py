@@ -678,9 +678,9 @@ class Monitor:
         self.suspender.forget(process.key)
         image_problem, warning = self.slot_directories.leave_image(process)
         writers = process.checkpoint_writers
-        if writers is not None and writers.warning:
-            output_pipes.add_to_stderr(f"depalma: {writers.warning}\n".encode(), process.pipes)
-            warning = "; ".join(filter(None, (writers.warning, warning)))
+        if writers is not None and (doubt := writers.warning(process.status or 0)):
+            output_pipes.add_to_stderr(f"depalma: {doubt}\n".encode(), process.pipes)
+            warning = "; ".join(filter(None, (doubt, warning)))
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)

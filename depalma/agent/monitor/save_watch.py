@@ -47,7 +47,10 @@ class SaveWatch:
         for process in processes:
             self._processes[process.pid] = process
             self._requeuers.update(requeuers(process))
-            if process.role is Role.SAVER and process.pid not in self._pidfds and len(self._pidfds) < _MOST_PIDFDS:
+        savers = [one for one in processes if one.role is Role.SAVER]
+        readers = [one for one in awaited if one.role is Role.READER]
+        for process in savers + readers:
+            if process.pid not in self._pidfds and len(self._pidfds) < _MOST_PIDFDS:
                 with contextlib.suppress(OSError):
                     self._pidfds[process.pid] = process_tree.open_pidfd(process.pid)
 
@@ -99,7 +102,8 @@ class SaveWatch:
     def _decides(self, process: TaskProcess) -> bool:
         """Returns whether the exit code of a process counts in judging if the checkpoint is complete."""
         if process.role is Role.READER:
-            return self.is_of_ending_command  # Otherwise it has been given no time to finish.
+            # After a mere signal of its user, it has been given no time to finish.
+            return self.is_of_ending_command and not self._is_end_accepted(process)
         if process.role is Role.LAUNCHER or self._is_answered_for(process):
             return False
         if self._had_to_save_first(process):
@@ -110,6 +114,15 @@ class SaveWatch:
         # A process that the signal has killed may be the one that wrote the files, and the saver a mere logger beside
         # it. Only a command that exits with 0 all the same shows that the death was expected.
         return process.role is Role.SAVER or self._reaped[self._main_pid] != 0
+
+    def _is_end_accepted(self, reader: TaskProcess) -> bool:
+        """Returns whether the command has reaped a reader and then chosen its own exit code, which counts instead.
+
+        So a script may pass over a `grep` that has found nothing.
+        """
+        if reader.is_alive() or reader.pid in self._reaped or reader.pid in self._seen_dead:
+            return False
+        return any(not self._was_interrupted(above) for above in reader.ancestors())
 
     def _had_to_save_first(self, process: TaskProcess) -> bool:
         """Returns whether a process has asked for the signal, and so had to save before it came."""

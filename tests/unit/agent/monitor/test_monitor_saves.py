@@ -73,7 +73,7 @@ def start(monitor, line, code=0):
     monitor.lease()
     monitor.spawn(1, "bash", "-c", line, cwd=str(monitor.root), CODE=str(code))
     monitor.listen((monitor.root / "ready").exists, "handler")
-    for name in {"tee", "sleep"}.intersection(line.split()):
+    for name in {"tee", "sleep", "gzip", "grep"}.intersection(line.split()):
         monitor.listen(lambda name=name: named(monitor.below(), name), name)
 
 
@@ -123,6 +123,39 @@ def test_a_pipe_does_not_hide_a_failed_save(monitor, message):
     interrupt(monitor, message)
     (monitor.root / "go").touch()
     assert ("train", 3) in unclean_exits(monitor)
+
+
+@pytest.mark.skipif(not process_tree.tells_exits(), reason="this kernel is older than 6.15")
+@pytest.mark.parametrize(
+    ("trap", "reader", "unclean"),
+    [
+        ("exit 143", "tee log", []),
+        ("trap - TERM; kill $$", "gzip >state", []),
+        ("exit 3", "tee log", [("bash", 3)]),
+        ("exit 143", "tee /dev/full", [("tee", 1)]),
+        ("exit 0", "grep nothing", []),
+    ],
+)
+def test_a_reader_is_not_blamed_for_the_exit_code_of_its_script(monitor, trap, reader, unclean):
+    start(monitor, f"trap '{trap}' TERM; ./train | {reader}")
+    interrupt(monitor, TERMINATE)
+    finish_save(monitor)
+    assert unclean_exits(monitor) == unclean
+
+
+def test_the_shell_of_a_compressor_is_spared_despite_its_exit_trap(monitor):
+    start(monitor, f"exec ./train 4> >({CLEAN_UP}; gzip >state; echo next >>log)")
+    interrupt(monitor, TERMINATE)
+    finish_save(monitor)
+    assert (unclean_exits(monitor), logged(monitor)) == ([], ["next", "cleanup"])
+
+
+def test_a_compressor_of_a_file_is_not_spared_for_a_pipe_that_it_has_inherited(monitor):
+    start(monitor, "exec ./train 4> >( gzip -c /dev/zero >/dev/null; true )")
+    (compressor,) = named(monitor.below(), "gzip")
+    monitor.listen(lambda: compressor.io_counters().read_chars > 1_000_000, "compressor at work")
+    interrupt(monitor, TERMINATE)
+    monitor.listen(lambda: not compressor.is_running(), "end of the compressor")
 
 
 def test_a_clean_exit_does_not_speak_for_a_neighbour_that_the_signal_has_killed(monitor):
