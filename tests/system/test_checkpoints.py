@@ -601,7 +601,23 @@ def test_a_script_that_sigterm_ends_before_it_renames_a_compressed_save_is_warne
     line = f"trap '{trap}' TERM; exec 3>&1 4> >(exec gzip >new); {AWAITS_GZIP}; train >&4; mv new ckpt/a"
     job = python_in_script(client, PRINTS_ITS_STATE, RESUMES_COMPRESSED + line)
     evict(job)
-    assert "a later line such as `mv` has not run" in str(job.tasks()[0].warnings)
+    assert "a later line such as `mv` may not have run" in str(job.tasks()[0].warnings)
+
+
+@pytest.mark.parametrize(
+    ("line", "is_warned"),
+    [
+        ("train >new; mv new ckpt/a", True),
+        ("trap 'exit 143' TERM; train | tee new; mv new ckpt/a", True),
+        ("trap : TERM; (train; mv new ckpt/a) | tee new", True),
+        ("trap : TERM; train >new; mv new ckpt/b", False),
+        ("train >ckpt/b; cp ckpt/b result", False),
+    ],
+)
+def test_a_script_that_sigterm_ends_before_it_moves_a_save_is_warned_of(client, evict, line, is_warned):
+    job = python_in_script(client, PRINTS_ITS_STATE, f"{RESUMES_COMPRESSED}exec 3>&1; {line}")
+    evict(job)
+    assert ("a later line" in str(job.tasks()[0].warnings)) == is_warned
 
 
 @pytest.mark.long

@@ -20,6 +20,7 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import signal
 from collections import deque
 from collections.abc import Iterable, Set
 
@@ -115,11 +116,11 @@ class CrashWatch:
                     self._remember(program)
 
     def _remember_child(self, child: Program) -> None:
-        """Records an ended child if it is a suspect."""
+        """Records an ended child if it is a suspect, or a filter that a later change would make one."""
         # A write gives an event only when the file's last holder closes it, and that may be the parent.
         if child.holds_files and child.last_change <= self._requested_at:
             child.first_change = child.last_change = child.ended_at
-        if self._is_suspect(child):
+        if self._is_suspect(child) or (child.is_filter and child.has_failed()):
             self._ended_children.append(child)
 
     def _remember(self, program: Program) -> None:
@@ -200,13 +201,17 @@ class CrashWatch:
 
         Changes before the task's last request for a commit do not count, since the request vouches for them.
         """
+        has_changed = self._last_change > max(program.seen_at, self._requested_at)
+        if program.is_filter:  # The monitor answers for one that it kills: see `CheckpointWriters`.
+            is_killed_leftover = self._has_outlived_script(program) and program.fatal_signal == signal.SIGKILL
+            return program.has_failed() and has_changed and not is_killed_leftover
         if program.is_child:
             is_idle_leftover = self._has_outlived_script(program) and not program.own_files
             return program.has_ended_early() and program.last_change > self._requested_at and not is_idle_leftover
         # A script may leave its program to be killed, as with `trap 'exit 0' USR1; train & wait`.
         if self._has_outlived_script(program) and (program.is_launcher or program.is_helper):
             return False
-        return program.has_ended_early() and self._last_change > max(program.seen_at, self._requested_at)
+        return program.has_ended_early() and has_changed
 
     def _has_outlived_script(self, program: Program) -> bool:
         return 0 < self._main_ended_at < program.ended_at

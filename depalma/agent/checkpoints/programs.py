@@ -16,13 +16,14 @@ _MOST_CHILDREN = 32
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
 _SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
-#: These wait, watch, or pass a program's output on. Their exit codes say nothing about a save.
+#: These wait or watch. Their exit codes say nothing about a save.
 _BYSTANDERS = frozenset(
-    [
-        "sleep", "tee", "cat", "head", "tail", "grep", "sed", "awk", "gawk", "mawk", "cut", "tr", "sort", "uniq",
-        "ts", "logger", "pv", "gzip", "xz", "zstd", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat",
-    ]
-)  # fmt: skip
+    ["sleep", "head", "tail", "grep", "ts", "logger", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat"]
+)
+#: These pass a program's output on, which may be a log or a save. They count as children, and only if they fail.
+_FILTERS = frozenset(
+    ["tee", "cat", "sed", "awk", "gawk", "mawk", "cut", "tr", "sort", "uniq", "pv", "gzip", "xz", "zstd"]
+)
 
 
 class Program:
@@ -31,6 +32,7 @@ class Program:
     def __init__(self, process: TaskProcess, *, is_child: bool = False) -> None:
         self.process = process
         self.is_child = is_child
+        self.is_filter = _is_among(process, _FILTERS)
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
         self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
         self.overwritten_files: set[str] = set()  #: those of its own that it does not merely append to
@@ -113,7 +115,7 @@ class Program:
         count as one program, so neither excuses the other.
         """
         is_same_command = self._has_launched(failed) or failed._has_launched(self)
-        if is_same_command or self.has_failed() or (self.is_in_background and self.exit_code):
+        if is_same_command or failed.is_filter or self.has_failed() or (self.is_in_background and self.exit_code):
             return False
         if failed.is_in_background or not self.is_in_background:
             return self.last_change >= failed.first_change
@@ -130,14 +132,18 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
     """
     programs, children = [], []
     for one in process_roles.look_at(pids):
-        if one.is_shell or not _BYSTANDERS.isdisjoint((one.name, one.executable)):
+        if one.is_shell or _is_among(one, _BYSTANDERS):
             continue
-        if process_roles.is_run_by_script(one) or one == script:
+        if not _is_among(one, _FILTERS) and (process_roles.is_run_by_script(one) or one == script):
             programs.append(Program(one))
         elif one.pid != pids[0] and one.name != process_roles.DATA_WORKER_NAME:
             children.append(one)
     newest = sorted(children, key=lambda one: one.stat.start, reverse=True)[:_MOST_CHILDREN]
     return programs + [_child(one, pids[0], os.path.basename(os.path.normpath(checkpoint))) for one in newest]
+
+
+def _is_among(process: TaskProcess, names: frozenset[str]) -> bool:
+    return process.name in names or process.executable in names
 
 
 def _child(process: TaskProcess, main_pid: int, directory_name: str) -> Program:

@@ -10,15 +10,17 @@ import os
 import signal
 from collections.abc import Collection, Iterable, Sequence
 
-from depalma.agent.monitor import last_filters, process_roles, process_tree
+from depalma.agent.monitor import last_filters, process_roles, process_tree, script_moves, shell_traps
 from depalma.agent.monitor.process_roles import Role, TaskProcess
 
 _SCRIPT_WAS_ENDED = (
-    "SIGTERM has ended the script around a compressor, so a later line such as `mv` has not run; "
+    "SIGTERM has ended the script around the program, so a later line such as `mv` may not have run; "
     "if a save needs one, use --signal USR1"
 )
 #: A trap passes SIGTERM on with `kill $$` or `exit 143`.
 _CODES_OF_SIGTERM = (-signal.SIGTERM, 128 + signal.SIGTERM)
+#: Searching the text of more scripts would hold up the monitor.
+_MOST_SCRIPTS = 4
 
 
 class CheckpointWriters:
@@ -33,7 +35,7 @@ class CheckpointWriters:
         self._awaited: set[TaskProcess] = set()
         self._last_awaited_s = 0.0  #: how long after the command's end one of these was last seen alive
         self._doubtful: set[str] = set()
-        self._scripts: list[TaskProcess] = []  #: those around the compressors that SIGTERM has spared
+        self._scripts: list[TaskProcess] = []  #: those that have got SIGTERM, and may have a part in the save
         self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
 
     def warning(self, main_status: int) -> str:
@@ -52,6 +54,9 @@ class CheckpointWriters:
         """
         spared = [one for one in processes if one.is_compressor and one.role is Role.READER]
         shells = [above for one in spared for above in one.ancestors() if above.is_shell]
+        scripts = [one for one in processes if one.role is Role.SCRIPT]
+        if any(map(self._moves_files_in, scripts[:_MOST_SCRIPTS])):
+            shells += scripts  # Only the outer shell has the text of a subshell.
         self._scripts = [one for one in shells if one.role is not Role.READER and not _ignores_sigterm(one)]
         for process in recipients:
             files = self._files_of(process)
@@ -87,6 +92,10 @@ class CheckpointWriters:
         compressors = [one for one in processes if one.is_compressor]
         unfinished = *draining, *process_roles.readers_of(draining, processes), *compressors
         self._doubtful.update(one.name for one in unfinished if self._files_of(one))
+
+    def _moves_files_in(self, script: TaskProcess) -> bool:
+        may_hang = script.stat.state == "D"
+        return not may_hang and script_moves.moves_into(shell_traps.script_text(script.pid), self._directory_name)
 
     def _saving(self, draining: list[TaskProcess]) -> list[TaskProcess]:
         return [one for one in draining if one.is_compressor and self._files_of(one)]

@@ -54,7 +54,7 @@ def find(pid: int, shell: str, number: int) -> Trap:
     try:
         return Trap(_bash_has_trap(pid, number))
     except (OSError, LookupError, OverflowError, ValueError, struct.error):  # It is no Bash, or may not be read.
-        return Trap(_names_trap(_script_text(pid), number), is_guessed=True)
+        return Trap(_names_trap(script_text(pid), number), is_guessed=True)
 
 
 def _bash_has_trap(pid: int, number: int) -> bool:
@@ -79,7 +79,7 @@ def _offset_from_entry_point(executable: bytes, symbol: bytes) -> int:
     raise LookupError(symbol)
 
 
-def _script_text(pid: int) -> str:
+def script_text(pid: int) -> str:
     """Returns the arguments of a shell, which include the text after `-c`, and the script that they name."""
     arguments = os.fsdecode(process_tree.read(f"/proc/{pid}/cmdline")).split("\0")
     names = set(map(os.path.basename, arguments))
@@ -93,10 +93,15 @@ def _script_text(pid: int) -> str:
     return "\n".join([*arguments, os.fsdecode(script)])[:_MOST_SCRIPT_BYTES]
 
 
+def without_comments(script: str) -> str:
+    """Returns the text of a script without comments, and with continued lines joined."""
+    return re.sub(r"(?m)(^|[ \t])#.*|\\\n", "", script)
+
+
 def _names_trap(script: str, number: int) -> bool:
     """Guesses from the text of a script whether it sets a trap for a signal."""
     name = signal.Signals(number).name.removeprefix("SIG")
-    code = re.sub(r"(?m)(^|[ \t])#.*|\\\n", "", script)
+    code = without_comments(script)
     # The action is one word, whose quoted parts may span lines. `-` removes a trap. The bounds keep the search fast.
     action = r"""(?!-\s)(?:'[^']*+'|"(?:\\.|[^"\\])*+"|\\.|[^\s'"\\;]){1,200}+"""
     trap = rf"\btrap[ \t]+(?:-- )?{action}(?:[ \t]+\w+){{0,32}}[ \t]+(?i:(?:SIG)?{name}|{number})\b"

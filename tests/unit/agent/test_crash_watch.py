@@ -98,6 +98,22 @@ def test_a_hidden_crash_of_the_writer_is_found(line, tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("file", "ending", "is_refused", "is_warned"),
+    [
+        ("ckpt/old", "kill -KILL $!; wait", True, True),
+        ("new", "kill -KILL $!; wait; mv new ckpt/old", False, True),
+        ("log", "kill -KILL $!; wait", False, False),
+        ("ckpt/log", "kill $!; wait", False, False),
+        ("ckpt/old", "exec 4>&-; wait", False, False),
+    ],
+)
+def test_a_filter_counts_only_if_it_fails(tmp_path, file, ending, is_refused, is_warned):
+    line = f"cat up >{file} & exec 4>up; ./run seen 0; {ending}"
+    refusal, warning = problem_after(line, tmp_path / "a"), problem_after(line, tmp_path / "b", with_warnings=True)
+    assert ("cat died" in refusal, "cat died" in warning) == (is_refused, is_warned)
+
+
+@pytest.mark.parametrize(
     "line",
     [
         "./run ckpt/a 85",
