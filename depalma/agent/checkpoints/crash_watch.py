@@ -176,7 +176,7 @@ class CrashWatch:
 
         A program is left out if another one may be the real writer, or a successful retry.
         """
-        suspects = [one for one in self.suspects() if one.has_failed() and self._has_written(one)]
+        suspects = [one for one in self.suspects() if one.has_crashed() and self._has_written(one)]
         # The monitor has killed the others as leftovers or, after a signal, judges their exits itself.
         suspects = [one for one in suspects if not self._has_outlived_script(one)]
         programs = [*self._ended, *(one for one in self._by_pidfd.values() if not one.is_child)]

@@ -70,6 +70,14 @@ class Program:
         may_be_killed_by_script = self.is_in_background and not self.is_child
         return not (number in _STOP_SIGNALS or (number == signal.SIGKILL and may_be_killed_by_script))
 
+    def has_crashed(self) -> bool:
+        """Returns whether it has failed in a way that speaks against its files.
+
+        `cat` and `tee` exit with 1 if they cannot open one file, although they have written all the rest.
+        """
+        may_have_finished = self.is_filter and not (self.fatal_signal or self.process.is_compressor)
+        return self.has_failed() and not may_have_finished
+
     def has_ended_early(self) -> bool:
         """Returns whether the program failed or was killed, and so may have left work unfinished.
 

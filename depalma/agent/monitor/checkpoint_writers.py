@@ -94,8 +94,10 @@ class CheckpointWriters:
         self._doubtful.update(one.name for one in unfinished if self._files_of(one))
 
     def _moves_files_in(self, script: TaskProcess) -> bool:
-        may_hang = script.stat.state == "D"
-        return not may_hang and script_moves.moves_into(shell_traps.script_text(script.pid), self._directory_name)
+        if script.stat.state == "D":  # Reading from a process that waits for a file server might hang.
+            return False
+        text = shell_traps.script_text(script.pid)
+        return script_moves.moves_into(text, self._directory_name, runs_traps=script.catches_signal)
 
     def _saving(self, draining: list[TaskProcess]) -> list[TaskProcess]:
         return [one for one in draining if one.is_compressor and self._files_of(one)]

@@ -113,6 +113,12 @@ def test_a_filter_counts_only_if_it_fails(tmp_path, file, ending, is_refused, is
     assert ("cat died" in refusal, "cat died" in warning) == (is_refused, is_warned)
 
 
+def test_a_filter_that_may_only_have_missed_another_file_gives_a_mere_warning(tmp_path):
+    line = "cat missing up >ckpt/old & exec 4>up; ./run seen 0; exec 4>&-; wait"
+    assert problem_after(line, tmp_path / "a") == ""
+    assert "cat exited with 1" in problem_after(line, tmp_path / "b", with_warnings=True)
+
+
 @pytest.mark.parametrize(
     "line",
     [
