@@ -620,6 +620,15 @@ def test_a_script_that_sigterm_ends_before_it_moves_a_save_is_warned_of(client, 
     assert ("a later line" in str(job.tasks()[0].warnings)) == is_warned
 
 
+@pytest.mark.parametrize(("on_sigterm", "is_lost"), [("-", True), ("trap - TERM; kill $$", True), ("exit 143", False)])
+def test_an_exit_trap_whose_failure_would_be_lost_is_warned_of(client, evict, on_sigterm, is_lost):
+    line = f"exec 3>&1; trap '{on_sigterm}' TERM; trap 'cp missing ckpt || exit 1' EXIT; train >new"
+    job = python_in_script(client, PRINTS_ITS_STATE, RESUMES_COMPRESSED + line)
+    evict(job)
+    assert ("exit trap" in str(job.tasks()[0].warnings)) == is_lost
+    assert ("bash exited with 1" in str(job.tasks()[0])) != is_lost
+
+
 @pytest.mark.long
 def test_a_compressor_that_is_killed_in_a_save_leaves_the_former_version(client, evict):
     line = RESUMES_COMPRESSED + STOPS_ITS_COMPRESSOR + "trap 'save; exit 0' USR1" + WAITS_FOR_ITS_TRAP
@@ -725,6 +734,29 @@ def test_a_hidden_failure_is_only_warned_of_if_no_version_can_be_replaced(client
     with pytest.warns(UserWarning, match="half written"):
         assert (first.checkpoint(tmp_path / "got") / "log").read_text() == "a\nb\n"
     assert "exited with 3" in str(first.tasks()[0])
+
+
+SAVES_TWO_FILES = "echo a >ckpt/a; echo b >ckpt/b; depalmactl checkpoint"
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(
+    ("change", "kept"), [("rm ckpt/a", "a\nb\n"), ("rm ckpt/a; echo new >ckpt/b", "new\n"), (":", "a\nb\n")]
+)
+def test_a_program_that_crashes_before_it_saves_is_noticed(client, evict, change, kept):
+    line = f"{SHOW_OR}{SAVES_TWO_FILES}; {change}; train; trap 'exit 0' TERM{WAITS_FOR_ITS_TRAP}"
+    job = python_in_script(client, FAILS_WHEN_SEEN.replace("ckpt/", ""), line)
+    evict(job)
+    assert job.logs() == kept
+    assert "exited with 3" in str(job.tasks()[0])
+
+
+@needs_exit_codes
+@pytest.mark.parametrize("line", ["rm ckpt/a; train", "rm ckpt/a; train; depalmactl checkpoint", "train && mv a ckpt"])
+def test_a_task_that_succeeds_is_warned_of_a_missing_save(client, line):
+    job = python_in_script(client, FAILS_WHEN_SEEN.replace("ckpt/", ""), f"{SAVES_TWO_FILES}; {line}; true").wait(60)
+    assert job.state == "succeeded"
+    assert "a save may be missing" in str(job.tasks()[0].warnings)
 
 
 @needs_exit_codes

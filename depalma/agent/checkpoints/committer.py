@@ -23,7 +23,7 @@ from collections.abc import Callable
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
-from depalma.agent.checkpoints.script_crashes import CrashedSave, ScriptCrashes
+from depalma.agent.checkpoints.script_crashes import LATE_FAILURE, CrashedSave, ScriptCrashes
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import (
     AWAITS_ROOM,
@@ -59,8 +59,7 @@ _OTHER_RANK_EVERY_S = 5.0
 _SLOW_EXIT_S = 60.0
 #: The topics of warnings.
 _NOT_COMMITTED, _CRASHED_SAVE, _LEFT_OUT = "checkpoint", "crashed save", "checkpoint files"
-_LATE_FAILURE = "late failure"
-_STORED_TOPICS = DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, _LATE_FAILURE, _LEFT_OUT, DROPPED_FILES
+_STORED_TOPICS = DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LATE_FAILURE, _LEFT_OUT, DROPPED_FILES
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 
 
@@ -144,14 +143,17 @@ class Committer(AttemptListener):
         self, attempt: LocalAttempt, directory: CheckpointDirectory, *, has_succeeded: bool
     ) -> None:
         """Raises CheckpointFailed if a program that crashed inside the script may have damaged the last state."""
-        if not self._crashes.has_suspects(attempt.ref):
+        if not self._crashes.has_failures(attempt.ref):
             return
         files = await asyncio.to_thread(directory.listing)
+        committed, present = self._staging.committed_names(attempt.ref), {file.name for file in files}
         if has_succeeded:
-            present = {file.name for file in files}
-            self._crashes.check_last_state(attempt, self._staging.committed_names(attempt.ref), present)
-        else:
-            self._crashes.check(attempt.ref, self._staging.changed_names(attempt.ref, directory.name, files))
+            self._crashes.check_last_state(attempt, committed, present)
+            return
+        changed = self._staging.changed_names(attempt.ref, directory.name, files)
+        if present < committed and not changed:  # The crash may be harmless, so it must cost nothing that was written.
+            self._crashes.check_removal(attempt.ref, min(committed - present))
+        self._crashes.check(attempt.ref, changed)
 
     async def _warn_of_own_requeue(self, attempt: LocalAttempt, directory: CheckpointDirectory) -> None:
         """Warns that a signal handler may have requeued the job between two files of one save."""
@@ -260,7 +262,7 @@ class Committer(AttemptListener):
                 self._crashes.warn_of_suspects(ref)
             if has_task_failed := is_soon_after and report is not None and report.outcome == "failed":
                 text = "the checkpoint may be half written: the task failed just after --checkpoint-every had taken it"
-                self._runner.emit(WarnUser(ref, _LATE_FAILURE, text))
+                self._runner.emit(WarnUser(ref, LATE_FAILURE, text))
             if (has_program_failed or has_task_failed) and _warnings_of(attempt) != commits.warnings:
                 with contextlib.suppress(CheckpointFailed):  # The attempt is gone.
                     await self._ask_leader(attempt, commits.stored[-1])

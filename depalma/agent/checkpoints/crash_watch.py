@@ -1,11 +1,12 @@
 """Notices that a program of a script has failed after writing to the checkpoint directory.
 
 `python train.py | tee log` exits with 0 even if the program crashes in the middle of a save. But scripts also go on
-after failures that do no harm, and a false alarm fails a job that has done its work. So there are two verdicts:
+after failures that do no harm, and a false alarm fails a job that has done its work. So there are three verdicts:
 
 - A *suspect* is any program that has failed or was stopped, if the directory has changed during or after it. The user
   gets a warning, whoever made that change: any later program may copy or convert a half-written file.
 - A *crash* is a suspect that ran during a change which no other program explains. It prevents the commit.
+- A *late failure* comes after the last change. It gives a warning too, since the program may have been about to save.
 
 A program can hide the crash of its child too. But it may be the real writer, or have dealt with the failure, so a child
 is a suspect only if it held a file or ran during a change, and a crash only if it was seen writing and nothing has
@@ -167,6 +168,17 @@ class CrashWatch:
         self.take_events()
         return list(filter(self._is_suspect, (*self._ended_children, *self._ended)))
 
+    def late_failures(self) -> list[Program]:
+        """Returns the programs that have ended early since the last request, and after all changes."""
+        self.take_events()
+        ended = (one for one in (*self._ended_children, *self._ended) if one.ended_at > self._requested_at)
+        return [one for one in ended if self._has_left_work_undone(one) and not self._is_suspect(one)]
+
+    def late_crashes(self) -> list[Program]:
+        """Returns those of `late_failures` that were neither stopped nor helpers."""
+        crashed = filter(Program.has_crashed, self.late_failures())
+        return [one for one in crashed if not (one.is_helper or self._has_outlived_script(one))]
+
     def has_accepted_suspect(self) -> bool:
         """Returns whether a failed program's last write is in a commit that the task did not ask for."""
         return any(self._requested_at < suspect.last_change <= self._accepted_change for suspect in self.suspects())
@@ -201,17 +213,24 @@ class CrashWatch:
 
         Changes before the task's last request for a commit do not count, since the request vouches for them.
         """
-        has_changed = self._last_change > max(program.seen_at, self._requested_at)
+        if program.is_child and not program.is_filter:
+            has_changed = program.last_change > self._requested_at
+        else:
+            has_changed = self._last_change > max(program.seen_at, self._requested_at)
+        return has_changed and self._has_left_work_undone(program)
+
+    def _has_left_work_undone(self, program: Program) -> bool:
+        """Returns whether a program ended early, and was not merely left over when its script ended."""
         if program.is_filter:  # The monitor answers for one that it kills: see `CheckpointWriters`.
             is_killed_leftover = self._has_outlived_script(program) and program.fatal_signal == signal.SIGKILL
-            return program.has_failed() and has_changed and not is_killed_leftover
+            return program.has_failed() and not is_killed_leftover
         if program.is_child:
             is_idle_leftover = self._has_outlived_script(program) and not program.own_files
-            return program.has_ended_early() and program.last_change > self._requested_at and not is_idle_leftover
+            return program.has_ended_early() and not is_idle_leftover
         # A script may leave its program to be killed, as with `trap 'exit 0' USR1; train & wait`.
         if self._has_outlived_script(program) and (program.is_launcher or program.is_helper):
             return False
-        return program.has_ended_early() and has_changed
+        return program.has_ended_early()
 
     def _has_outlived_script(self, program: Program) -> bool:
         return 0 < self._main_ended_at < program.ended_at

@@ -10,6 +10,7 @@ from contextlib import suppress
 from depalma.agent.monitor import process_roles, process_tree
 from depalma.agent.monitor.process_roles import TaskProcess
 
+ADVICE_ON_FAILURE = "if that failure is expected, run `depalmactl checkpoint` after it"
 #: Reading the open files of more children at each sample would take too long.
 _MOST_CHILDREN = 32
 #: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
@@ -107,10 +108,8 @@ class Program:
 
     def problem(self) -> str:
         """Returns the message for a refused commit: the program's failure, and what the user can do."""
-        return (
-            f"{self.failure()}, although {'its parent' if self.is_child else 'the script'} went on; "
-            "if that failure is expected, run `depalmactl checkpoint` after it"
-        )
+        starter = "its parent" if self.is_child else "the script"
+        return f"{self.failure()}, although {starter} went on; {ADVICE_ON_FAILURE}"
 
     def _has_launched(self, other: Program) -> bool:
         """Returns whether this program is a launcher of `other`: an ancestor of it, and not a shell."""

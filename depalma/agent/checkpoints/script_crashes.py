@@ -10,7 +10,7 @@ from collections.abc import Set
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory
-from depalma.agent.checkpoints.programs import Program, programs_among
+from depalma.agent.checkpoints.programs import ADVICE_ON_FAILURE, Program, programs_among
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LocalAttempt, WarnUser
 from depalma.agent.monitor import messages as msg
@@ -22,6 +22,8 @@ from depalma.model import AttemptRef
 
 log = logging.getLogger(__name__)
 
+#: The topic of warnings about a failure that came after the last write.
+LATE_FAILURE = "late failure"
 #: An account has 128 inotify instances by default, and its tasks may need some too.
 _MOST_WATCHES = 64
 _REMEMBERED_POLLS = 256
@@ -42,9 +44,10 @@ class ScriptCrashes(AttemptListener):
         self._pollers: dict[AttemptRef, deque[int]] = {}  #: the latest processes that have called `should_stop()`
         self._in_thread = asyncio.Lock()  #: A watch must not be closed while a thread adds directories to it.
 
-    def has_suspects(self, ref: AttemptRef) -> bool:
-        """Returns whether a program of an attempt has failed around a change of its directory."""
-        return ref in self._watches and bool(self._watches[ref].suspects())
+    def has_failures(self, ref: AttemptRef) -> bool:
+        """Returns whether a program of an attempt has failed in a way that may concern its checkpoint."""
+        watch = self._watches.get(ref)
+        return watch is not None and bool(watch.suspects() or watch.late_failures())
 
     def may_have_committed_crash(self, ref: AttemptRef) -> bool:
         """Returns whether all changes of some failed program are in the last commit."""
@@ -60,6 +63,11 @@ class ScriptCrashes(AttemptListener):
             if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
                 raise CrashedSave(crash.problem())
         self.warn_of_suspects(ref)
+
+    def check_removal(self, ref: AttemptRef, name: str) -> None:
+        """Raises CrashedSave if a program may have crashed before it could replace a file: `rm ckpt/state; save`."""
+        if ref in self._watches and (crashes := self._watches[ref].late_crashes()):
+            raise CrashedSave(f"{crashes[-1].end()} after {name!r} had been removed; {ADVICE_ON_FAILURE}")
 
     def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:
         """Raises CrashedSave if a crash has lost the last state of an attempt that has succeeded.
@@ -77,7 +85,7 @@ class ScriptCrashes(AttemptListener):
         self.warn_of_suspects(attempt.ref)
 
     def warn_of_suspects(self, ref: AttemptRef) -> None:
-        """Warns if a failure may have damaged what is committed."""
+        """Warns if a failure may have damaged what is committed, or prevented a save."""
         by_topic: dict[str, list[Program]] = {}
         for suspect in self._watches[ref].suspects() if ref in self._watches else ():
             by_topic.setdefault(DOUBTFUL_CHECKPOINT if suspect.last_change else EARLIER_FAILURE, []).append(suspect)
@@ -86,6 +94,9 @@ class ScriptCrashes(AttemptListener):
             if earlier:  # A failure that the user expects must not stand for one that nobody does.
                 text += f"; before that, {', '.join(dict.fromkeys(map(Program.end, earlier)))}"
             self._runner.emit(WarnUser(ref, topic, text))
+        if ref in self._watches and (late := self._watches[ref].late_failures()):
+            ends = ", ".join(dict.fromkeys(map(Program.end, late)))
+            self._runner.emit(WarnUser(ref, LATE_FAILURE, f"a save may be missing from the checkpoint: {ends}"))
 
     def accept_changes(self, ref: AttemptRef, *, is_requested: bool) -> None:
         """Notes that an attempt's directory is committed as it is now."""

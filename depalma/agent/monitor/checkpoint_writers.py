@@ -17,6 +17,10 @@ _SCRIPT_WAS_ENDED = (
     "SIGTERM has ended the script around the program, so a later line such as `mv` may not have run; "
     "if a save needs one, use --signal USR1"
 )
+_EXIT_TRAP_IS_UNCHECKED = (
+    "after SIGTERM the shell does not tell whether its exit trap has succeeded; "
+    "if that trap has a part in the save, use --signal USR1"
+)
 #: A trap passes SIGTERM on with `kill $$` or `exit 143`.
 _CODES_OF_SIGTERM = (-signal.SIGTERM, 128 + signal.SIGTERM)
 #: Searching the text of more scripts would hold up the monitor.
@@ -36,15 +40,18 @@ class CheckpointWriters:
         self._last_awaited_s = 0.0  #: how long after the command's end one of these was last seen alive
         self._doubtful: set[str] = set()
         self._scripts: list[TaskProcess] = []  #: those that have got SIGTERM, and may have a part in the save
+        self._with_exit_trap: list[TaskProcess] = []  #: scripts whose death by SIGTERM would not prevent a commit
         self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
 
     def warning(self, main_status: int) -> str:
         """Returns what the user has to know of writers that have ended early; empty if there are none."""
         names = ", ".join(sorted(self._doubtful))
         parts = [f"files in the checkpoint directory may be half written: {names} could not finish"] if names else []
-        was_interrupted = os.waitstatus_to_exitcode(main_status) in _CODES_OF_SIGTERM
-        if any(was_interrupted or not script.handles_signal for script in self._scripts):
+        code = os.waitstatus_to_exitcode(main_status)
+        if any(code in _CODES_OF_SIGTERM or not script.handles_signal for script in self._scripts):
             parts.append(_SCRIPT_WAS_ENDED)
+        if any(code == -signal.SIGTERM or not script.handles_signal for script in self._with_exit_trap):
+            parts.append(_EXIT_TRAP_IS_UNCHECKED)
         return "; ".join(parts)
 
     def note_sigterm(self, processes: Sequence[TaskProcess], recipients: Iterable[TaskProcess]) -> None:
@@ -58,6 +65,7 @@ class CheckpointWriters:
         if any(map(self._moves_files_in, scripts[:_MOST_SCRIPTS])):
             shells += scripts  # Only the outer shell has the text of a subshell.
         self._scripts = [one for one in shells if one.role is not Role.READER and not _ignores_sigterm(one)]
+        self._with_exit_trap = list(filter(_has_unchecked_exit_trap, processes))
         for process in recipients:
             files = self._files_of(process)
             if not files or _ignores_sigterm(process):
@@ -111,6 +119,18 @@ class CheckpointWriters:
 
 def _ignores_sigterm(process: TaskProcess) -> bool:
     return signal.SIGTERM in process_tree.signals_in(process.pid, b"SigIgn")
+
+
+def _has_unchecked_exit_trap(process: TaskProcess) -> bool:
+    """Returns whether a shell runs an exit trap on SIGTERM, while another process decides on the commit.
+
+    After the trap, the shell raises the signal again. So neither `set -e` nor `exit 1` in the trap has any effect on
+    how the shell ends.
+    """
+    if not (process.is_shell and process.catches_signal and shell_traps.runs_exit_trap_on_signals(process.pid)):
+        return False
+    is_answered_for = any(above.handles_signal for above in process.ancestors())
+    return process.role is Role.SCRIPT or (process.role is Role.SAVER and is_answered_for)
 
 
 def _with_ended_input(processes: list[TaskProcess]) -> list[TaskProcess]:

@@ -45,8 +45,7 @@ class Trap(NamedTuple):
 
 def find(pid: int, shell: str, number: int) -> Trap:
     """Returns whether one of `SHELLS`, which catches a signal, does so for a trap of its script."""
-    catches_all = process_tree.handles(pid, signal.SIGSYS)  # Scripts have no use for this signal.
-    if not catches_all and number not in SHELLS[shell]:
+    if not runs_exit_trap_on_signals(pid) and number not in SHELLS[shell]:
         return Trap(is_set=True)
     now = process_tree.stat(pid)
     if now is None or now.state == "D":  # Reading the memory of a process that waits for a file server might hang.
@@ -55,6 +54,11 @@ def find(pid: int, shell: str, number: int) -> Trap:
         return Trap(_bash_has_trap(pid, number))
     except (OSError, LookupError, OverflowError, ValueError, struct.error):  # It is no Bash, or may not be read.
         return Trap(_names_trap(script_text(pid), number), is_guessed=True)
+
+
+def runs_exit_trap_on_signals(pid: int) -> bool:
+    """Returns whether a shell catches nearly all fatal signals, as Bash and ksh do after `trap ... EXIT`."""
+    return process_tree.handles(pid, signal.SIGSYS)  # Scripts have no use for this signal.
 
 
 def _bash_has_trap(pid: int, number: int) -> bool:

@@ -50,7 +50,8 @@ for command in sys.argv[1:]:
 """
 
 
-def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
+@contextlib.contextmanager
+def watch_after(line, directory):
     (directory / "ckpt/deep").mkdir(parents=True)
     (directory / "ckpt/old").touch()
     for name, text in {"run": PROGRAM, "helper": HELPER, "parent": PARENT}.items():
@@ -71,6 +72,11 @@ def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
                 watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
             os.kill(int(waiting), signal.SIGUSR1)
         script.wait()
+        yield watch
+
+
+def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
+    with watch_after(line, directory) as watch:
         present = {file.name for file in CheckpointDirectory(str(directory), "ckpt").listing()}
         for crash in watch.suspects() if with_warnings else watch.crashes():
             if not (has_succeeded and watch.has_spared_state(crash, {"old"}, present)):
@@ -203,7 +209,7 @@ def test_new_files_are_told_from_committed_ones(line, counts, tmp_path):
         ("./run ckpt/old 0; ./run plot 3", False),
     ],
 )
-def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
+def test_a_failure_around_a_change_is_a_suspect(line, warns, tmp_path):
     assert bool(problem_after(line, tmp_path, with_warnings=True)) == warns
 
 
@@ -230,6 +236,22 @@ def test_a_doubtful_failure_gets_a_warning(line, warns, tmp_path):
 def test_the_child_of_a_program_is_judged_by_what_it_was_writing(line, verdict, tmp_path):
     assert bool(problem_after(line, tmp_path / "crash")) == (verdict == "crash")
     assert bool(problem_after(line, tmp_path / "suspect", with_warnings=True)) == bool(verdict)
+
+
+@pytest.mark.parametrize(
+    ("line", "failures", "crashes"),
+    [
+        ("./run new 3", 1, 1),
+        ("./run new -15", 1, 0),
+        ("./run new -9 & wait", 1, 0),
+        ("cat missing up >new & exec 4>up; ./run seen 0; exec 4>&-; wait", 1, 0),
+        ("./run ckpt/new 3", 0, 0),
+        ("./helper 0 & : <up; ./run new 0; kill $!; wait", 0, 0),
+    ],
+)
+def test_a_program_that_ends_before_it_writes_is_a_late_failure(line, failures, crashes, tmp_path):
+    with watch_after(line, tmp_path) as watch:
+        assert (len(watch.late_failures()), len(watch.late_crashes())) == (failures, crashes)
 
 
 def test_idle_children_leave_room_for_one_that_writes(tmp_path, monkeypatch):
