@@ -760,6 +760,35 @@ def test_a_task_that_succeeds_is_warned_of_a_missing_save(client, line):
 
 
 @needs_exit_codes
+def test_a_crash_after_a_removal_costs_no_write_through_a_memory_map(client, evict):
+    maps = shlex.join([sys.executable, "-c", MAPS_ITS_STATE])
+    line = f"{SHOW_OR}touch ckpt/lock; {maps}; rm ckpt/lock; train; trap 'exit 0' TERM{WAITS_FOR_ITS_TRAP}"
+    job = python_in_script(client, FAILS_WHEN_SEEN.replace("ckpt/", ""), line)
+    evict(job)
+    assert job.logs() == "final"
+
+
+@needs_exit_codes
+def test_a_crash_after_an_interval_has_committed_a_removal_is_warned_of(client, wait_until):
+    line = f"{SAVES_TWO_FILES}; rm ckpt/a; train{IDLE}"
+    job = python_in_script(client, FAILS_WHEN_SEEN.replace("ckpt/", ""), line, checkpoint_every_s=0.2)
+    try:
+        wait_until(lambda: "a save may be missing" in str(job.tasks()[0].warnings))
+    finally:
+        job.cancel()
+
+
+@pytest.mark.parametrize(("name", "options"), [("USR1", {"signal": "USR1@100"}), ("TERM", {})])
+def test_a_script_that_ends_at_an_interrupted_wait_is_warned_of(client, evict, name, options):
+    awaits_script = "import psutil\nwhile psutil.Process().parent().status() != 'sleeping': pass"
+    line = f"set -e; exec 3>&1; trap : {name}; trap 'cp new ckpt' EXIT; train >new & wait $!"
+    program = awaits_script + PRINTS_ITS_STATE.replace("TERM", name)
+    job = python_in_script(client, program, RESUMES_COMPRESSED + line, **options)
+    evict(job)
+    assert "the signal has interrupted the script" in str(job.tasks()[0].warnings)
+
+
+@needs_exit_codes
 def test_a_new_agent_protects_the_version_that_the_former_one_has_committed(cluster, client, wait_until, tmp_path):
     os.mkfifo(tmp_path / "go")
     line = f"echo old >ckpt/log; depalmactl checkpoint; echo ready; : <{tmp_path}/go; {LOGGED_FAILURE}"

@@ -151,6 +151,8 @@ class Committer(AttemptListener):
             self._crashes.check_last_state(attempt, committed, present)
             return
         changed = self._staging.changed_names(attempt.ref, directory.name, files)
+        # A write through a memory map may change neither size nor time.
+        changed |= await asyncio.to_thread(self._staging.changed_contents, attempt.ref, directory, present - changed)
         if present < committed and not changed:  # The crash may be harmless, so it must cost nothing that was written.
             self._crashes.check_removal(attempt.ref, min(committed - present))
         self._crashes.check(attempt.ref, changed)
@@ -249,7 +251,7 @@ class Committer(AttemptListener):
             await self.report_late_failure(attempt.ref)
 
     async def report_late_failure(self, ref: AttemptRef) -> None:
-        """Repeats the last commit with a warning if a program that wrote its files has failed since."""
+        """Repeats the last commit with a warning if a program has failed since that may have had a part in it."""
         attempt, commits = self._core.attempts.get(ref), self._commits.get(ref)
         if not (attempt and commits and attempt.job.spec.checkpoint_every_s):
             return
@@ -258,7 +260,7 @@ class Committer(AttemptListener):
                 return
             report = self._core.uploading.get(ref)
             is_soon_after = time.monotonic() < commits.unrequested_at_s + _SLOW_EXIT_S
-            if has_program_failed := self._crashes.may_have_committed_crash(ref):
+            if has_program_failed := self._crashes.may_have_committed_crash(attempt):
                 self._crashes.warn_of_suspects(ref)
             if has_task_failed := is_soon_after and report is not None and report.outcome == "failed":
                 text = "the checkpoint may be half written: the task failed just after --checkpoint-every had taken it"

@@ -61,10 +61,10 @@ class CheckpointDirectory(NamedTuple):
         with self._opened() as path:
             return _listing(self._entries(path))
 
-    def has_contents(self, hashes: Hashes) -> bool:
-        """Returns whether the hashed files are unchanged. It reads all of them."""
+    def changed_contents(self, hashes: Hashes) -> set[str]:
+        """Returns the hashed files that have changed or are gone. It reads all of them."""
         with self._opened() as path:
-            return not content_hashes.changed(hashes, scratch_walk.readable(path))
+            return content_hashes.changed(hashes, scratch_walk.readable(path))
 
     def directories(self) -> Iterator[tuple[str, str]]:
         """Yields the name and path of the directory and each subdirectory.

@@ -49,9 +49,14 @@ class ScriptCrashes(AttemptListener):
         watch = self._watches.get(ref)
         return watch is not None and bool(watch.suspects() or watch.late_failures())
 
-    def may_have_committed_crash(self, ref: AttemptRef) -> bool:
-        """Returns whether all changes of some failed program are in the last commit."""
-        return ref in self._watches and self._watches[ref].has_accepted_suspect()
+    def may_have_committed_crash(self, attempt: LocalAttempt) -> bool:
+        """Returns whether some failed program has left no change that would cause another commit."""
+        watch = self._watches.get(attempt.ref)
+        if watch is None:
+            return False
+        # The host itself stops the programs of an attempt that it ends.
+        has_late_failure = any(one.has_failed() or not attempt.is_being_ended for one in watch.late_failures())
+        return has_late_failure or watch.has_accepted_suspect()
 
     def check(self, ref: AttemptRef, changed: Set[str]) -> None:
         """Raises CrashedSave if a crash may have left an attempt's directory half written; else warns of suspects.

@@ -21,6 +21,10 @@ _EXIT_TRAP_IS_UNCHECKED = (
     "after SIGTERM the shell does not tell whether its exit trap has succeeded; "
     "if that trap has a part in the save, use --signal USR1"
 )
+_SCRIPT_WAS_INTERRUPTED = (
+    "the signal has interrupted the script, which may have skipped lines or run its exit trap too early; "
+    "if the script has a part in the save, let it wait for its program and exit with 0"
+)
 #: A trap passes SIGTERM on with `kill $$` or `exit 143`.
 _CODES_OF_SIGTERM = (-signal.SIGTERM, 128 + signal.SIGTERM)
 #: Searching the text of more scripts would hold up the monitor.
@@ -41,9 +45,10 @@ class CheckpointWriters:
         self._doubtful: set[str] = set()
         self._scripts: list[TaskProcess] = []  #: those that have got SIGTERM, and may have a part in the save
         self._with_exit_trap: list[TaskProcess] = []  #: scripts whose death by SIGTERM would not prevent a commit
+        self._has_got_sigterm = False
         self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
 
-    def warning(self, main_status: int) -> str:
+    def warning(self, main_status: int, interrupted_scripts: Iterable[TaskProcess]) -> str:
         """Returns what the user has to know of writers that have ended early; empty if there are none."""
         names = ", ".join(sorted(self._doubtful))
         parts = [f"files in the checkpoint directory may be half written: {names} could not finish"] if names else []
@@ -52,6 +57,9 @@ class CheckpointWriters:
             parts.append(_SCRIPT_WAS_ENDED)
         if any(code == -signal.SIGTERM or not script.handles_signal for script in self._with_exit_trap):
             parts.append(_EXIT_TRAP_IS_UNCHECKED)
+        # A trapped signal makes `wait` fail, and `set -e` then ends the script. A plain death by SIGTERM is usual.
+        elif any(script.handles_signal or not self._has_got_sigterm for script in interrupted_scripts):
+            parts.append(_SCRIPT_WAS_INTERRUPTED)
         return "; ".join(parts)
 
     def note_sigterm(self, processes: Sequence[TaskProcess], recipients: Iterable[TaskProcess]) -> None:
@@ -59,6 +67,7 @@ class CheckpointWriters:
 
         The first of `processes` is the main one. It stands in for the parent of an orphan.
         """
+        self._has_got_sigterm = True
         spared = [one for one in processes if one.is_compressor and one.role is Role.READER]
         shells = [above for one in spared for above in one.ancestors() if above.is_shell]
         scripts = [one for one in processes if one.role is Role.SCRIPT]

@@ -677,15 +677,15 @@ class Monitor:
                 self.stopping = AGENT_DIED  # The process around the sandbox was killed, so its tasks may still live.
         self.suspender.forget(process.key)
         image_problem, warning = self.slot_directories.leave_image(process)
-        writers = process.checkpoint_writers
-        if writers is not None and (doubt := writers.warning(process.status or 0)):
+        status, watch, writers = process.status or 0, process.save_watch, process.checkpoint_writers
+        deciding_exits = watch.deciding_exits(status) if watch is not None else ()
+        interrupted_scripts = watch.interrupted_scripts() if watch is not None else []
+        if writers is not None and (doubt := writers.warning(status, interrupted_scripts)):
             output_pipes.add_to_stderr(f"depalma: {doubt}\n".encode(), process.pipes)
             warning = "; ".join(filter(None, (doubt, warning)))
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
-        status = process.status or 0
-        deciding_exits = process.save_watch.deciding_exits(status) if process.save_watch is not None else ()
         deciding_exits += writers.deciding_exits if writers is not None else ()
         self._free_resources(process)
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""

@@ -94,6 +94,11 @@ class SaveWatch:
             exits.append(OWN_REQUEUE)
         return tuple(dict.fromkeys(exits))
 
+    def interrupted_scripts(self) -> list[TaskProcess]:
+        """Returns the scripts around savers that a signal has cut short. Call this after `deciding_exits`."""
+        scripts = [one for one in self._processes.values() if one.role is Role.SCRIPT]
+        return list(filter(self._was_interrupted, scripts)) if self.is_of_ending_command else []
+
     def close(self) -> None:
         """Closes the pidfds."""
         while self._pidfds:

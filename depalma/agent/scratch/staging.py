@@ -16,7 +16,7 @@ import os
 import re
 import tempfile
 import threading
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Set
 from pathlib import Path
 from typing import NamedTuple
 
@@ -164,6 +164,11 @@ class StagingDirectory:
         changed = _versions(name, files) - self._committed.get(ref, _NOTHING_COMMITTED).versions
         return {path.removeprefix(f"{name}/") for path, *_ in changed}
 
+    def changed_contents(self, ref: AttemptRef, directory: CheckpointDirectory, names: Set[str]) -> set[str]:
+        """Returns those of `names` whose contents differ from the last checkpoint's. Errors: CheckpointFailed."""
+        hashes = self._committed.get(ref, _NOTHING_COMMITTED).hashes
+        return directory.changed_contents({name: digest for name, digest in hashes.items() if name in names})
+
     def looks_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> bool:
         """Returns whether names, sizes and times are those of the version that an attempt got or committed last."""
         committed = self._committed.get(ref)
@@ -172,7 +177,7 @@ class StagingDirectory:
     def is_committed(self, ref: AttemptRef, directory: CheckpointDirectory, files: Iterable[FileState]) -> bool:
         """Returns whether the files equal the attempt's last checkpoint, in contents too. Errors: CheckpointFailed."""
         hashes = self._committed.get(ref, _NOTHING_COMMITTED).hashes
-        return self.looks_committed(ref, directory.name, files) and directory.has_contents(hashes)
+        return self.looks_committed(ref, directory.name, files) and not directory.changed_contents(hashes)
 
     def ended(self, ref: AttemptRef) -> Path:
         """Returns the scratch directory of an attempt that has ended."""
