@@ -130,9 +130,12 @@ def python(environment, tmp_path):
 ON_A_LOCAL_CLUSTER = """
 import os, threading, dask, depalma, distributed, psutil
 dask.config.set({"mine.password": "open sesame", "mine.lock": threading.Lock(), "mine.large": os.urandom(200_000)})
+def listeners():
+    return {each.laddr for each in psutil.net_connections() if each.status == "LISTEN"}
+of_others = listeners()
 with depalma.Client() as client, DepalmaCluster(1) as cluster, distributed.Client(cluster) as dask_client:
     assert dask_client.submit(dask.config.get, "mine.password").result() == "open sesame"
-    print(*{each.laddr.ip for each in psutil.net_connections() if each.status == "LISTEN"})
+    print(*{address.ip for address in listeners() - of_others})
     for job in client.jobs(name="dask-*", state="running"):
         print(job, client.job(job.id).tasks())
 """
