@@ -130,12 +130,9 @@ def python(environment, tmp_path):
 ON_A_LOCAL_CLUSTER = """
 import os, threading, dask, depalma, distributed, psutil
 dask.config.set({"mine.password": "open sesame", "mine.lock": threading.Lock(), "mine.large": os.urandom(200_000)})
-def listeners():
-    return {each.laddr for each in psutil.net_connections() if each.status == "LISTEN"}
-of_others = listeners()
 with depalma.Client() as client, DepalmaCluster(1) as cluster, distributed.Client(cluster) as dask_client:
     assert dask_client.submit(dask.config.get, "mine.password").result() == "open sesame"
-    print(*{address.ip for address in listeners() - of_others})
+    print(*{each.laddr.ip for each in psutil.net_connections() if each.status == "LISTEN"})
     for job in client.jobs(name="dask-*", state="running"):
         print(job, client.job(job.id).tasks())
 """
@@ -149,6 +146,12 @@ def test_a_local_cluster_listens_on_loopback_and_shows_no_setting(python) -> Non
     assert "sesame" not in done.stdout
     assert "mine.lock is not passed on" in done.stderr
     assert "mine.large is not passed on" in done.stderr
+
+
+def test_no_port_is_opened_for_the_probes_of_a_job_on_one_host(client) -> None:
+    """Dask's scheduler is such a job, but it mostly starts too slowly for the test above to see these ports."""
+    sockets = client.command(["ss", "--listening", "--tcp", "--numeric"], hosts=1).wait(WITHIN_S).logs()
+    assert set(re.findall(r"(\S+):\d+ ", sockets)) == {"127.0.0.1"}
 
 
 def test_the_hash_seed_of_env_overrules_that_of_the_nanny(python) -> None:

@@ -98,12 +98,14 @@ class Rendezvous:
 
         # Probes use a port of their own. On the program's port, TIME_WAIT would prevent binding for a minute.
         port, endpoints = free_port(), []
+        is_probed = attempt.job.spec.hosts > 1  # A lone member only finds out which addresses it can bind.
         for address in offered_addresses(self._preferred_addresses()):
             try:
-                listeners.callback((await asyncio.start_server(greet, address, port, backlog=MAX_HOSTS)).close)
+                server = await asyncio.start_server(greet, address, port, backlog=MAX_HOSTS, start_serving=is_probed)
             except OSError as error:
                 log.warning("%s is not offered to the other members of a gang: %s", address, error)
             else:
+                listeners.callback(server.close)
                 endpoints.append(Endpoint(attempt.rank, address, port))
         return Offer(tuple(endpoints), free_port(), free_port())
 
