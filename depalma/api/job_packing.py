@@ -12,6 +12,7 @@ import contextlib
 from msgspec.structs import replace
 
 from depalma.api.caller import Caller
+from depalma.api.polling import within_one_poll
 from depalma.blob_files.errors import BadBlob, Unreachable
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.blobs.service import BlobService
@@ -95,7 +96,7 @@ async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Pa
             return _PENDING
     else:  # The caller's share of the masters is used up.
         try:
-            await asyncio.wait_for(blobs.copies.ensure(tree.digest, tree.size_bytes), POLL_S)
+            await within_one_poll(blobs.copies.ensure(tree.digest, tree.size_bytes))
         except TimeoutError:
             return _PENDING
     await blobs.readers.note_upload(caller, tree.digest)

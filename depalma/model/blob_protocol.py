@@ -10,7 +10,7 @@ from depalma.model.manifests import MAX_MANIFEST_BYTES
 from depalma.model.restores import CommitNote
 
 MAX_MESSAGE_BYTES = 2 * MAX_MANIFEST_BYTES
-#: A request for long work is answered with `pending` after this time, and is then repeated.
+#: A request for long work is answered with `pending` within this time, and is then repeated.
 POLL_S = 5.0
 #: The error code that tells an uploader to send the manifest again, and to go on with what is missing then.
 INTERRUPTED = "upload_interrupted"

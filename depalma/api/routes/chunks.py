@@ -9,6 +9,7 @@ from aiohttp import web
 
 from depalma.api.bulk_bodies import whole_body
 from depalma.api.context import Api
+from depalma.api.polling import within_one_poll
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
@@ -25,7 +26,7 @@ from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
 from depalma.files.buffers import recycle
 from depalma.model.attachments import AttachmentsToSend
-from depalma.model.blob_protocol import FOR_MASTERS_HEADER, POLL_S, Introduction, UploadState
+from depalma.model.blob_protocol import FOR_MASTERS_HEADER, Introduction, UploadState
 from depalma.model.digests import CHUNKED_SUFFIX, is_chunked
 from depalma.model.features import Capability
 from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Bytes, Manifest, parse_numbers
@@ -99,12 +100,12 @@ async def _admitted_user(api: Api, digest: str) -> str:
 
 
 async def polled(api: Api, request: web.Request, work: Awaitable[list[int] | None]) -> web.Response:
-    """Replies with the missing chunks that `work` returns, or with `pending` if it takes longer than POLL_S.
+    """Replies with the missing chunks that `work` returns, or with `pending` if it outlasts one poll.
 
     The timeout ends only the wait. The work goes on in a shared task, which the client's next request joins.
     """
     try:
-        missing = await asyncio.wait_for(work, POLL_S)
+        missing = await within_one_poll(work)
         state = UploadState(missing or [])
     except TimeoutError:
         state = UploadState(pending=True)

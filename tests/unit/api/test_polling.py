@@ -1,0 +1,31 @@
+"""Requests that are repeated while long work is pending."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from depalma.api import polling
+from depalma.blob_files.errors import Unreachable
+from depalma.blob_files.shared_tasks import SharedTasks
+
+POLL_S = 0.1
+ROUND_TRIP_S = 0.002
+
+
+async def test_a_failure_that_takes_as_long_as_a_poll_is_reported(monkeypatch):
+    monkeypatch.setattr(polling, "POLL_S", POLL_S)
+    tasks = SharedTasks()
+
+    async def connect():
+        await asyncio.sleep(POLL_S)
+        raise Unreachable("the connection has timed out")
+
+    async def poll():
+        for _ in range(100):
+            with contextlib.suppress(TimeoutError):
+                await polling.within_one_poll(tasks.run("blob", connect))
+            await asyncio.sleep(ROUND_TRIP_S)
+
+    with pytest.raises(Unreachable):
+        await poll()
