@@ -785,7 +785,24 @@ def test_a_script_that_ends_at_an_interrupted_wait_is_warned_of(client, evict, n
     program = awaits_script + PRINTS_ITS_STATE.replace("TERM", name)
     job = python_in_script(client, program, RESUMES_COMPRESSED + line, **options)
     evict(job)
-    assert "the signal has interrupted the script" in str(job.tasks()[0].warnings)
+    assert "a script has ended early" in str(job.tasks()[0].warnings)
+
+
+@pytest.mark.parametrize(
+    ("target", "line"),
+    [
+        ("main:", "trap 'kill -USR1 $!; wait $!; exit 138' USR1; train >ckpt/new & wait"),
+        ("all:", "trap 'wait $!; exit 138' USR1; train >ckpt/new & wait"),
+        pytest.param("", "(trap 'exit 138' USR1; train >ckpt/new & wait) | cat; true", marks=needs_exit_codes),
+        pytest.param("", "(train >ckpt/new; exit 1); true", marks=needs_exit_codes),
+    ],
+)
+def test_the_early_end_of_any_script_around_a_save_is_warned_of(client, evict, target, line):
+    line = f"[ -e ckpt/new ] && exec cat ckpt/new; exec 3>&1; {line}"
+    job = python_in_script(client, PRINTS_ITS_STATE.replace("TERM", "USR1"), line, signal=f"{target}USR1@100")
+    evict(job)
+    assert job.logs() == "new\n"
+    assert "a script has ended early" in str(job.tasks()[0].warnings)
 
 
 @needs_exit_codes

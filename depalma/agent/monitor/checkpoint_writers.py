@@ -22,7 +22,7 @@ _EXIT_TRAP_IS_UNCHECKED = (
     "if that trap has a part in the save, use --signal USR1"
 )
 _SCRIPT_WAS_INTERRUPTED = (
-    "the signal has interrupted the script, which may have skipped lines or run its exit trap too early; "
+    "a script has ended early after the signal, and may have skipped lines or run its exit trap too soon; "
     "if the script has a part in the save, let it wait for its program and exit with 0"
 )
 #: A trap passes SIGTERM on with `kill $$` or `exit 143`.

@@ -36,6 +36,8 @@ class SaveWatch:
         self._requeuers: dict[TaskProcess, bool] = {}  #: those that have asked for the signal; True if they write
         self._signals: set[int] = set()
         self._pidfds: dict[int, int] = {}
+        #: These serve only a warning: a script may pass over the failure of an inner one, and still have a good save.
+        self._script_pidfds: dict[int, int] = {}
         self._reaped: dict[int, int] = {}  #: wait statuses of the main process, and of those that outlived their parent
         self._seen_dead: dict[int, int] = {}  #: wait statuses of the children of paused scripts
         self.pauses = ScriptPauses()
@@ -49,10 +51,9 @@ class SaveWatch:
             self._requeuers.update(requeuers(process))
         savers = [one for one in processes if one.role is Role.SAVER]
         readers = [one for one in awaited if one.role is Role.READER]
-        for process in savers + readers:
-            if process.pid not in self._pidfds and len(self._pidfds) < _MOST_PIDFDS:
-                with contextlib.suppress(OSError):
-                    self._pidfds[process.pid] = process_tree.open_pidfd(process.pid)
+        inner_scripts = [one for one in processes if one.role is Role.SCRIPT and one.pid != self._main_pid]
+        _open_pidfds(savers + readers, self._pidfds)
+        _open_pidfds(inner_scripts, self._script_pidfds)
 
     def has_role(self, process: TaskProcess) -> bool:
         """Returns whether an earlier signal found a process involved in saving, as the saver or its script is."""
@@ -95,14 +96,21 @@ class SaveWatch:
         return tuple(dict.fromkeys(exits))
 
     def interrupted_scripts(self) -> list[TaskProcess]:
-        """Returns the scripts around savers that a signal has cut short. Call this after `deciding_exits`."""
+        """Returns the scripts around savers that have ended early after a signal. Call this after `deciding_exits`."""
         scripts = [one for one in self._processes.values() if one.role is Role.SCRIPT]
-        return list(filter(self._was_interrupted, scripts)) if self.is_of_ending_command else []
+        return [one for one in scripts if self._was_interrupted(one) or self._has_hidden_failure(one)]
 
     def close(self) -> None:
         """Closes the pidfds."""
-        while self._pidfds:
-            os.close(self._pidfds.popitem()[1])
+        for pidfds in (self._pidfds, self._script_pidfds):
+            while pidfds:
+                os.close(pidfds.popitem()[1])
+
+    def _has_hidden_failure(self, script: TaskProcess) -> bool:
+        """Returns whether an inner script has failed with another exit code than the one that stands in for it."""
+        pidfd = self._script_pidfds.get(script.pid)
+        status = None if pidfd is None else process_tree.wait_status_of(pidfd)
+        return status is not None and os.waitstatus_to_exitcode(status) not in (0, self._code(script))
 
     def _decides(self, process: TaskProcess) -> bool:
         """Returns whether the exit code of a process counts in judging if the checkpoint is complete."""
@@ -165,3 +173,11 @@ class SaveWatch:
                 if status is not None:
                     return os.waitstatus_to_exitcode(status)
         return -signal.SIGKILL  # It hangs in the kernel, or has hidden its origin and is about to be killed.
+
+
+def _open_pidfds(processes: list[TaskProcess], pidfds: dict[int, int]) -> None:
+    """Adds a pidfd for each process that has none and still exists, up to a limit."""
+    for process in processes:
+        if process.pid not in pidfds and len(pidfds) < _MOST_PIDFDS:
+            with contextlib.suppress(OSError):
+                pidfds[process.pid] = process_tree.open_pidfd(process.pid)
