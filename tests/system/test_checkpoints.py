@@ -7,6 +7,7 @@ import shutil
 import signal
 import sys
 import time
+from functools import partial
 from pathlib import Path
 
 import cloudpickle
@@ -134,10 +135,10 @@ def test_the_owner_gets_the_host_after_the_stopped_task_has_saved(ctl, client, w
         client.unpause_host(host)
 
 
-def saves_when_warned(how):
+def saves_when_warned(how, end=""):
     saved = Path(os.environ["DEPALMA_CHECKPOINT"], "a")
-    if saved.exists():
-        return saved.read_text()
+    if os.environ["DEPALMA_ATTEMPT"] != "1":
+        return saved.read_text() if saved.exists() else "afresh"
     signals = []
     if how == "poll":
         assert not depalma.should_stop()
@@ -148,15 +149,36 @@ def saves_when_warned(how):
     while not (depalma.should_stop() if how == "poll" else signals):
         time.sleep(0.02)
     saved.write_text("resumed")
+    exec(end, {"os": os, "sys": sys})
     return "not finished"
 
 
+@pytest.mark.parametrize("isolate", [False, True])
+@pytest.mark.parametrize("end", ["", "sys.exit(0)"])
 @pytest.mark.parametrize("how", ["poll", "USR1", "TERM"])
-def test_a_function_that_returns_after_the_warning_goes_on_elsewhere(client, evict, how):
-    warning = "USR1" if how == "USR1" else None
-    job = client.map(saves_when_warned, [how], checkpoint="deep/ckpt", signal=warning, grace_s=100)
+def test_a_function_that_ends_well_after_the_warning_goes_on_elsewhere(client, evict, how, end, isolate):
+    options = {"signal": "USR1" if how == "USR1" else None, "grace_s": 100, "isolate": isolate}
+    job = client.map(partial(saves_when_warned, how), [end], checkpoint="deep/ckpt", **options)
     evict(job)
     assert list(job.results()) == ["resumed"]
+    assert job.tasks()[0].warnings == ()
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+@pytest.mark.parametrize(
+    ("end", "told"),
+    [
+        ("raise OSError('the disk is full')", "OSError: the disk is full"),
+        ("sys.exit('no room')", "the function exited with 1"),
+        ("os._exit(3)", "exited with 3"),
+        ("os.kill(os.getpid(), 9)", "died of signal 9"),
+    ],
+)
+def test_the_failed_save_of_a_function_is_dropped_with_a_warning(client, evict, end, told, isolate):
+    job = client.map(partial(saves_when_warned, "TERM"), [end], checkpoint="ckpt", grace_s=100, isolate=isolate)
+    evict(job)
+    assert list(job.results()) == ["afresh"]
+    assert told in str(job.tasks()[0].warnings)
 
 
 def test_a_time_limit_is_announced_and_resumed(client):

@@ -54,7 +54,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
     # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
     was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
     attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
-    exit_problem = warnings.exit_problem(attempt, report)
+    exit_problem = warnings.exit_problem(attempt, report) if was_signalled else ""
     if attempt.is_being_ended and was_signalled and not _has_ended_its_gang(attempt, report):
         code, error = _forced_code(attempt), attempt.reason
         if report.error_code == STUCK:
@@ -75,7 +75,7 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         error = f"{error}, while {attempt.preparation} was running"
     if attempt.forced_outcome and event.error_code == STUCK:
         error = f"{error}; {event.reason}"
-    return msgspec.structs.replace(
+    report = msgspec.structs.replace(
         bare_report(attempt, outcome, error),
         exit_code=event.exit_code,
         signal=event.signal,
@@ -84,6 +84,8 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         finished_at=event.at,
         error_code=_forced_code(attempt) or (event.error_code if event.error_code in ERROR_CODES else ""),
     )
+    problem = warnings.crash_after_warning(attempt, report)
+    return warnings.without_commit(report, problem) if problem else report
 
 
 def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> Report:

@@ -14,6 +14,7 @@ from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import OWN_REQUEUE, SAVERS
 from depalma.model import AttemptRef, Report
 from depalma.model.checkpoints import NOT_COMMITTED
+from depalma.model.exception_lines import exception_in
 from depalma.model.signals import DEFAULT_WARNING_S
 
 _SIGKILL, _SIGTERM = 9, 15
@@ -114,7 +115,8 @@ def _deciding_exits(attempt: LocalAttempt, report: Report) -> tuple[tuple[str, i
     """Returns name and exit code of the processes that may have been saving (agent/monitor/save_watch.py)."""
     if attempt.deciding_exits is True:  # from a monitor of 0.4
         return (("a process", -_SIGKILL),)
-    return attempt.deciding_exits or (() if report.exit_code is None else (("the command", report.exit_code),))
+    name = "the function" if attempt.job.is_function else "the command"
+    return attempt.deciding_exits or (() if report.exit_code is None else ((name, report.exit_code),))
 
 
 def has_died_of_own_requeue(attempt: LocalAttempt) -> bool:
@@ -125,10 +127,7 @@ def has_died_of_own_requeue(attempt: LocalAttempt) -> bool:
 def exit_problem(attempt: LocalAttempt, report: Report) -> str:
     """Returns which exit prevents a commit, because it may have come in the middle of a save; empty if none does."""
     if not _wants_commit(attempt, report):
-        may_have_saved = attempt.keeps_checkpoints and attempt.notice is not None and attempt.notice.heard
-        if may_have_saved and report.signal and _was_told_to_end(attempt):
-            return f"it died of signal {report.signal} instead of exiting after its warning"
-        return ""
+        return crash_after_warning(attempt, report)
     for name, code in _deciding_exits(attempt, report):
         if code == -_SIGKILL:
             return f"{name} was killed before it had ended (see --grace and --signal)"
@@ -141,6 +140,23 @@ def exit_problem(attempt: LocalAttempt, report: Report) -> str:
             return f"{name} died of SIGTERM (--signal USR1 warns only the processes that handle that signal)"
         return f"{name} died of signal {-code}" if code < 0 else f"{name} exited with {code}, not with 0"
     return ""
+
+
+def crash_after_warning(attempt: LocalAttempt, report: Report) -> str:
+    """Returns why an attempt that may have been saving has left nothing to commit; empty if it was not saving."""
+    if not (attempt.keeps_checkpoints and _was_told_to_end(attempt)):
+        return ""
+    is_function = attempt.job.is_function
+    has_heard_notice = attempt.notice is not None and attempt.notice.heard
+    has_handled_sigterm = report.signal != _SIGTERM if is_function else bool(attempt.deciding_exits)
+    if not (has_heard_notice or has_handled_sigterm):
+        return ""
+    if report.signal:
+        return f"it died of signal {report.signal} instead of exiting after its warning"
+    if is_function and report.exit_code is not None:
+        return f"the function's process exited with {report.exit_code} before the function had ended"
+    cause = report.error_code or exception_in(report.error) or "an error"
+    return f"it failed after its warning, with {cause}"
 
 
 def without_commit(report: Report, problem: str) -> Report:

@@ -53,6 +53,7 @@ class IsolatedTasks:
         self.configured: set[str] = set()  #: the packages that it has imported after setting a variable
         self.usage = (0.0, 0)  #: of the last task: processor seconds, peak of resident bytes
         self.stopped_programs: list[str] = []  #: those that the last task has left running
+        self.is_told_to_end = False  #: the worker has got SIGTERM during the last task
         self._preloader = Preloader(root)
         process_tree.become_subreaper()  # what a task leaves behind becomes a child of this process, which kills it
 
@@ -85,13 +86,17 @@ class IsolatedTasks:
             _become(work, limits, watch, writing, self._environment)
         os.close(writing)
         try:
-            return self._attend(pid, reading, watch)
+            outcome = self._attend(pid, reading, watch)
         finally:
             os.close(reading)
             self.stopped_programs = background_work.programs(background_work.children())
             process_tree.kill_descendants()
             self._groups.discard(watch.group)
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        # A task that has outlived SIGTERM may have saved its work, so the worker has to answer before it ends.
+        if outcome.signal != signal.SIGTERM:
+            self.is_told_to_end = signal.sigtimedwait([signal.SIGTERM], 0) is not None
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        return outcome
 
     def _attend(self, pid: int, reading: int, watch: LimitWatch) -> Outcome:
         """Waits for a task's process, reading its answer and enforcing its limits meanwhile. Returns the outcome."""

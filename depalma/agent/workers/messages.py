@@ -36,3 +36,4 @@ class Outcome(NamedTuple):
     exit_code: int | None = None  #: this and the signal: of an isolated task whose process died
     signal: int | None = None
     error_code: str = ""
+    system_exit: int | None = None  #: the code of `sys.exit`, which fails a call but may follow a good save

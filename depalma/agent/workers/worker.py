@@ -283,6 +283,8 @@ class Worker:
         if isolated.learnt:  # The agent is told at once, since this worker may never get another task.
             self._tell(isolated.learnt, isolated.configured)
         self._answer(task, outcome, isolated.usage, started_at)
+        if isolated.is_told_to_end:
+            return False
         self._await_exec_sessions()
         return self._has_no_packages() and self._preload(isolated, job)
 
@@ -402,7 +404,7 @@ class Worker:
             if os.getpid() != self.pid:
                 os._exit(1)
             error = describe(problem)
-            return self._pack_exception(problem, error)._replace(error=error)
+            return self._pack_exception(problem, error)._replace(error=error, system_exit=_exit_code_of(problem))
         finally:
             if job.is_cleaned_up and (loaded := script.current()) is not None:
                 self._old_subclasses.note(loaded)
@@ -618,6 +620,15 @@ def describe(problem: BaseException) -> str:
     if len(data) > _ERROR_BYTES:
         return "…" + data[3 - _ERROR_BYTES :].decode(errors="ignore")
     return data.decode()
+
+
+def _exit_code_of(problem: BaseException) -> int | None:
+    """Returns the code with which a SystemExit would end a program; None for any other exception."""
+    if not isinstance(problem, SystemExit):
+        return None
+    if problem.code is None:
+        return 0
+    return int(problem.code) % 256 if isinstance(problem.code, int) else 1
 
 
 def _read(path: str) -> bytes:

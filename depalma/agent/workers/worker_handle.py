@@ -176,8 +176,11 @@ class WorkerHandle:
     def _take(self, message: Any) -> Report | None:
         """Handles one message, and returns the report if it is one."""
         match message:
-            case ("ended", ref, outcome, *details):
-                report = self._report(ref, _naming_preparation(Outcome(*outcome), self.sent[ref]), *details)
+            case ("ended", ref, fields, *details):
+                outcome = _naming_preparation(Outcome(*fields), self.sent[ref])
+                report = self._report(ref, outcome, *details)
+                if outcome.system_exit is not None:
+                    self.sent[ref].deciding_exits = (("the function", int(outcome.system_exit)),)
                 del self.sent[ref]  # This fails if it answers for the task of another worker.
                 self._last_job = report.job
                 if self.stopped and not self.sent:
