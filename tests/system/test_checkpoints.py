@@ -181,6 +181,37 @@ def test_the_failed_save_of_a_function_is_dropped_with_a_warning(client, evict, 
     assert told in str(job.tasks()[0].warnings)
 
 
+#: The thread goes on only when the function has ended.
+SAVES_IN_A_THREAD = """
+import threading, time, traceback
+def save(file, caller):
+    while "saves_when_warned" in str(traceback.extract_stack(sys._current_frames()[caller])):
+        time.sleep(0.01)
+    with file:
+        for letter in "whole":
+            time.sleep(0.1)
+            file.write(letter)
+threading.Thread(target=save, args=(open("ckpt/a", "w"), threading.get_ident())).start()
+"""
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+@pytest.mark.parametrize(
+    ("end", "found", "told"),
+    [
+        pytest.param(SAVES_IN_A_THREAD + "sys.exit()", "whole", "", id="thread"),
+        ("sys.kept = open('ckpt/a', 'w'); sys.kept.write('whole')", "whole", "the open file 'a'"),
+        ("import subprocess; sys.kept = subprocess.Popen(['sleep', '100'])", "resumed", "the program sleep"),
+    ],
+)
+def test_a_save_that_outlasts_its_function_is_finished_or_warned_of(client, evict, end, found, told, isolate):
+    job = client.map(partial(saves_when_warned, "TERM"), [end], checkpoint="ckpt", grace_s=100, isolate=isolate)
+    evict(job)
+    warnings = "".join(job.tasks()[0].warnings)
+    assert list(job.results()) == [found]
+    assert told in warnings if told else not warnings
+
+
 def test_a_time_limit_is_announced_and_resumed(client):
     line = f"{SHOW_OR}trap 'echo saved >ckpt/a; exit 0' USR1{IDLE}"
     job = shell(client, line, timeout_s=100, signal="USR1@98", resume_on_timeout=1).wait(60)

@@ -39,7 +39,7 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.agent.workers import background_work, earlier_imports, harmful_hooks, import_hook
+from depalma.agent.workers import background_work, earlier_imports, harmful_hooks, import_hook, unfinished_saves
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
@@ -319,8 +319,11 @@ class Worker:
         if names and not outcome.error:
             self._warn(task, background_work.warning_of(names), "warning")
 
-    def _warn(self, task: WorkerTask, warning: str, kind: Literal["dropped", "warning"]) -> None:
-        """Adds to the attempt's warnings, through the agent, and to its stderr. `dropped` is about lost files."""
+    def _warn(self, task: WorkerTask, warning: str, kind: Literal["dropped", "unfinished", "warning"]) -> None:
+        """Adds to the attempt's warnings, through the agent, and to its stderr.
+
+        `dropped` is about lost files and `unfinished` about a save. Both are stored with the checkpoint.
+        """
         self._say(kind, (task.job, task.task, task.attempt), warning)
         with suppress(OSError):  # The function has closed its standard error.
             os.write(2, os.fsencode(f"depalma: {warning}\n"))
@@ -395,6 +398,7 @@ class Worker:
         if not job.is_cleaned_up:
             preparation.watch = partial(self._preparing, task)
             preparation.warn = partial(self._warn, task, kind="warning")
+        may_commit = CHECKPOINT_VARIABLE in job.environment
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -403,9 +407,12 @@ class Worker:
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
+            may_commit &= isinstance(problem, SystemExit)
             error = describe(problem)
             return self._pack_exception(problem, error)._replace(error=error, system_exit=_exit_code_of(problem))
         finally:
+            if may_commit and os.getpid() == self.pid:
+                self._finish_save(task, job.environment[CHECKPOINT_VARIABLE])
             if job.is_cleaned_up and (loaded := script.current()) is not None:
                 self._old_subclasses.note(loaded)
             script.end_task()
@@ -415,6 +422,10 @@ class Worker:
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:
                 reporting.end_task()
+
+    def _finish_save(self, task: WorkerTask, directory: str) -> None:
+        if warning := unfinished_saves.finish(directory):
+            self._warn(task, warning, "unfinished")
 
     def _call(self, task: WorkerTask) -> Any:
         """Sets up a task's environment, loads its argument and function, and calls it. A coroutine is awaited."""

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from depalma.agent.core.events import DROPPED_FILES, LocalAttempt
+from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, DROPPED_FILES, LocalAttempt
 from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.host.host_facts import printable
@@ -190,6 +190,8 @@ class WorkerHandle:
                 return report
             case ("dropped", ref, str(warning)):
                 self.sent[ref].warnings[DROPPED_FILES] = as_warning(warning)
+            case ("unfinished", ref, str(warning)):
+                self.sent[ref].warnings[DOUBTFUL_CHECKPOINT] = as_warning(warning)
             case ("warning", ref, str(warning)):
                 text = as_warning(warning)
                 if len(self.sent[ref].warnings) < _MOST_WARNINGS:
