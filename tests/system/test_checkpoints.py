@@ -190,7 +190,7 @@ def save(file, caller):
     with file:
         for letter in "whole":
             time.sleep(0.1)
-            file.write(letter)
+            print(letter, end="", file=file, flush=True)
 threading.Thread(target=save, args=(open("ckpt/a", "w"), threading.get_ident())).start()
 """
 
@@ -210,6 +210,52 @@ def test_a_save_that_outlasts_its_function_is_finished_or_warned_of(client, evic
     warnings = "".join(job.tasks()[0].warnings)
     assert list(job.results()) == [found]
     assert told in warnings if told else not warnings
+
+
+SAVES_IN_A_FINALIZER = """
+import pathlib, signal
+class Shelf:
+    def __del__(self): pathlib.Path("ckpt/a").write_text("whole")
+signal.signal(signal.SIGTERM, lambda *_, shelf=Shelf(): None)
+sys.exit(0)
+"""
+LEAVES_A_LOG_AND_A_THREAD = """
+import signal, threading
+sys.kept = open("ckpt/log", "w")
+threading.Thread(target=threading.Event().wait).start()
+"""
+IS_SIGNALLED_WHILE_WAITING = """
+import time, traceback
+def interrupt(caller):
+    while "unfinished_saves" not in str(traceback.extract_stack(sys._current_frames()[caller])):
+        time.sleep(0.01)
+    signal.pthread_kill(caller, signal.SIGTERM)
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+threading.Thread(target=interrupt, args=[threading.get_ident()]).start()
+"""
+
+
+@pytest.mark.parametrize(
+    ("end", "options", "found"),
+    [
+        pytest.param(SAVES_IN_A_FINALIZER, {"isolate": True}, "whole", id="finalizer"),
+        pytest.param(LEAVES_A_LOG_AND_A_THREAD, {}, "resumed", id="idle log"),
+        pytest.param(LEAVES_A_LOG_AND_A_THREAD + IS_SIGNALLED_WHILE_WAITING, {}, "resumed", id="late signal"),
+    ],
+)
+def test_the_end_of_a_function_costs_no_save(client, evict, end, options, found):
+    job = client.map(partial(saves_when_warned, "TERM"), [end], checkpoint="ckpt", grace_s=40, **options)
+    evict(job)
+    assert list(job.results()) == [found]
+
+
+def test_the_exit_of_a_function_in_a_kept_worker_commits_nothing(client, evict):
+    """It may come from the handler of an earlier call, which has saved that call's state."""
+    function = partial(saves_when_warned, "TERM")
+    job = client.map(function, ["sys.exit(0)"], checkpoint="ckpt", grace_s=100, keep_state=True)
+    evict(job)
+    assert list(job.results()) == ["afresh"]
+    assert "SystemExit" in str(job.tasks()[0].warnings)
 
 
 def test_a_time_limit_is_announced_and_resumed(client):

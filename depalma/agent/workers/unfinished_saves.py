@@ -9,6 +9,7 @@ import contextlib
 import gc
 import io
 import os
+import signal
 from collections.abc import Container
 from time import monotonic  # by name: a task may patch the module
 
@@ -17,18 +18,15 @@ from depalma.agent.workers import background_work
 
 #: The wait has a limit, because the open file may still be a log, and the thread one that never ends.
 _WAIT_S = 60.0
+#: Threads that write nothing for so long are given up, well within the default grace time.
+_QUIET_S = 2.0
 _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _MOST_NAMES = 3
 
 
 def finish(directory: str) -> str:
     """Waits for threads and flushes files if the directory is being written. Returns a warning of what remains."""
-    pid, threads = os.getpid(), background_work.threads()
-    # A file that is open for appending is taken for a log.
-    if threads and any(not process_tree.is_appending(pid, fd) for fd in _open_files(pid, directory)):
-        until_s = monotonic() + _WAIT_S
-        while threads and monotonic() < until_s:
-            threads = background_work.threads()  # Each look waits for a moment.
+    pid, threads = os.getpid(), _await_writing_threads(directory)
     if files := _open_files(pid, directory):
         _flush(files)
     # A flush does not complete a compressed file, or one that a library writes by itself.
@@ -43,6 +41,37 @@ def finish(directory: str) -> str:
         f"files in the checkpoint directory may be half written: the function has left {', '.join(names[:_MOST_NAMES])}"
         "; let it close its files and wait for its work"
     )
+
+
+def drop_signal_handlers() -> None:
+    """Releases what handlers refer to, so that its finalizers can run. Only for a process that is about to exit."""
+    for number in signal.valid_signals():
+        if callable(signal.getsignal(number)):
+            signal.signal(number, lambda *_: None)
+
+
+def _await_writing_threads(directory: str) -> list[str]:
+    """Waits for busy threads as long as open files in the directory change. Returns those that are still busy."""
+    threads = background_work.threads()
+    times = _modification_times(directory)
+    if not times:
+        return threads
+    began_s = changed_s = monotonic()
+    while threads and monotonic() < min(began_s + _WAIT_S, changed_s + _QUIET_S):
+        threads = background_work.threads()  # Each look waits for a moment.
+        if (latest := _modification_times(directory)) != times:
+            times, changed_s = latest, monotonic()
+    return threads
+
+
+def _modification_times(directory: str) -> dict[str, int]:
+    """Returns when each file that is open for writing has changed. One that is appended to is taken for a log."""
+    pid, times = os.getpid(), {}
+    for fd, path in _open_files(pid, directory).items():
+        if not process_tree.is_appending(pid, fd):
+            with contextlib.suppress(OSError):  # A thread has just closed it.
+                times[path] = os.fstat(fd).st_mtime_ns
+    return times
 
 
 def _open_files(pid: int, directory: str) -> dict[int, str]:

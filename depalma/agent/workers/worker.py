@@ -272,7 +272,9 @@ class Worker:
             self.pid = os.getpid()
             self._output.close()  # Its descriptors would count against the task's limit of open files.
             outcome = self._work(task)
-            if self._prepared is not None:
+            if has_checkpoint := CHECKPOINT_VARIABLE in job.environment:
+                unfinished_saves.drop_signal_handlers()
+            if has_checkpoint or self._prepared is not None:
                 drop_kept_state()
             if os.getpid() == self.pid:  # Otherwise the function has forked, and its child came back here.
                 self._warn_of_stopped_work(task, outcome, background_work.threads() + background_work.processes())
@@ -407,9 +409,11 @@ class Worker:
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
-            may_commit &= isinstance(problem, SystemExit)
+            # In a kept worker, the handler of an earlier call may have saved that call's state and exited.
+            system_exit = _exit_code_of(problem) if job.is_cleaned_up or job.limits else None
+            may_commit &= system_exit is not None
             error = describe(problem)
-            return self._pack_exception(problem, error)._replace(error=error, system_exit=_exit_code_of(problem))
+            return self._pack_exception(problem, error)._replace(error=error, system_exit=system_exit)
         finally:
             if may_commit and os.getpid() == self.pid:
                 self._finish_save(task, job.environment[CHECKPOINT_VARIABLE])
@@ -424,7 +428,13 @@ class Worker:
                 reporting.end_task()
 
     def _finish_save(self, task: WorkerTask, directory: str) -> None:
-        if warning := unfinished_saves.finish(directory):
+        try:
+            warning = unfinished_saves.finish(directory)
+        except SystemExit as late:  # The function's signal handlers are still in place.
+            if late.code:
+                raise
+            warning = unfinished_saves.finish(directory)
+        if warning:
             self._warn(task, warning, "unfinished")
 
     def _call(self, task: WorkerTask) -> Any:
