@@ -1,4 +1,4 @@
-"""In a worker that exits: frees what an initializer or `setup` has made, so that its files are flushed and closed.
+"""Frees what calls, an initializer or `setup` have left in a worker, so that its files are flushed and closed.
 
 Python does that for modules when it exits, but the globals of the caller's script belong to no module. They are left to
 the garbage collector, which may close a file before its buffer. So the files are held here while it runs. When they
@@ -19,22 +19,36 @@ _FILE_TYPES = IOBase.__bases__
 
 def drop_kept_state() -> None:
     """Frees the loaded functions and classes and the initializer's globals, without losing what they have written."""
-    # `isinstance` would wake lazy proxies, by asking for their `__class__`.
-    files: list[IOBase] = [each for each in gc.get_objects() if issubclass(type(each), _FILE_TYPES)]
+    files = _all_files()
     loaded_functions.forget_all()
     initializer.lost_changes.forget_all()
     script.lasting_classes.clear()
     gc.collect()
     initializer.forget_globals()
     gc.collect()
-
-    # A wrapper may itself be in a cycle, and then has to be collected while the file below it is still held.
-    files = list(filter(_is_plain, files))
-    gc.collect()
+    _release_wrappers(files)
     for file in files:  # A library may keep its owner alive, as `logging` does with a handler.
         with suppress(OSError, ValueError):  # It is closed, or fails as it would at the exit of any program.
             if file.seekable():  # A pipe could block.
                 file.flush()
+
+
+def collect_garbage() -> None:
+    """Frees the objects that only cycles keep alive, without losing what they have written."""
+    files = _all_files()
+    gc.collect()
+    _release_wrappers(files)
+
+
+def _all_files() -> list[IOBase]:
+    # `isinstance` would wake lazy proxies, by asking for their `__class__`.
+    return [each for each in gc.get_objects() if issubclass(type(each), _FILE_TYPES)]
+
+
+def _release_wrappers(files: list[IOBase]) -> None:
+    """Leaves only plain files in the list. A wrapper in a cycle is collected while the file below it is still held."""
+    files[:] = filter(_is_plain, files)
+    gc.collect()
 
 
 def _is_plain(file: object) -> bool:

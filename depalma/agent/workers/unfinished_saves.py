@@ -9,12 +9,11 @@ import contextlib
 import gc
 import io
 import os
-import signal
-from collections.abc import Container
+from collections.abc import Callable, Container
 from time import monotonic  # by name: a task may patch the module
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.workers import background_work
+from depalma.agent.workers import background_work, finalizers
 
 #: The wait has a limit, because the open file may still be a log, and the thread one that never ends.
 _WAIT_S = 60.0
@@ -24,16 +23,17 @@ _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _MOST_NAMES = 3
 
 
-def finish(directory: str) -> str:
-    """Waits for threads and flushes files if the directory is being written. Returns a warning of what remains."""
+def finish(directory: str, free_objects: Callable[[], None]) -> str:
+    """Waits for writing threads, runs finalizers and flushes files. Returns a warning of what remains."""
     pid, threads = os.getpid(), _await_writing_threads(directory)
+    names = finalizers.failures_during(free_objects)
     if files := _open_files(pid, directory):
         _flush(files)
     # A flush does not complete a compressed file, or one that a library writes by itself.
     paths = list(files.values())
     for child, _ in process_tree.descendants(pid):
         paths += _open_files(child, directory).values()
-    names = sorted({f"the open file {os.path.basename(path)!r}" for path in paths})
+    names += sorted({f"the open file {os.path.basename(path)!r}" for path in paths})
     names += threads + background_work.processes() + background_work.programs(background_work.children())
     if not names:
         return ""
@@ -41,13 +41,6 @@ def finish(directory: str) -> str:
         f"files in the checkpoint directory may be half written: the function has left {', '.join(names[:_MOST_NAMES])}"
         "; let it close its files and wait for its work"
     )
-
-
-def drop_signal_handlers() -> None:
-    """Releases what handlers refer to, so that its finalizers can run. Only for a process that is about to exit."""
-    for number in signal.valid_signals():
-        if callable(signal.getsignal(number)):
-            signal.signal(number, lambda *_: None)
 
 
 def _await_writing_threads(directory: str) -> list[str]:

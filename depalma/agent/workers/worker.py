@@ -39,13 +39,20 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.agent.workers import background_work, earlier_imports, harmful_hooks, import_hook, unfinished_saves
+from depalma.agent.workers import (
+    background_work,
+    earlier_imports,
+    finalizers,
+    harmful_hooks,
+    import_hook,
+    unfinished_saves,
+)
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
 from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.import_seeds import seed_warnings
-from depalma.agent.workers.kept_objects import drop_kept_state
+from depalma.agent.workers.kept_objects import collect_garbage, drop_kept_state
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_baseline import ObjectBaseline
@@ -101,6 +108,7 @@ class WorkerJob:
         self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
         self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs, self.files_digest = rest
         self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
+        self.checkpoint: str = self.environment.get(CHECKPOINT_VARIABLE, "")
         # A worker that keeps its state is like that of a pool, and a single isolated task is like a run at home.
         self.may_repeat_seeds = not self.has_one_task if self.limits else self.is_cleaned_up
         python_path = self.environment.get("PYTHONPATH", "")
@@ -153,6 +161,8 @@ class Worker:
         self._prepared_in_project: PreparedFiles | None = None
         #: An initializer or `setup` has begun and not succeeded, so this worker must not be reused.
         self._is_half_prepared = False
+        #: No call may follow, since a finalizer could write into its checkpoint, which would have the same path.
+        self._is_last_call = False
         self._libraries = libraries
         self._baseline: Baseline | None = None
         self._old_subclasses = OldSubclasses(libraries)
@@ -252,6 +262,8 @@ class Worker:
             self._warn_of_stopped_work(task, outcome, baseline.stopped_work)
         usage = self._usage.since(cpu_s) if took_s > _MEASURED_S else None
         self._answer(task, outcome, usage, started_at)
+        if self._is_last_call:
+            change = change or "an object with a finalizer"
         if baseline is not None and not self._is_clean(change or baseline.restore()):
             return False
         if self._is_half_prepared:  # The next try must not find what this one has done.
@@ -272,9 +284,7 @@ class Worker:
             self.pid = os.getpid()
             self._output.close()  # Its descriptors would count against the task's limit of open files.
             outcome = self._work(task)
-            if has_checkpoint := CHECKPOINT_VARIABLE in job.environment:
-                unfinished_saves.drop_signal_handlers()
-            if has_checkpoint or self._prepared is not None:
+            if self._prepared is not None:
                 drop_kept_state()
             if os.getpid() == self.pid:  # Otherwise the function has forked, and its child came back here.
                 self._warn_of_stopped_work(task, outcome, background_work.threads() + background_work.processes())
@@ -400,7 +410,7 @@ class Worker:
         if not job.is_cleaned_up:
             preparation.watch = partial(self._preparing, task)
             preparation.warn = partial(self._warn, task, kind="warning")
-        may_commit = CHECKPOINT_VARIABLE in job.environment
+        may_commit = bool(job.checkpoint)
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -415,11 +425,15 @@ class Worker:
             error = describe(problem)
             return self._pack_exception(problem, error)._replace(error=error, system_exit=system_exit)
         finally:
+            value = None  # The result may have a finalizer too.
             if may_commit and os.getpid() == self.pid:
-                self._finish_save(task, job.environment[CHECKPOINT_VARIABLE])
+                self._finish_save(task, job)
+            elif job.checkpoint and os.getpid() == self.pid:
+                self._free_objects(job)
             if job.is_cleaned_up and (loaded := script.current()) is not None:
                 self._old_subclasses.note(loaded)
-            script.end_task()
+            if not self._is_last_call or self._prepared is not None:  # Otherwise late finalizers may need it.
+                script.end_task()
             watch, self._variable_watch = self._variable_watch, None
             for warning in (*harmful_hooks.warnings, *(watch.warnings() if watch else ())):
                 self._warn(task, warning, "warning")
@@ -427,15 +441,28 @@ class Worker:
             if reporting is not None:
                 reporting.end_task()
 
-    def _finish_save(self, task: WorkerTask, directory: str) -> None:
+    def _finish_save(self, task: WorkerTask, job: WorkerJob) -> None:
+        finish = partial(unfinished_saves.finish, job.checkpoint, partial(self._free_objects, job))
         try:
-            warning = unfinished_saves.finish(directory)
+            warning = finish()
         except SystemExit as late:  # The function's signal handlers are still in place.
             if late.code:
                 raise
-            warning = unfinished_saves.finish(directory)
+            warning = finish()
         if warning:
             self._warn(task, warning, "unfinished")
+
+    def _free_objects(self, job: WorkerJob) -> None:
+        """Frees what a call has left, except for the state that is kept for later calls or for `drop_kept_state`."""
+        if not (job.limits or finalizers.exist()):
+            return  # This spares the collections, and the worker can be used again.
+        if job.limits or job.is_cleaned_up:
+            self._is_last_call = True
+            finalizers.drop_signal_handlers()
+        collect_garbage()
+        loaded = script.current()
+        if self._is_last_call and self._prepared is None and loaded and finalizers.drop_globals(loaded.globals):
+            collect_garbage()
 
     def _call(self, task: WorkerTask) -> Any:
         """Sets up a task's environment, loads its argument and function, and calls it. A coroutine is awaited."""
@@ -479,8 +506,7 @@ class Worker:
             yield
         finally:
             self._say("preparing", ref, "")
-        checkpoint = job.environment.get(CHECKPOINT_VARIABLE, "")
-        in_scratch.note(job.outputs, checkpoint)
+        in_scratch.note(job.outputs, job.checkpoint)
         if job.outputs and not job.has_one_task and (still_open := in_scratch.open_outputs(job.outputs)):
             self._warn(
                 task,
@@ -538,8 +564,8 @@ class Worker:
         if variables != self._task_variables:
             environment.replace(self._task_variables, variables)
             self._task_variables = variables
-        if CHECKPOINT_VARIABLE in job.environment:
-            path = scratch_links.stable_path(job.environment[CHECKPOINT_VARIABLE], self.scratch, task.job, task.task)
+        if job.checkpoint:
+            path = scratch_links.stable_path(job.checkpoint, self.scratch, task.job, task.task)
             environment.set(CHECKPOINT_VARIABLE.encode(), os.fsencode(path))
         directory = job.cwd or self.scratch
         try:

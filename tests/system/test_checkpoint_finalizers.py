@@ -1,0 +1,111 @@
+"""Objects that save when they are freed write into their own call's checkpoint, and into no other."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.system.calm import START_S, STEADY
+
+#: A real script, since `pickle` has to find its classes in `__main__`.
+SCRIPT = """
+import dbm.dumb, gc, gzip, os, pathlib, pickle, shelve, signal, sys
+import depalma
+
+NAMES = ["ckpt/state"]
+
+class State(int):
+    pass
+
+class Trainer:
+    def __init__(self, seed):
+        self.state, self.callbacks = State(seed), [self.__del__]
+    def __del__(self):
+        with open(NAMES[0], "wb") as file:
+            pickle.dump(self.state, file)
+
+def epochs(seed):
+    try:
+        yield
+    finally:
+        pathlib.Path(NAMES[0]).write_bytes(pickle.dumps(State(seed)))
+
+def train(seed):
+    global kept
+    {body}
+
+def load(_):
+    State  # This sends the class along.
+    if os.path.exists("ckpt/shelf.dat"):
+        return int(shelve.Shelf(dbm.dumb.open("ckpt/shelf"))["state"])
+    data = pathlib.Path(NAMES[0]).read_bytes()
+    return int(pickle.loads(gzip.decompress(data) if data.startswith(b"\\x1f") else data)) if data else None
+
+def save_and_collect(seed):
+    pathlib.Path(NAMES[0]).write_bytes(pickle.dumps(seed))
+    gc.collect()
+
+client = depalma.Client(sys.argv[1], token_file=sys.argv[2])
+jobs = []
+for seed, function in enumerate([train, save_and_collect]):
+    jobs.append(client.map(function, [seed], checkpoint="ckpt", **{options}))
+    list(jobs[-1].results())
+for job in jobs:
+    print(*client.map(load, [0], checkpoint=f"ckpt=job:{{job.id}}").results(), *job.tasks()[0].warnings)
+"""
+BODIES = {
+    "cycle": "Trainer(seed)",
+    "handler": "signal.signal(signal.SIGTERM, lambda *_, trainer=Trainer(seed): None)",
+    "generator": "kept = epochs(seed); next(kept)",
+    "global": "kept = [Trainer(seed)]",
+    "shelf": "kept = shelve.Shelf(dbm.dumb.open('ckpt/shelf'), writeback=True); kept['state'] = 10**30; "
+    "kept['state'] = State(seed)",
+    "compressed": "kept = gzip.open(NAMES[0], 'wb'); pickle.dump(State(seed), kept)",
+    "file in a cycle": "cycle = [open(NAMES[0], 'wb'), shelve.Shelf({})]; cycle.append(cycle); "
+    "pickle.dump(State(seed), cycle[0])",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster(start_cluster):
+    made = start_cluster(masters=1, agents=1, slots=1, settings=STEADY, start_s=START_S)
+    yield made
+    assert made.stop() == []
+
+
+@pytest.fixture
+def saved_by(cluster, tmp_path):
+    """Runs a call with the given body, and then another. Returns the committed state and the warnings of each."""
+
+    def saved_by(body, **options):
+        path = tmp_path / "train.py"
+        path.write_text(SCRIPT.format(body=body, options=options))
+        argv = [sys.executable, path, cluster.masters[0], cluster.token_file]
+        return subprocess.check_output(argv, text=True, cwd=tmp_path, timeout=100).splitlines()
+
+    return saved_by
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+@pytest.mark.parametrize("holder", BODIES)
+def test_a_finalizer_saves_for_its_own_call(saved_by, holder, isolate):
+    assert saved_by(BODIES[holder], isolate=isolate) == ["0", "1"]
+
+
+def test_a_kept_worker_leaves_no_garbage_to_the_next_call(saved_by):
+    assert saved_by(BODIES["cycle"], keep_state=True) == ["0", "1"]
+
+
+def test_an_object_that_is_not_freed_in_time_writes_to_no_other_call(saved_by):
+    assert saved_by("Trainer.last = Trainer(seed); Trainer.last.__del__()") == ["0", "1"]
+
+
+def test_a_worker_without_finalizers_is_used_again(client):
+    first, second = client.map(eval, ["__import__('os').getpid()"] * 2, checkpoint="ckpt").results()
+    assert first == second
+
+
+def test_a_finalizer_that_fails_is_warned_of(saved_by):
+    first, second = saved_by("Trainer(seed).state = sys.stdout")
+    assert "a finalizer that has failed with TypeError" in first
+    assert second == "1"
