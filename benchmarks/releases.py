@@ -53,6 +53,14 @@ def functions(cluster: Any, client: Any) -> float:
     return 4000 * 1000 / milliseconds(lambda: list(client.map(nothing, range(4000)).results()))
 
 
+def save(number: int) -> None:
+    Path("ckpt/state").write_text(str(number))
+
+
+def checkpoints(cluster: Any, client: Any) -> float:
+    return 50 * 1000 / milliseconds(lambda: list(client.map(save, range(50), checkpoint="ckpt").results()))
+
+
 def executor(cluster: Any, client: Any) -> float:
     with client.executor() as pool:
         return 3000 * 1000 / milliseconds(lambda: list(pool.map(nothing, range(3000))))
@@ -129,6 +137,7 @@ def failover(cluster: Any, client: Any) -> float:
 
 FIGURES: dict[str, tuple[Callable[[Any, Any], float], str]] = {
     "functions": (functions, "tasks/s"),
+    "checkpoints": (checkpoints, "tasks/s"),
     "executor": (executor, "tasks/s"),
     "submits": (submits, "tasks/s"),
     "commands": (commands, "tasks/s"),
