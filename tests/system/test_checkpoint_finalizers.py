@@ -30,9 +30,15 @@ def epochs(seed):
     finally:
         pathlib.Path(NAMES[0]).write_bytes(pickle.dumps(State(seed)))
 
-def train(seed):
-    global kept
-    {body}
+class Sweep:
+    def train(self, seed):
+        global kept
+        {body}
+
+def try_out(seed):
+    trainer = Trainer(seed)
+    trainer.state = seed
+    gc.collect()  # Now only a full collection frees it.
 
 def load(_):
     State  # This sends the class along.
@@ -47,7 +53,9 @@ def save_and_collect(seed):
 
 client = depalma.Client(sys.argv[1], token_file=sys.argv[2])
 jobs = []
-for seed, function in enumerate([train, save_and_collect]):
+if {trial}:
+    list(client.map(try_out, [7], **{options}).results())
+for seed, function in enumerate([Sweep().train, save_and_collect]):
     jobs.append(client.map(function, [seed], checkpoint="ckpt", **{options}))
     list(jobs[-1].results())
 for job in jobs:
@@ -57,6 +65,7 @@ BODIES = {
     "cycle": "Trainer(seed)",
     "handler": "signal.signal(signal.SIGTERM, lambda *_, trainer=Trainer(seed): None)",
     "generator": "kept = epochs(seed); next(kept)",
+    "callable": "self.trainer = Trainer(seed)",
     "global": "kept = [Trainer(seed)]",
     "shelf": "kept = shelve.Shelf(dbm.dumb.open('ckpt/shelf'), writeback=True); kept['state'] = 10**30; "
     "kept['state'] = State(seed)",
@@ -77,9 +86,9 @@ def cluster(start_cluster):
 def saved_by(cluster, tmp_path):
     """Runs a call with the given body, and then another. Returns the committed state and the warnings of each."""
 
-    def saved_by(body, **options):
+    def saved_by(body, trial=False, **options):
         path = tmp_path / "train.py"
-        path.write_text(SCRIPT.format(body=body, options=options))
+        path.write_text(SCRIPT.format(body=body, trial=trial, options=options))
         argv = [sys.executable, path, cluster.masters[0], cluster.token_file]
         return subprocess.check_output(argv, text=True, cwd=tmp_path, timeout=100).splitlines()
 
@@ -98,6 +107,16 @@ def test_a_kept_worker_leaves_no_garbage_to_the_next_call(saved_by):
 
 def test_an_object_that_is_not_freed_in_time_writes_to_no_other_call(saved_by):
     assert saved_by("Trainer.last = Trainer(seed); Trainer.last.__del__()") == ["0", "1"]
+
+
+@pytest.mark.parametrize("options", [{}, {"keep_state": True}])
+def test_the_garbage_of_a_job_without_a_checkpoint_overwrites_none(saved_by, options):
+    assert saved_by("save_and_collect(seed)", trial=True, **options) == ["0", "1"]
+
+
+def test_an_isolated_call_flushes_its_other_files_too(saved_by, tmp_path):
+    saved_by(f"Trainer(seed); kept = open('{tmp_path}/log', 'w'); kept.write('whole')", isolate=True)
+    assert (tmp_path / "log").read_text() == "whole"
 
 
 def test_a_worker_without_finalizers_is_used_again(client):

@@ -26,18 +26,14 @@ def drop_kept_state() -> None:
     gc.collect()
     initializer.forget_globals()
     gc.collect()
-    _release_wrappers(files)
-    for file in files:  # A library may keep its owner alive, as `logging` does with a handler.
-        with suppress(OSError, ValueError):  # It is closed, or fails as it would at the exit of any program.
-            if file.seekable():  # A pipe could block.
-                file.flush()
+    _release(files)
 
 
 def collect_garbage() -> None:
     """Frees the objects that only cycles keep alive, without losing what they have written."""
     files = _all_files()
     gc.collect()
-    _release_wrappers(files)
+    _release(files)
 
 
 def _all_files() -> list[IOBase]:
@@ -45,10 +41,15 @@ def _all_files() -> list[IOBase]:
     return [each for each in gc.get_objects() if issubclass(type(each), _FILE_TYPES)]
 
 
-def _release_wrappers(files: list[IOBase]) -> None:
-    """Leaves only plain files in the list. A wrapper in a cycle is collected while the file below it is still held."""
+def _release(files: list[IOBase]) -> None:
+    """Removes the wrappers from the list, which closes those that nothing else holds, and flushes the plain files."""
+    # A wrapper may itself be in a cycle, and then has to be collected while the file below it is still held.
     files[:] = filter(_is_plain, files)
     gc.collect()
+    for file in files:  # A library may keep its owner alive, as `logging` does with a handler.
+        with suppress(OSError, ValueError):  # It is closed, or fails as it would at the exit of any program.
+            if file.seekable():  # A pipe could block.
+                file.flush()
 
 
 def _is_plain(file: object) -> bool:

@@ -99,6 +99,7 @@ _ITEM = struct.Struct("<2Q")
 _HIDDEN_FILES = (__file__, import_hook.__file__, coroutines.__file__, "<frozen importlib.")
 #: A shorter task cannot have run pip.
 _QUICKEST_PIP_S = 0.005
+_FINALIZER = "an object with a finalizer"  #: as a reason to replace this worker
 
 
 class WorkerJob:
@@ -245,6 +246,10 @@ class Worker:
         has_other_files = following.cwd != last.cwd or following.files_digest != last.files_digest
         if self._baseline is not None and self._baseline.knows_directory and has_other_files:
             return "a module that may have read its working directory"
+        if following.checkpoint and not last.checkpoint and finalizers.exist():  # They must not run during its calls.
+            if not last.environment.get(KEEP_STATE):
+                return _FINALIZER
+            collect_garbage()
         if self._old_subclasses.free(None):
             return "the subclasses of a class of the user's modules"
         return self._baseline.end_job() if self._baseline is not None else None
@@ -263,7 +268,7 @@ class Worker:
         usage = self._usage.since(cpu_s) if took_s > _MEASURED_S else None
         self._answer(task, outcome, usage, started_at)
         if self._is_last_call:
-            change = change or "an object with a finalizer"
+            change = change or _FINALIZER
         if baseline is not None and not self._is_clean(change or baseline.restore()):
             return False
         if self._is_half_prepared:  # The next try must not find what this one has done.
@@ -459,6 +464,7 @@ class Worker:
         if job.limits or job.is_cleaned_up:
             self._is_last_call = True
             finalizers.drop_signal_handlers()
+            loaded_functions.forget_all()  # A bound method or a `partial` holds objects too.
         collect_garbage()
         loaded = script.current()
         if self._is_last_call and self._prepared is None and loaded and finalizers.drop_globals(loaded.globals):
