@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import csv
-from collections.abc import Iterator, Sequence
+import json
+import os
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from importlib import metadata
 from typing import NamedTuple
 
 from packaging.utils import canonicalize_name
 from packaging.version import InvalidVersion, Version
+
+_MODULE_ENDINGS = (".py", ".so")
 
 
 class Package(NamedTuple):
@@ -19,7 +25,7 @@ class Package(NamedTuple):
     directory: str  #: the entry of `sys.path` that has it
     requirements: list[str]
     extras: list[str]
-    modules: dict[str, str]  #: the hash of each module's file, by its path in `directory`
+    modules: dict[str, str]  #: the hashes of each module's files, by `_module_of`
 
 
 def installed_packages(search_path: Sequence[str]) -> list[Package]:
@@ -38,14 +44,50 @@ def _package(distribution: metadata.Distribution, directory: str) -> Package:
     about = distribution.metadata
     if not about or "Name" not in about or "Version" not in about:
         raise ValueError("incomplete metadata")
-    record = distribution.read_text("RECORD")
-    rows = csv.reader((record or "").splitlines())
-    modules = {row[0]: row[1] for row in rows if len(row) > 1 and row[0].endswith((".py", ".so"))}
     name, extras = canonicalize_name(about["Name"], validate=True), about.get_all("Provides-Extra") or []
-    if record is None:  # Debian's packages have no list of their files.
+    return Package(name, about["Version"], directory, distribution.requires or [], extras, _modules(distribution, name))
+
+
+def _modules(distribution: metadata.Distribution, name: str) -> dict[str, str]:
+    unknown_hash = f"unknown in {name}"  # It equals no other package's.
+    record = distribution.read_text("RECORD")
+    modules: dict[str, str] = {}
+    for row in sorted(csv.reader((record or "").splitlines())):
+        if len(row) > 1 and row[0].endswith(_MODULE_ENDINGS):
+            module = _module_of(row[0])
+            modules[module] = modules.get(module, "") + (row[1] or unknown_hash)
+    # Debian's packages have no list of their files, and that of an editable package leaves out its modules.
+    if record is None or _is_editable(distribution):
         tops = (distribution.read_text("top_level.txt") or name.replace("-", "_")).split()
-        modules = {f"{top}{ending}": "unknown" for top in tops for ending in (".py", "/__init__.py")}
-    return Package(name, about["Version"], directory, distribution.requires or [], extras, modules)
+        modules |= dict.fromkeys(tops, unknown_hash)
+    return modules
+
+
+def _is_editable(distribution: metadata.Distribution) -> bool:
+    try:
+        return bool(json.loads(distribution.read_text("direct_url.json") or "")["dir_info"]["editable"])
+    except (ValueError, KeyError, TypeError):
+        return False
+
+
+def _module_of(path: str) -> str:
+    """Returns `a/b` for `a/b.py`, `a/b.abi3.so` and `a/b/__init__.py`, of which Python imports only one."""
+    directory, file = os.path.split(path)
+    return os.path.join(directory, file.partition(".")[0]).removesuffix("/__init__")
+
+
+def unlisted_modules(search_path: Sequence[str], packages: Sequence[Package]) -> dict[str, str]:
+    """Returns the directory of each top-level module that belongs to none of the packages, nor to Python."""
+    listed = {module.partition("/")[0] for package in packages for module in package.modules}
+    listed |= sys.stdlib_module_names
+    found: dict[str, str] = {}
+    for directory in search_path:
+        with suppress(OSError):  # It does not exist, or is an archive.
+            for name in os.listdir(directory):
+                is_package = name.isidentifier() and os.path.isdir(f"{directory}/{name}")
+                if (is_package or name.endswith(_MODULE_ENDINGS)) and _module_of(name) not in listed:
+                    found.setdefault(_module_of(name), directory)
+    return found
 
 
 def parsed_version(text: str) -> Version | None:
@@ -67,8 +109,8 @@ def importable(packages: Sequence[Package]) -> dict[str, Package]:
     return {package.name: package for package in reversed(packages)}
 
 
-def replacements(before: Sequence[Package], after: Sequence[Package]) -> Iterator[str]:
-    """Yields a clause for each package of the image that a new one replaces, or collides with."""
+def replacements(before: Sequence[Package], after: Sequence[Package], unlisted: Mapping[str, str]) -> Iterator[str]:
+    """Yields a clause for each package or `unlisted` module of the image that a new one replaces, or collides with."""
     of_image, current = importable(before), importable(after)
     kept = [package for name, package in sorted(of_image.items()) if current.get(name) == package]
     of_vendor = {name for name, package in of_image.items() if is_vendor_build(package.version)}
@@ -76,12 +118,20 @@ def replacements(before: Sequence[Package], after: Sequence[Package]) -> Iterato
     # A warning shows only the beginning of a long list, and a vendor's builds matter most.
     for new in sorted(installed, key=lambda package: (package.name not in of_vendor, package.name)):
         added = f"{new.name} {new.version}"
-        if (old := of_image.get(new.name)) and old in kept:
+        if (old := of_image.get(new.name)) and old in kept and old.directory != new.directory:
             yield f"{added} has no effect, because Python finds the image's {old.version} first"
         elif old:
             yield f"{added} replaces the image's {old.version}"
         # Distributions of different names may have the same modules, as onnxruntime and onnxruntime-gpu do.
         for other in kept:
-            common = new.modules.keys() & other.modules.keys()
-            if other.name != new.name and any(new.modules[path] != other.modules[path] for path in common):
+            if other.name != new.name and _collide(new, other):
                 yield f"{added} replaces modules of the image's {other.name} {other.version}"
+        for module in sorted(new.modules.keys() & unlisted.keys()):
+            yield f"{added} collides with the image's module {module} in {unlisted[module]}"
+
+
+def _collide(new: Package, old: Package) -> bool:
+    common = new.modules.keys() & old.modules.keys()
+    if new.directory != old.directory:  # Even an equal `__init__.py` hides the modules beside the other one.
+        return bool(common)
+    return any(new.modules[module] != old.modules[module] for module in common)

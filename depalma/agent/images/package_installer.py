@@ -31,6 +31,7 @@ from depalma.agent.images.installed_packages import (
     is_vendor_build,
     parsed_version,
     replacements,
+    unlisted_modules,
 )
 from depalma.agent.images.other_pythons import other_pythons
 from depalma.agent.images.pip_constraints import constraint_lines
@@ -65,9 +66,10 @@ class PackageInstaller:
 
     def add(self, texts: Sequence[str]) -> list[str]:
         """Installs requirements. Returns what has happened to the image's packages. Errors: UvFailed, OSError."""
+        unlisted = unlisted_modules(self._search_path(), self._image_packages)
         with self._placeholders(importable(self._image_packages).values()):
             self._install_with_pins(texts)
-        return list(replacements(self._image_packages, self._installed()))
+        return list(replacements(self._image_packages, self._installed(), unlisted))
 
     def _applies(self, text: str) -> bool:
         """Returns False for a requirement whose marker names another platform or Python than the image's."""
@@ -155,10 +157,12 @@ class PackageInstaller:
 
     def _installed(self) -> list[Package]:
         """Returns every package that the image's Python can import, including those in directories that uv ignores."""
-        search_path = _ask_python(
-            self._python.executable
-        ).search_path  # A site directory is listed only once it exists.
-        return installed_packages(list(dict.fromkeys(os.path.realpath(path) for path in search_path if path)))
+        return installed_packages(self._search_path())
+
+    def _search_path(self) -> list[str]:
+        """Asks the image's Python anew, since it lists a site directory only once that exists."""
+        entries = _ask_python(self._python.executable).search_path
+        return list(dict.fromkeys(os.path.realpath(entry) for entry in entries if entry))
 
     def _versions(self) -> dict[str, str]:
         """Returns the packages that uv sees."""

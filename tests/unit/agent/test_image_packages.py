@@ -179,3 +179,36 @@ def test_modules_of_a_package_without_a_list_of_files_are_not_replaced_in_silenc
     (image.later / "debians-1.dist-info/RECORD").unlink()
     (image.later / "debians-1.dist-info/top_level.txt").write_text("torch\n")
     assert image.add("torch") == ["torch 2.7 replaces modules of the image's debians 1"]
+
+
+def test_modules_of_an_editable_package_are_not_replaced_in_silence(image):
+    """Its list of files has only the import hook, as with setuptools."""
+    image.has("fork", "1", module="hook_of_fork")
+    about = image.site / "fork-1.dist-info"
+    (about / "direct_url.json").write_text('{"url": "file:///src", "dir_info": {"editable": true}}')
+    (about / "top_level.txt").write_text("torch\n")
+    assert image.add("torch") == ["torch 2.7 replaces modules of the image's fork 1"]
+
+
+@pytest.mark.parametrize("file", ["torch.py", "torch/__init__.py", "torch.abi3.so"])
+def test_a_module_of_another_form_or_without_a_hash_is_not_replaced_in_silence(image, file):
+    image.has("fork", "1")
+    (image.site / "fork-1.dist-info/RECORD").write_text(f"{file},,\n")
+    assert image.add("torch") == ["torch 2.7 replaces modules of the image's fork 1"]
+
+
+@pytest.mark.parametrize(
+    ("where", "file"),
+    [("site", "torch.py"), ("site", "torch.abi3.so"), ("later", "torch/__init__.py"), ("earlier", "torch/nn.py")],
+)
+def test_a_module_that_no_metadata_lists_is_not_replaced_in_silence(image, where, file):
+    directory = getattr(image, where).resolve()
+    (directory / file).parent.mkdir(parents=True, exist_ok=True)
+    (directory / file).touch()
+    assert image.add("trainer") == [f"torch 2.7 collides with the image's module torch in {directory}"]
+
+
+def test_metadata_that_stays_behind_does_not_deny_a_replacement(image):
+    (image.site / "torch-2.5.egg-info").mkdir()
+    (image.site / "torch-2.5.egg-info/PKG-INFO").write_text("Metadata-Version: 1.1\nName: torch\nVersion: 2.5\n")
+    assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5"]
