@@ -9,7 +9,7 @@ from tests.system.calm import START_S, STEADY
 
 #: A real script, since `pickle` has to find its classes in `__main__`.
 SCRIPT = """
-import dbm.dumb, gc, gzip, os, pathlib, pickle, shelve, signal, sys
+import contextlib, dbm.dumb, gc, gzip, os, pathlib, pickle, shelve, signal, sys
 import depalma
 
 NAMES = ["ckpt/state"]
@@ -24,6 +24,12 @@ class Trainer:
         with open(NAMES[0], "wb") as file:
             pickle.dump(self.state, file)
 
+class Backup:
+    # Its failure is silent, and comes after it has emptied the file.
+    def __del__(self):
+        with contextlib.suppress(Exception), open(NAMES[0], "wb") as file:
+            pickle.dump(other["state"] if kept is self else None, file)
+
 def epochs(seed):
     try:
         yield
@@ -32,7 +38,7 @@ def epochs(seed):
 
 class Sweep:
     def train(self, seed):
-        global kept
+        global kept, other
         {body}
 
 def try_out(seed):
@@ -67,6 +73,8 @@ BODIES = {
     "generator": "kept = epochs(seed); next(kept)",
     "callable": "self.trainer = Trainer(seed)",
     "global": "kept = [Trainer(seed)]",
+    "global that needs others": "kept = Backup(); other = {'state': seed, 'batches': (n for n in NAMES)}",
+    "global that needs a shelf": "other = shelve.Shelf({}); other['state'] = seed; kept = Backup()",
     "shelf": "kept = shelve.Shelf(dbm.dumb.open('ckpt/shelf'), writeback=True); kept['state'] = 10**30; "
     "kept['state'] = State(seed)",
     "compressed": "kept = gzip.open(NAMES[0], 'wb'); pickle.dump(State(seed), kept)",

@@ -34,11 +34,46 @@ def drop_signal_handlers() -> None:
 
 
 def drop_globals(namespace: dict[str, Any]) -> bool:
-    """Removes the globals that hold a finalizer, which may need the others. Returns whether there were any."""
-    names = [name for name, value in namespace.copy().items() if name != "__builtins__" and _holds_finalizer(value)]
-    for name in reversed(names):
+    """Removes the globals that hold a finalizer, the last one first. Returns whether there were any.
+
+    The script's own finalizers may use any global, so they are called before one is removed. Those of libraries are
+    left to reference counting, which closes nested files in the right order.
+    """
+    values = {name: value for name, value in reversed(namespace.copy().items()) if name != "__builtins__"}
+    names = [name for name, value in values.items() if _objects_with_finalizers(value)]
+    _finalize_own([values[name] for name in names], namespace)
+    values.clear()
+    for name in names:
         namespace.pop(name, None)
     return bool(names)
+
+
+def _finalize_own(roots: list[object], namespace: dict[str, Any]) -> None:
+    """Runs the finalizers of the script's classes and generators once. Only for a process that runs no further call."""
+    objects: dict[int, Any] = {id(each): each for root in roots for each in _objects_with_finalizers(root)}
+    instances = [each for each in objects.values() if _is_own_class_with_finalizer(type(each))]
+    for instance in instances:
+        _CallAsFinalizer(instance.__del__)
+    for instance in instances:
+        type(instance).__del__ = lambda _: None  # Python would call it again when the object is freed.
+    for each in objects.values():
+        is_paused = type(each) is GeneratorType and each.gi_suspended  # A daemon thread may be running it.
+        if is_paused and each.gi_frame.f_globals is namespace:
+            _CallAsFinalizer(each.close)
+
+
+def _is_own_class_with_finalizer(kind: type) -> bool:
+    return kind.__module__ == "__main__" and type(getattr(kind, "__del__", None)) is FunctionType
+
+
+class _CallAsFinalizer:
+    """Calls a function as soon as it is dropped, so that Python reports an exception as for any other finalizer."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        self._function = function
+
+    def __del__(self) -> None:
+        self._function()
 
 
 def failures_during(free_objects: Callable[[], None]) -> list[str]:
@@ -58,8 +93,9 @@ def failures_during(free_objects: Callable[[], None]) -> list[str]:
     return failures
 
 
-def _holds_finalizer(root: object) -> bool:
-    pending, seen = deque([root]), set[int]()
+def _objects_with_finalizers(root: object) -> list[object]:
+    """Returns those that `root` holds, each before its own parts."""
+    pending, seen, found = deque([root]), set[int](), []
     while pending and len(seen) < _MOST_OBJECTS:
         value = pending.popleft()
         kind = type(value)
@@ -67,9 +103,9 @@ def _holds_finalizer(root: object) -> bool:
             continue
         seen.add(id(value))
         if _has_finalizer(kind):
-            return True
+            found.append(value)
         pending += islice(gc.get_referents(value), _MOST_OBJECTS)
-    return False
+    return found
 
 
 def _has_finalizer(kind: type) -> bool:
