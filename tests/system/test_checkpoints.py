@@ -219,6 +219,12 @@ class Shelf:
 signal.signal(signal.SIGTERM, lambda *_, shelf=Shelf(): None)
 sys.exit(0)
 """
+EXITS_WITH_A_LOCAL_FINALIZER = """
+import pathlib
+class Shelf:
+    def __del__(self): pathlib.Path("ckpt/a").write_text("whole")
+(lambda shelf: sys.exit(0))(Shelf())
+"""
 LEAVES_A_LOG_AND_A_THREAD = """
 import signal, threading
 sys.kept = open("ckpt/log", "w")
@@ -239,6 +245,7 @@ threading.Thread(target=interrupt, args=[threading.get_ident()]).start()
     ("end", "options", "found"),
     [
         pytest.param(SAVES_IN_A_FINALIZER, {"isolate": True}, "whole", id="finalizer"),
+        pytest.param(EXITS_WITH_A_LOCAL_FINALIZER, {}, "whole", id="local finalizer"),
         pytest.param(LEAVES_A_LOG_AND_A_THREAD, {}, "resumed", id="idle log"),
         pytest.param(LEAVES_A_LOG_AND_A_THREAD + IS_SIGNALLED_WHILE_WAITING, {}, "resumed", id="late signal"),
     ],
@@ -247,6 +254,43 @@ def test_the_end_of_a_function_costs_no_save(client, evict, end, options, found)
     job = client.map(partial(saves_when_warned, "TERM"), [end], checkpoint="ckpt", grace_s=40, **options)
     evict(job)
     assert list(job.results()) == [found]
+
+
+def is_warned_during_a_save(signal_name, handling):
+    saved = Path("ckpt/a")
+    if os.environ["DEPALMA_ATTEMPT"] != "1":
+        return saved.read_text()
+    saved.write_text("good")
+    depalma.checkpoint()
+    signals = []
+
+    def save_and_exit(*_):
+        saved.write_text("whole")
+        sys.exit(0)
+
+    handlers = {"exit": lambda *_: sys.exit(0), "flag": lambda *_: signals.append(True), "save": save_and_exit}
+    signal.signal(signal.Signals[f"SIG{signal_name}"], handlers[handling])
+    if handling == "save":
+        sys.kept = open("ckpt/log", "a")  # noqa: SIM115
+    with open(os.devnull if handling == "save" else saved, "w") as file:
+        file.write("who")
+        os.write(1, b"ready\n")
+        while not signals:
+            time.sleep(0.02)
+        file.write("le")
+    sys.exit(0)
+
+
+@pytest.mark.parametrize(("signal_name", "isolate"), [("TERM", False), ("TERM", True), ("USR1", False)])
+@pytest.mark.parametrize(("handling", "found"), [("exit", "good"), ("flag", "whole"), ("save", "whole")])
+def test_a_handler_that_exits_in_the_middle_of_a_save_costs_no_good_version(
+    client, evict, handling, found, signal_name, isolate
+):
+    options = {"signal": "USR1" if signal_name == "USR1" else None, "grace_s": 100, "isolate": isolate}
+    job = client.map(partial(is_warned_during_a_save, signal_name), [handling], checkpoint="ckpt", **options)
+    evict(job)
+    assert list(job.results()) == [found]
+    assert ("'a' was being written" in str(job.tasks()[0].warnings)) == (handling == "exit")
 
 
 def test_the_exit_of_a_function_in_a_kept_worker_commits_nothing(client, evict):

@@ -57,6 +57,8 @@ _QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
 _OTHER_RANK_EVERY_S = 5.0
 #: A program may take so long to exit after its save has raised an error, as when a library uploads its logs first.
 _SLOW_EXIT_S = 60.0
+#: So many entries of a function's directory are looked at before a signal. The agent does nothing else meanwhile.
+_ENTRIES_BEFORE_SIGNAL = 2000
 #: The topics of warnings.
 _NOT_COMMITTED, _CRASHED_SAVE, _LEFT_OUT = "checkpoint", "crashed save", "checkpoint files"
 _STORED_TOPICS = DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LATE_FAILURE, _LEFT_OUT, DROPPED_FILES
@@ -75,6 +77,7 @@ class _Commits:
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
         self.stored: deque[Checkpoint] = deque(maxlen=MAX_PENDING)  #: the last checkpoints that the leader has recorded
         self.warnings: tuple[CommitWarning, ...] = ()  #: the warnings that were sent with the last checkpoint
+        self.open_at_signal: set[str] = set()  #: the files that a function was writing when it was told to end
 
 
 class Committer(AttemptListener):
@@ -131,6 +134,7 @@ class Committer(AttemptListener):
                 self._crashes.warn_of_suspects(ref)
             else:
                 await self._check_no_crash(attempt, directory, has_succeeded=report.outcome == "succeeded")
+            self._check_not_interrupted(attempt)
             await self._warn_of_own_requeue(attempt, directory)
             await self._commit(attempt, directory, _now_ns(), at_exit=True)
         except CheckpointFailed as error:
@@ -138,6 +142,32 @@ class Committer(AttemptListener):
         finally:
             self._runner.emit(WarnUser(ref, AWAITS_ROOM, ""))
         return ""
+
+    def signalled(self, attempt: LocalAttempt) -> None:
+        """Notes which files a function is writing. Once its handler has raised SystemExit, they are closed."""
+        is_told_to_end = attempt.is_being_ended or attempt.notice is not None
+        if (
+            attempt.job.is_function
+            and attempt.keeps_checkpoints
+            and is_told_to_end
+            and self._runner.scratch_of(attempt)
+        ):
+            with contextlib.suppress(CheckpointFailed):  # The commit names the cause.
+                names = self._live_directory(attempt).open_for_writing(_ENTRIES_BEFORE_SIGNAL)
+                self._of(attempt).open_at_signal |= names
+
+    def _check_not_interrupted(self, attempt: LocalAttempt) -> None:
+        """Raises CheckpointFailed if a signal handler has ended a function in the middle of a save.
+
+        A file that has stayed open is more likely a log, and the worker has warned of it.
+        """
+        if attempt.open_after_interruption is None:
+            return
+        if cut_short := self._of(attempt).open_at_signal - attempt.open_after_interruption:
+            raise CheckpointFailed(
+                f"a signal handler ended the function while {min(cut_short)!r} was being written; "
+                "let the handler set a flag, or use should_stop()"
+            )
 
     async def _check_no_crash(
         self, attempt: LocalAttempt, directory: CheckpointDirectory, *, has_succeeded: bool

@@ -9,8 +9,11 @@ import contextlib
 import gc
 import io
 import os
+import signal
+import traceback
 from collections.abc import Callable, Container
 from time import monotonic  # by name: a task may patch the module
+from types import FrameType
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers import background_work, finalizers
@@ -41,6 +44,33 @@ def finish(directory: str, free_objects: Callable[[], None]) -> str:
         f"files in the checkpoint directory may be half written: the function has left {', '.join(names[:_MOST_NAMES])}"
         "; let it close its files and wait for its work"
     )
+
+
+def open_names(directory: str) -> list[str]:
+    """Returns the files that this process has open for writing, relative to the directory."""
+    top = os.path.realpath(directory)
+    return [os.path.relpath(path, top) for path in _open_files(os.getpid(), directory).values()]
+
+
+def has_left_signal_handler(problem: BaseException) -> bool:
+    """Returns whether an exception, or one that it has replaced, was raised in a signal handler.
+
+    A handler is known by its code if it is still installed, and otherwise by its argument: the interrupted frame.
+    """
+    handlers = map(signal.getsignal, signal.valid_signals())
+    installed = [getattr(handler, "__code__", None) for handler in handlers]
+    chain: list[BaseException] = [problem]
+    while (earlier := chain[-1].__context__) is not None and all(earlier is not each for each in chain):
+        chain.append(earlier)
+    frames = [frame for each in chain for frame, _ in traceback.walk_tb(each.__traceback__)]
+    # The first frame has caught the exception. A copy of its variables would keep the call's objects alive.
+    return any(frame.f_code in installed or _has_its_caller_as_argument(frame) for frame in frames[1:])
+
+
+def _has_its_caller_as_argument(frame: FrameType) -> bool:
+    values = list(frame.f_locals.values())
+    values += [value[-1] for value in values if type(value) is tuple and value]  # as in `lambda *_: sys.exit(0)`
+    return frame.f_back is not None and any(value is frame.f_back for value in values)
 
 
 def _await_writing_threads(directory: str) -> list[str]:

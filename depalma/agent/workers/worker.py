@@ -415,7 +415,7 @@ class Worker:
         if not job.is_cleaned_up:
             preparation.watch = partial(self._preparing, task)
             preparation.warn = partial(self._warn, task, kind="warning")
-        may_commit = bool(job.checkpoint)
+        may_commit, was_interrupted = bool(job.checkpoint), False
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -427,12 +427,13 @@ class Worker:
             # In a kept worker, the handler of an earlier call may have saved that call's state and exited.
             system_exit = _exit_code_of(problem) if job.is_cleaned_up or job.limits else None
             may_commit &= system_exit is not None
+            was_interrupted = may_commit and unfinished_saves.has_left_signal_handler(problem)
             error = describe(problem)
             return self._pack_exception(problem, error)._replace(error=error, system_exit=system_exit)
         finally:
             value = None  # The result may have a finalizer too.
             if may_commit and os.getpid() == self.pid:
-                self._finish_save(task, job)
+                self._finish_save(task, job, was_interrupted=was_interrupted)
             elif job.checkpoint and os.getpid() == self.pid:
                 self._free_objects(job)
             if job.is_cleaned_up and (loaded := script.current()) is not None:
@@ -446,7 +447,7 @@ class Worker:
             if reporting is not None:
                 reporting.end_task()
 
-    def _finish_save(self, task: WorkerTask, job: WorkerJob) -> None:
+    def _finish_save(self, task: WorkerTask, job: WorkerJob, *, was_interrupted: bool) -> None:
         finish = partial(unfinished_saves.finish, job.checkpoint, partial(self._free_objects, job))
         try:
             warning = finish()
@@ -456,6 +457,8 @@ class Worker:
             warning = finish()
         if warning:
             self._warn(task, warning, "unfinished")
+        if was_interrupted:  # The agent knows what was open at the signal (checkpoints/committer.py).
+            self._say("interrupted", (task.job, task.task, task.attempt), unfinished_saves.open_names(job.checkpoint))
 
     def _free_objects(self, job: WorkerJob) -> None:
         """Frees what a call has left, except for the state that is kept for later calls or for `drop_kept_state`."""

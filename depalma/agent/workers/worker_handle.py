@@ -192,6 +192,8 @@ class WorkerHandle:
                 self.sent[ref].warnings[DROPPED_FILES] = as_warning(warning)
             case ("unfinished", ref, str(warning)):
                 self.sent[ref].warnings[DOUBTFUL_CHECKPOINT] = as_warning(warning)
+            case ("interrupted", ref, list(names)):
+                self.sent[ref].open_after_interruption = frozenset(names)
             case ("warning", ref, str(warning)):
                 text = as_warning(warning)
                 if len(self.sent[ref].warnings) < _MOST_WARNINGS:
