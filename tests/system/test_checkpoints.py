@@ -948,6 +948,16 @@ def test_the_early_end_of_any_script_around_a_save_is_warned_of(client, evict, t
     assert "a script has ended early" in str(job.tasks()[0].warnings)
 
 
+@pytest.mark.parametrize("trap", ["", "trap : EXIT;"])
+def test_a_signal_that_kills_the_first_process_instead_of_reaching_the_program_is_named(client, ctl, evict, trap):
+    """An image's entry point can be such a process, which the user does not even see."""
+    line = f'[ "$DEPALMA_ATTEMPT" = 1 ] || exit 0; exec 3>&1; {trap} train >ckpt/new; true'
+    job = python_in_script(client, PRINTS_ITS_STATE.replace("TERM", "USR1"), line, signal="main:USR1@100")
+    evict(job)
+    stderr = ctl("logs", f"{job.id}.0", "--attempt", "1", "--stderr").stdout
+    assert "SIGUSR1 went to the first process, 'bash', which does not handle it" in stderr
+
+
 @needs_exit_codes
 def test_a_new_agent_protects_the_version_that_the_former_one_has_committed(cluster, client, wait_until, tmp_path):
     os.mkfifo(tmp_path / "go")

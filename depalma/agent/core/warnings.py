@@ -136,7 +136,7 @@ def exit_problem(attempt: LocalAttempt, report: Report) -> str:
             continue
         if has_died_of_own_requeue(attempt):
             return f"{name} may still have been writing; {REQUEUE_ADVICE}"
-        if code == -_SIGTERM:
+        if code == -_SIGTERM and not attempt.job.spec.warn_signal:
             return f"{name} died of SIGTERM (--signal USR1 warns only the processes that handle that signal)"
         return f"{name} died of signal {-code}" if code < 0 else f"{name} exited with {code}, not with 0"
     return ""

@@ -65,6 +65,8 @@ def send(task: SpawnedProcess, named: str) -> str:
     _send_each(recipients, number)
     if target == "steps":
         return _warning_of_wrapper(processes, recipients, name)
+    if target == "main":
+        return _warning_of_first_process(processes, recipients, name)
     script = next((process for process in processes if process.is_trap_guessed), None)
     if script is None or target not in ("", SAVERS):
         return ""
@@ -89,6 +91,18 @@ def _warning_of_wrapper(processes: list[TaskProcess], recipients: list[TaskProce
                 "unless the wrapper passes the signal on, let it start the program with `exec`"
             )
     return ""
+
+
+def _warning_of_first_process(processes: list[TaskProcess], recipients: list[TaskProcess], name: str) -> str:
+    """Returns a warning if a program handles a signal that only the first process has got, which does not."""
+    first = next((one for one in recipients if not (one.handles_signal or one.is_trap_guessed)), None)
+    program = next((one for one in processes if one.role is Role.SAVER), None)
+    if first is None or program is None:
+        return ""
+    return (
+        f"SIG{name} went to the first process, {first.name!r}, which does not handle it, and not to {program.name!r}; "
+        "let that script or entry point start the program with `exec`, or name the signal without main: or B:"
+    )
 
 
 def _recipients(task: SpawnedProcess, processes: list[TaskProcess], target: str) -> list[TaskProcess]:
