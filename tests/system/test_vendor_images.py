@@ -201,3 +201,29 @@ def test_a_package_that_pip_has_installed_in_the_image_is_replaced_whole(client,
         job = client.command(["python3", "-c", program], image=image, packages=["plain==2"], on_host=host)
         assert output_of(job) == "2 None"
         assert job.view().warnings == ("among the added packages, plain 2 replaces the image's 1",)
+
+
+@pytest.mark.parametrize(("package", "module"), [("plain==2", "plain"), ("trainer", "trainer")])
+def test_a_job_says_that_its_entry_point_may_hide_the_added_packages(client, tmp_path, package, module):
+    of_image = zipfile.ZipFile(io.BytesIO(wheel("plain", "1")))
+    layer = tar_of(
+        *python_and_loaders(),
+        *(member(f"usr/lib/python3/dist-packages/{name}", of_image.read(name)) for name in of_image.namelist()),
+        *(member(f"{name}-2-py3-none-any.whl", wheel(name, "2")) for name in ("plain", "trainer")),
+        member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]'),
+        member("opt/ros/setup", b'#!/bin/sh\nexport PYTHONPATH=/opt/ros; exec "$@"', mode=0o755),
+        member(f"opt/ros/{module}.py", b"VERSION = 'ros'"),
+    )
+    layout = Layout(tmp_path / "layout")
+    layout.add("ros", layer, config=("entrypoint=/opt/ros/setup",))
+    command = ["python3", "-c", f"import {module}; print({module}.VERSION)"]
+
+    hidden = client.command(command, image=layout.path, packages=[package])
+    assert output_of(hidden) == "ros"
+    (warning,) = hidden.view().warnings
+    assert "if the entry point changes PYTHONPATH or activates another Python" in warning
+    assert ("plain 2 replaces the image's 1" in warning) == (module == "plain")
+
+    direct = client.command(command, image=layout.path, packages=[package], entrypoint="")
+    assert output_of(direct) == "2"
+    assert "entry point" not in "".join(direct.view().warnings)

@@ -10,7 +10,7 @@ import msgspec
 
 from depalma.agent.images import tools
 from depalma.agent.images.launcher import DRIVER, TOOLS
-from depalma.agent.images.runtime import ImageRuntime, for_this_host, variables_of
+from depalma.agent.images.runtime import ImageRuntime, entry_point_of, for_this_host, variables_of
 from depalma.agent.launch.basics import AGENT_PYTHON
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
@@ -83,7 +83,7 @@ class ImageFeature(Feature):
             starts_in_image=bool(working_directory) and not has_files,
             is_command=process.role is Role.COMMAND,
             has_files=bool(has_files),
-            entry_point=_entry_point(spec, image),
+            entry_point=entry_point_of(spec, image),
             has_own_entry_point=bool(spec.entrypoint),
             has_image_command=lacks_command and not spec.entrypoint,
             project_snapshot=variables.get(SOURCE_TREE, ""),
@@ -104,16 +104,9 @@ class ImageFeature(Feature):
         )
 
 
-def _entry_point(spec: JobSpec, image: Image) -> Sequence[str]:
-    """Returns the words that come before the command of a job. Errors: OSError."""
-    if spec.entrypoint is not None:
-        return [spec.entrypoint] if spec.entrypoint else []
-    return () if image.skips_entry_point or spec.kind == "function" else for_this_host(image).entry_point
-
-
 def _image_command(spec: JobSpec, image: Image) -> Sequence[str]:
     """Returns the command of a job that names none. Errors: ValueError, OSError."""
     command = for_this_host(image).command if spec.entrypoint is None else ()
-    if not command and not _entry_point(spec, image):
+    if not command and not entry_point_of(spec, image):
         raise ValueError(f"the image {image.reference} has no command of its own; give one after --")
     return command

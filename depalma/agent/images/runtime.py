@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import platform
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR
@@ -15,6 +15,7 @@ from depalma.agent.monitor.image_roots import ROOT_SUFFIX
 from depalma.agent.projects.directory import runtime_directory
 from depalma.model.environments import image_key
 from depalma.model.images import Image, PlatformImage
+from depalma.model.jobs import JobSpec
 
 _DOCKER_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -46,6 +47,13 @@ class ImageRuntime:
 def variables_of(image: Image) -> dict[str, str]:
     """Returns the variables that processes inherit from an image. Errors: OSError."""
     return {"PATH": _DOCKER_PATH} | for_this_host(image).env
+
+
+def entry_point_of(spec: JobSpec, image: Image) -> Sequence[str]:
+    """Returns the words that come before the command of a job. Errors: OSError."""
+    if spec.entrypoint is not None:
+        return [spec.entrypoint] if spec.entrypoint else []
+    return () if image.skips_entry_point or spec.kind == "function" else for_this_host(image).entry_point
 
 
 def for_this_host(image: Image) -> PlatformImage:

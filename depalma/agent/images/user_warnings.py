@@ -10,17 +10,22 @@ from pathlib import Path
 from depalma.agent.attempt_listener import AttemptListener
 from depalma.agent.core import events as ev
 from depalma.agent.images.directory import ImageDirectory
-from depalma.agent.images.runtime import variables_of
+from depalma.agent.images.runtime import entry_point_of, variables_of
 from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.model.driver_requirements import compatibility_warning
 from depalma.model.environments import image_key
 from depalma.model.images import Image
+from depalma.model.jobs import JobSpec
 
 #: The file that says which packages of an image were replaced. It is part of the layer with the added packages, and so
 #: reaches every host. It lies directly in the root, so that no link of the image is on the way to it.
 REPLACED_PACKAGES = ".depalma-replaced-packages"
-#: A warning becomes part of the replicated state.
+#: A warning becomes part of the replicated state. This leaves room for what follows the list.
 _MOST_BYTES = 800
+#: The installer does not run the entry point, which may start servers, and its text does not show what it sources.
+_OF_ENTRY_POINT = (
+    "if the entry point changes PYTHONPATH or activates another Python, the job may not get the added packages"
+)
 
 
 class ImageWarnings(AttemptListener):
@@ -51,12 +56,21 @@ class ImageWarnings(AttemptListener):
         warnings = {}
         if spec.image is not None and spec.image.packages:
             root = self._directory.root_of(image_key(spec.image, attempt.job.template.proven_user))
-            warnings["replaced packages"] = _replacement_warning(root / REPLACED_PACKAGES)
+            clauses = _replacement_warning(root / REPLACED_PACKAGES), _entry_point_warning(spec, spec.image)
+            warnings["replaced packages"] = "; ".join(filter(None, clauses))
         if spec.image is not None and cards and cards[0].driver is not None:
             warnings["older driver"] = compatibility_warning(spec.image, spec.env, cards[0].driver)
         if spec.image is not None and spec.kind == "function" and "PYTHONPATH" in spec.env:
             warnings["image's path"] = _python_path_warning(spec.image, spec.env["PYTHONPATH"])
         return {topic: text for topic, text in warnings.items() if text}
+
+
+def _entry_point_warning(spec: JobSpec, image: Image) -> str:
+    """Returns the warning that the job's entry point may hide its added packages; empty if it runs through none."""
+    try:
+        return _OF_ENTRY_POINT if entry_point_of(spec, image) else ""
+    except OSError:  # The image is for another processor, so the attempt fails anyway.
+        return ""
 
 
 def _python_path_warning(image: Image, of_job: str) -> str:
