@@ -465,6 +465,7 @@ def test_files_in_a_workdir_within_the_systems_directories_are_named(client, ima
 def test_logins_in_the_home_directory_are_not_kept(client, image, tmp_path):
     job = client.command(shell("echo password >~/.netrc; echo 1 >score"), image=image("workingdir=/root"))
     assert files_of(job, tmp_path) == {"score": "1\n"}
+    assert re.search(r"are not kept: \S+/\.netrc;", job.logs(stream="stderr"))
 
 
 def test_no_file_is_kept_through_a_link(client, image, tmp_path):

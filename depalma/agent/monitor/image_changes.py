@@ -47,6 +47,10 @@ class ImageChanges:
         """Returns the directory of the image in which the process works; empty if there is none."""
         return self._note(KEPT_NOTE)
 
+    def home(self) -> str:
+        """Returns the home directory of the process; empty if it has not started."""
+        return self._note(HOME_NOTE)
+
     def working_directory(self) -> str:
         """Returns the working directory that the image names."""
         return self._note(WORKDIR_NOTE) or "/"
@@ -62,7 +66,7 @@ class ImageChanges:
         if not self.is_plain_directory(written):
             return
         links = yield from _prune(written)
-        is_home = kept == self._note(HOME_NOTE)
+        is_home = kept == self.home()
 
         def stays(name: str) -> bool:
             """Returns whether a top-level entry is left in the image, as a possible secret or a part of the system."""

@@ -26,6 +26,13 @@ _OF_SYSTEM = {
     "/usr/local": _OF_PREFIX,
     "/var": {"backups", "cache", "db", "lib", "lock", "log", "mail", "run", "spool", "tmp"},
 }
+#: The caches, settings and histories that programs leave in any home directory.
+_OF_ANY_HOME = frozenset({
+    ".astropy", ".cache", ".conda", ".config", ".cupy", ".dbus", ".fontconfig", ".gradle", ".ipynb_checkpoints",
+    ".ipython", ".java", ".julia", ".jupyter", ".keras", ".lesshst", ".local", ".m2", ".mamba", ".matplotlib",
+    ".mypy_cache", ".npm", ".numba", ".nv", ".pki", ".pytest_cache", ".Rhistory", ".rnd", ".ruff_cache", ".torch",
+    ".triton", ".viminfo", ".wget-hsts", ".Xauthority",
+})  # fmt: skip
 
 
 class ImageSearch:
@@ -38,12 +45,13 @@ class ImageSearch:
         self._searched: set[str] = set()  #: the directories of the last search
 
     def lost_files(self) -> list[str]:
-        """Returns the first files of an ended command that look like results: not hidden, cached or the system's."""
+        """Returns the first files of an ended command that look like results, and not like caches or the system's."""
         # After `mkdir -p`, a task may believe that it writes to a directory of the host's /tmp.
         in_tmp = _first_entries(f"{self._upper}/tmp")
         temporary = (f"/tmp/{entry.name}" for entry in in_tmp if self._may_be_result(entry))
         # `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
-        return self._first_results([*self._tops, OUTSIDE, *filter(os.path.isdir, temporary)])
+        directories = [*self._tops, OUTSIDE, *filter(os.path.isdir, temporary)]
+        return self._first_results(directories, start=self._changes.kept_directory())
 
     def lost_files_of_call(self, cwd: str, since_ns: int) -> list[str]:
         """Returns the first files that a function has written into its image since `since_ns`, and that look like
@@ -51,7 +59,7 @@ class ImageSearch:
 
         The time matters because a worker's root has the files of earlier jobs too. The host's /tmp is hidden there.
         """
-        return self._first_results([cwd or "/", *self._tops], since_ns)
+        return self._first_results([cwd or "/", *self._tops], cwd, since_ns)
 
     def has_new_entries(self, since_ns: int) -> bool:
         """Returns whether a directory of the last search has changed, which is much quicker than another search."""
@@ -59,20 +67,24 @@ class ImageSearch:
 
     def has_entries(self, cwd: str, count: int) -> bool:
         """Returns whether the search for the files of a call has to pass at least so many entries."""
-        return _UNSEARCHED in self._first_results([cwd or "/", *self._tops], since_ns=sys.maxsize, most=count)
+        return _UNSEARCHED in self._first_results([cwd or "/", *self._tops], cwd, since_ns=sys.maxsize, most=count)
 
-    def _first_results(self, directories: Iterable[str], since_ns: int = 0, most: int = MAX_ENTRIES) -> list[str]:
+    def _first_results(
+        self, directories: Iterable[str], start: str, since_ns: int = 0, most: int = MAX_ENTRIES
+    ) -> list[str]:
         """Searches breadth first for files changed since `since_ns`, and gives up after `most` entries.
 
-        It returns at most one file more than a warning names, so that the warning can say "and more".
+        It returns at most one file more than a warning names, so that the warning can say "and more". `start` is the
+        directory of the image in which the process has started, if any.
         """
-        self._searched = {os.path.normpath(self._upper + directory) for directory in directories}
+        home = start if start == self._changes.home() else ""
+        self._searched = {os.path.normpath(self._upper + directory) for directory in (*directories, home) if directory}
         pending, left = deque(sorted(filter(self._changes.is_plain_directory, self._searched))), most
         found: list[str] = []
         while pending and left > 0:
             entries = _first_entries(pending.popleft())
             left -= len(entries)
-            for entry in filter(self._may_be_result, entries):
+            for entry in (each for each in entries if self._may_be_result(each, home)):
                 if entry.is_dir(follow_symlinks=False) and entry.path not in self._searched:
                     self._searched.add(entry.path)
                     pending.append(entry.path)
@@ -82,9 +94,19 @@ class ImageSearch:
                     return sorted(found)
         return sorted(found) if left > 0 else [*sorted(found), _UNSEARCHED]
 
-    def _may_be_result(self, entry: os.DirEntry[str]) -> bool:
+    def _may_be_result(self, entry: os.DirEntry[str], home: str = "") -> bool:
+        """Returns whether an entry is worth naming. A hidden one is only in the `home` where the process has started.
+
+        A command's hidden files are kept in any other directory where it starts, so their loss would be a surprise.
+        """
         parent, name = os.path.split(entry.path.removeprefix(self._upper))
-        return not (name.startswith(".") or name in _OF_PYTHON or name in _OF_SYSTEM.get(parent, ()))
+        if name in _OF_PYTHON or name in _OF_SYSTEM.get(parent, ()):
+            return False
+        if not name.startswith("."):
+            return True
+        if parent == home:
+            return name not in _OF_ANY_HOME and not name.endswith("_history")
+        return bool(home) and parent.startswith(os.path.join(home, "."))
 
 
 def lost_files_warning(files: list[str]) -> str:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import time
 from pathlib import Path
 
 import pytest
 
 from depalma.agent.monitor.image_changes import ImageChanges
-from depalma.agent.monitor.image_roots import MAX_ENTRIES, ROOT_SUFFIX, UPPER
+from depalma.agent.monitor.image_roots import HOME_NOTE, KEPT_NOTE, MAX_ENTRIES, ROOT_SUFFIX, UPPER
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.workers import dropped_files
 from depalma.agent.workers.dropped_files import DroppedFiles
@@ -57,6 +58,20 @@ def test_applications_below_the_directories_of_the_system_are_searched(search, w
     write("/usr/local/app/result")
     assert search.lost_files() == ["/usr/local/app/result", "/usr/src/app/result", "/var/www/page"]
     assert "/tmp/depalma-part" in search.lost_files_of_call("/tmp", 0)
+
+
+@pytest.mark.parametrize("home", ["/srv/app", "/var/lib/app", "/"])
+def test_hidden_results_are_named_if_the_task_starts_in_its_home(search, write, tmp_path, home):
+    results = [os.path.join(home, name) for name in (".netrc", ".o/.cache", ".o/x")]
+    traces = [os.path.join(home, name) for name in (".cache/pip/a", ".local/share/a", ".bash_history", ".R_history")]
+    for path in (*results, *traces, "/.depalma/started", "/etc/.pwd.lock"):
+        write(path)
+    (tmp_path / f"w1{ROOT_SUFFIX}" / HOME_NOTE).symlink_to(home)
+    assert search.lost_files() == search.lost_files_of_call("/app", 0) == []
+    assert search.lost_files_of_call(home, 0) == results
+
+    (tmp_path / f"w1{ROOT_SUFFIX}" / KEPT_NOTE).symlink_to(home)
+    assert search.lost_files() == results
 
 
 def test_the_last_of_many_short_calls_is_warned_beside_the_files_of_an_earlier_job(tmp_path, write):
