@@ -69,7 +69,8 @@ def submit_like(stream: ResultStream, earlier: int | str, options: Mapping[str, 
         yield from spare_sources(changes["after"])
     files = {name: options[name] for name in ("inputs", "stdin") if options.get(name) is not None}
     # The command is a dummy: this spec only serves to upload the files that replace those of the earlier job.
-    with_files = specs.command_job(["true"], options=files)
+    # The new data sets are there to be compared with the inputs.
+    with_files = specs.command_job(["true"], options=files | {"data": options.get("data")})
     if "outputs" in changes or "checkpoint" in changes:
         asked = (yield from calls.job(job)).asked
         directory = asked.project.directory if asked and asked.project else ""

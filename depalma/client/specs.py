@@ -138,7 +138,7 @@ def _word(name: str, given: object) -> str:
     return text
 
 
-def _packed_inputs(inputs: object) -> IO[bytes] | None:
+def _packed_inputs(inputs: object, spec: JobSpec) -> IO[bytes] | None:
     """Returns an archive of the local paths among the option `inputs`, or None if it names none."""
     paths = split_inputs(inputs).paths if inputs else None
     if not paths:
@@ -147,7 +147,7 @@ def _packed_inputs(inputs: object) -> IO[bytes] | None:
     from depalma.errors import ArchiveError
 
     try:
-        return pack_inputs(paths)
+        return pack_inputs(paths, spec.data)
     except ArchiveError as error:
         raise ArchiveError(f"inputs: {error}") from error
 
@@ -232,7 +232,7 @@ def rereadable(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def _prepared(spec: JobSpec, function: bytes, arguments: list[bytes] | None, options: Mapping[str, Any]) -> PreparedJob:
     """Returns the job with its stdin read and its inputs packed, as the options ask."""
-    stdin, inputs = _read_stdin(options.get("stdin")), _packed_inputs(options.get("inputs"))
+    stdin, inputs = _read_stdin(options.get("stdin")), _packed_inputs(options.get("inputs"), spec)
     was_relative = bool(spec.cwd) and _was_relative(options["cwd"])
     echo, of_project = options.get("echo"), project_options(options)
     return PreparedJob(spec, function, arguments, inputs, stdin, echo, of_project, was_cwd_relative=was_relative)

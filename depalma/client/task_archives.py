@@ -19,7 +19,9 @@ from depalma.client.transfer_bar import TransferBar
 from depalma.errors import ArchiveError, Rejected
 from depalma.files import merging, names, task_files
 from depalma.model import Payload, TaskView
+from depalma.model.jobs import DataVersion
 from depalma.model.manifests import chunk_hash, is_chunked
+from depalma.model.path_claims import inputs_problem
 
 _IN_MEMORY_BYTES = 16 * 1024 * 1024
 
@@ -31,10 +33,17 @@ class _Spool(tempfile.SpooledTemporaryFile[bytes]):
         self.close()
 
 
-def pack_inputs(entries: Sequence[str | os.PathLike[str]], progress: bool | None = None) -> IO[bytes]:
-    """Returns the archive of input files. `progress`: see `TransferBar`. Errors: ArchiveError, OSError."""
+def pack_inputs(
+    entries: Sequence[str | os.PathLike[str]], data: tuple[DataVersion, ...], progress: bool | None = None
+) -> IO[bytes]:
+    """Returns the archive of the input files of a job with these data sets. `progress`: see `TransferBar`.
+
+    Errors: ArchiveError, OSError; Rejected (bad_field) if an input is in the place of a data set.
+    """
     left_out: dict[str, str] = {}
     members, packed = task_files.input_members(entries, left_out), _Spool(_IN_MEMORY_BYTES)
+    if data and (problem := inputs_problem(data, _taken_paths(members))):  # The API does not read the archive.
+        raise Rejected(f"data.path: {problem}", code="bad_field")
     warn_of_left_out("the inputs", left_out)
     try:
         with TransferBar("packing inputs", progress) as bar:
@@ -45,6 +54,24 @@ def pack_inputs(entries: Sequence[str | os.PathLike[str]], progress: bool | None
         advice = "set TMPDIR, or use a data set"
         raise ArchiveError(f"cannot pack them in {tempfile.gettempdir()}: {error.strerror}; {advice}") from error
     return packed
+
+
+def _taken_paths(members: Sequence[task_files.Member]) -> dict[str, bool]:
+    """Returns the paths that inputs take in a task, second names included, and whether each is a directory."""
+    taken: dict[str, bool] = {}
+    aliases: dict[str, str] = {}
+    for name, source in members:
+        if isinstance(source, task_files.Aliased):
+            aliases[name] = source.alias
+            source = source.path
+        taken[name] = source.is_dir() if isinstance(source, Path) else source.is_directory
+    # A host leaves out a second name that another input has, or that lies in an input with a second name.
+    made = {name: path for name, path in aliases.items() if path not in taken and path.split("/")[0] not in aliases}
+    for name, is_directory in list(taken.items()):
+        top, slash, below = name.partition("/")
+        if top in made:
+            taken[made[top] + slash + below] = is_directory
+    return {parent: True for name in taken for parent in names.parents_of(name)} | taken
 
 
 def warn_of_left_out(of_what: str, reasons: dict[str, str]) -> None:

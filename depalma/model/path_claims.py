@@ -5,8 +5,9 @@ directory, and any two of them may overlap. Without a rule, files are lost in si
 directory vanishes when the task resumes, or a step of a pipeline takes the previous step's checkpoint for its own. So
 one table, `RULES`, gives each pair of kinds a meaning in each position, or refuses the pair.
 
-The API refuses what the specification alone shows to be impossible. The names inside archives are known only to the
-agent, which applies the other rules (agent/scratch/scratch_layout.py). docs/reference/files.md has the table for users.
+The API refuses what the specification alone shows to be impossible, and a client what the inputs that it packs show.
+The agent sees the names inside all archives, and applies the other rules (agent/scratch/scratch_layout.py).
+docs/reference/files.md has the table for users.
 The state machine must not use this module: a changed rule would change how stored logs are replayed.
 """
 
@@ -14,7 +15,7 @@ from __future__ import annotations
 
 import posixpath
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from enum import Enum
 from itertools import product
 from typing import NamedTuple
@@ -226,6 +227,18 @@ def claims_problem(spec: JobSpec) -> str:
                     where = "at the path of" if path == inner.path else "inside"
                     overlap = f"{inner.label} ({inner.path!r}) cannot be {where} {outer.label} ({path!r})"
                     return f"{field}: {overlap}; give one of them another path"
+    return ""
+
+
+def inputs_problem(data: tuple[DataVersion, ...], inputs: Mapping[str, bool]) -> str:
+    """Returns why a data set cannot have its path among a job's inputs; empty if all can.
+
+    `inputs` has each path that these take, with the directories above it, and says whether it is a directory.
+    """
+    for claim in data_claims(JobSpec(kind="command", data=data)).values():  # Both count from where the task starts.
+        for path in paths_down_to(claim.path):
+            if path in inputs and (path == claim.path or not inputs[path]):
+                return f"{path!r} is both an input and a data set: the input and {claim.label} need different paths"
     return ""
 
 

@@ -371,8 +371,23 @@ def test_a_data_set_stands_at_any_path_that_is_free(client: Client, tmp_path: Pa
     for data in (["raw=/data"], ["raw=../up"], ["raw="], ["raw", "raw=raw/inner"]):
         with pytest.raises(Rejected, match=r"data\.path"):
             client.command(["true"], data=data)
-    with pytest.raises(JobFailed, match="both an input and a data set"):
-        run(client, "true", data="raw=data/raw/below", inputs=[tmp_path / "data"])
+
+
+def test_a_data_set_in_the_place_of_an_input_is_refused_at_submission(
+    client: Client, ctl: Call, tmp_path: Path
+) -> None:
+    client.add_data("taken", write_files(tmp_path / "d", {"f": b"1"}))
+    (tmp_path / "job.sh").write_text("true")
+    earlier = client.command(["true"])
+
+    for words in (["--", "true"], ["job.sh"], ["--like", str(earlier.id)]):
+        assert (
+            "both an input and a data set" in ctl("submit", "--data", "taken=d", "--input", "d", *words, code=2).stderr
+        )
+    with pytest.raises(Rejected, match="both an input and a data set"):
+        client.submit_like(earlier.id, data="taken=d", inputs=[tmp_path / "d"])
+    copy = client.submit_like(client.command(["true"], inputs=[tmp_path / "d"]).id, data="taken=d")
+    assert "both an input and a data set" in copy.wait(60).tasks()[0].error, "only the host sees an inherited input"
 
 
 def test_a_data_set_in_the_checkpoint_directory_is_in_every_attempt(client: Client, ctl: Call, tmp_path: Path) -> None:

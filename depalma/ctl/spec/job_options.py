@@ -171,12 +171,13 @@ def payload_of(session: CliSession, arguments: Sequence[str]) -> dict[str, Any]:
 def _stage_inputs(session: CliSession, paths: Sequence[str | os.PathLike[str]], spec: dict[str, Any]) -> None:
     """Packs the local paths of `--input` into an archive, uploads it, and names it in `spec`."""
     from depalma.client.task_archives import pack_inputs, upload_inputs
-    from depalma.errors import ArchiveError
+    from depalma.errors import ArchiveError, Rejected
 
     progress = False if session.quiet else None
+    data = msgspec.convert(spec.get("data", ()), tuple[DataVersion, ...])
     try:
-        packed = pack_inputs(paths, progress)
-    except (ArchiveError, OSError) as error:
+        packed = pack_inputs(paths, data, progress)
+    except (ArchiveError, OSError, Rejected) as error:
         raise click.BadParameter(str(error), param_hint="'--input'") from error
     archive = session.upload(lambda: session.run(upload_inputs(packed, progress)))
     spec["inputs"] = {"digest": archive.digest, "size_bytes": archive.size_bytes}
