@@ -783,3 +783,10 @@ def test_empty_directories_caches_and_absolute_links_are_kept_but_no_mount_point
     found = {str(path.relative_to(tmp_path / "got")) for path in (tmp_path / "got").rglob("*")}
     assert found == {"hits", "repo", "repo/refs", ".cache", ".cache/x", "e9", "best"}
     assert (tmp_path / "got/best").read_text() == "9\n"
+
+
+def test_an_entry_point_that_is_an_interpreter_is_not_given_the_shell_of_a_script(ctl, image, tmp_path):
+    (tmp_path / "fit.py").touch()
+    for options in ([image(), "--entrypoint", "python3"], [image(entrypoint=["/env/bin/python3.11", "-u"])]):
+        refused = ctl("run", "--image", *options, "fit.py", "a", code=126)
+        assert re.search("python3.* cannot start a shell line or a script.*--entrypoint ''", refused.stderr)

@@ -14,6 +14,8 @@ _PLAIN_STARTS = (["/bin/sh", "-c"], ["sh", "-c"], ["bash", "-c"])
 _OPTION_C = re.compile("-[a-zA-Z]*c[a-zA-Z]*")
 _OPTION_WITH_VALUE = re.compile("[-+][a-zA-Z]*[oO][a-zA-Z]*|--rcfile|--init-file")
 _PLAIN_WORD = re.compile(r"[\w@%+=:,./-]+")
+#: Interpreters that take their first argument for a program in their own language.
+_INTERPRETER = re.compile(r"(python|pypy)[\d.]*|Rscript|julia|node|ruby")
 
 
 def text_position(words: list[str]) -> int | None:
@@ -39,6 +41,12 @@ def _shell_options(words: list[str]) -> list[str]:
 def ignores_arguments(entry_point: list[str]) -> bool:
     """Returns whether an entry point is `sh -c TEXT` with no use of its arguments, as of `ENTRYPOINT python app.py`."""
     return text_position(entry_point) == len(entry_point) - 1 and not re.search(r"\$\{?[@*0-9]", entry_point[-1])
+
+
+def is_bare_interpreter(entry_point: list[str]) -> bool:
+    """Returns whether an entry point is one such as `python3 -u`, which would read a shell as its source code."""
+    has_only_flags = all(re.fullmatch("-[bBEIOqsSu]+", word) for word in entry_point[1:])
+    return has_only_flags and _INTERPRETER.fullmatch(os.path.basename(entry_point[0])) is not None
 
 
 def is_shell_line(command: list[str]) -> bool:

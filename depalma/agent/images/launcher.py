@@ -237,6 +237,13 @@ def _with_entry_point(launch: Launch, command: list[str], variables: dict[str, s
         if entry_point.is_shell_line(command):
             _fail(_CANNOT_START, problem)
         _warn(problem)
+    if entry_point.is_bare_interpreter(first) and entry_point.is_shell_line(command):
+        _fail(
+            _CANNOT_START,
+            f"the entry point {first[0]} cannot start a shell line or a script that is sent with the job; leave it "
+            "out with --entrypoint '' (--python chooses a script's Python), or send the script with --input and name "
+            "it after --",
+        )
     if launch.has_own_entry_point and os.path.exists(first[0]) and not _is_in_image(os.path.dirname(first[0]) or "."):
         _warn_of_other_start(launch)
     else:
