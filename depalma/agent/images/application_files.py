@@ -103,7 +103,7 @@ class ApplicationFiles:
     def warnings(self, host_paths: Collection[str] = ()) -> list[str]:
         """Returns what the user should know, once any links have been made. `host_paths` are mounted in the image."""
         named = self.named | self._job_paths
-        others = _own_entries(self._directory, host_paths) - named - self._programs
+        others = _own_entries(self._directory, host_paths) - named - self._programs - self._absolute_programs()
         paths = filter(self._has, [*sorted(named - self._programs), *_telling_first(others)])
         programs = [path for path in sorted(self._programs) if path in self.named or os.path.lexists(path)]
         unseen = [path for path in paths if _entry(path) not in self._links and path not in self._made_anew]
@@ -121,6 +121,11 @@ class ApplicationFiles:
         return [
             sentence.format(_listed(names), directory=self._directory) for sentence, names in sentences.items() if names
         ]
+
+    def _absolute_programs(self) -> set[str]:
+        """Returns the entries that are programs which the words name by absolute paths, and so find from anywhere."""
+        paths = map(os.path.split, re.findall(_PATH, " ".join(self.words)))
+        return {name for parent, name in paths if parent == self._directory and self._is_program(f"./{name}")}
 
     def _within_entries(self, paths: Collection[str]) -> set[str]:
         """Returns, normalised, those relative paths that begin with an entry of the image's working directory."""

@@ -157,3 +157,11 @@ def test_a_script_that_leaves_the_jobs_files_says_so_and_keeps_its_results(files
 
 def test_the_script_of_a_shell_needs_no_ending(files_for, tmp_path):
     assert files_for("sh start").words == ["sh", f"{tmp_path}/app/start"]
+
+
+@pytest.mark.parametrize("line", ["APP/start", "tini -- APP/start", """sh -c 'APP/start "$@"' --"""])
+def test_an_entry_point_at_its_absolute_path_is_not_missed(files_for, tmp_path, line):
+    (tmp_path / "app/start").write_text('#!/bin/sh\nexec "$@"')
+    line = line.replace("APP", f"{tmp_path}/app")
+    assert files_for(line, "ls").warnings()[0].endswith("the image's main.py, model.pt, results")
+    assert "the image's start, " in files_for(line, "cat start").warnings()[0]
