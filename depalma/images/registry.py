@@ -29,6 +29,8 @@ _MANIFEST_TYPES = (
 )
 _CERTIFICATE_DIRECTORIES = ("~/.config/containers", "~/.docker", "/etc/containers", "/etc/docker")
 _LOOPBACK = r"(localhost|127(\.[0-9]+){3}|\[::1\])(:[0-9]+)?"
+#: OpenSSL's words for it. Trust would not mend a certificate that has expired, or that is for another name.
+_UNKNOWN_AUTHORITY = "self.signed certificate|unable to get (local )?issuer certificate"
 _DENIALS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 #: A new token may expire too, during a pause that the registry asks for.
 _MAX_TOKENS_PER_REQUEST = 2
@@ -212,7 +214,12 @@ class Registry(ImageOrigin):
                 ) from None
             raise TransferFailed(f"{registry} answers {refusal} for {self.name}") from None
         except RequestFailed as error:
-            raise TransferFailed(f"{registry} cannot be reached: {error}") from None
+            remedy = (
+                f"; to trust it, save the certificate of its authority as ~/.docker/certs.d/{registry}/ca.crt, "
+                "or name a file that has it in SSL_CERT_FILE"
+            )
+            advice = remedy if re.search(_UNKNOWN_AUTHORITY, str(error)) else ""
+            raise TransferFailed(f"{registry} cannot be reached: {error}{advice}") from None
 
     def _denial(self) -> AccessDenied:
         """Returns the error for a refused request. Many registries also refuse one for an image that they lack."""

@@ -161,6 +161,13 @@ def test_a_tag_is_pinned_for_each_platform_of_the_cluster(hub):
         Registry(f"{hub.url}/lab").pin()
 
 
+def test_an_unknown_authority_is_reported_with_the_ways_to_trust_it(hub, tmp_path):
+    address = hub.url.removeprefix("https://")
+    (tmp_path / ".docker/certs.d" / address / "ca.crt").unlink()
+    with pytest.raises(ImageError, match=f"certificate verify failed.*~/.docker/certs.d/{address}/.*SSL_CERT_FILE"):
+        Registry(f"{hub.url}/lab").pin()
+
+
 def test_the_variant_that_every_processor_runs_is_preferred(hub):
     newer, plain = add_image(hub, "amd64", size=4), add_image(hub, "amd64", size=1)
     newer["platform"]["variant"] = "v4"
