@@ -29,8 +29,5 @@ class AttemptListener:
     async def sampled(self, running: list[Running]) -> None:
         """Is called once a second, unless the last call has not returned yet. A slow listener delays no other."""
 
-    def signalled(self, attempt: LocalAttempt) -> None:
-        """Hears that an attempt is about to get a signal, or its worker SIGTERM. The signal waits for this call."""
-
     def ended(self, attempts: dict[LocalAttempt, float]) -> None:
         """Hears of all ends, with the seconds that each attempt ran, before the core makes the reports."""

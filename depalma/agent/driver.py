@@ -624,7 +624,7 @@ class Agent:
         return {
             ev.Launch: lambda a: self._runner.launch(a.executor, a.slot, self._output_retention.noted(a.attempts)),
             ev.StopCommand: lambda a: self._runner.stop_command(a.attempt, a.grace_s),
-            ev.Signal: self._signal,
+            ev.Signal: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.SignalTask(key, a.name)),
             ev.PrintWarning: self._print_warning,
             ev.LetSave: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.LetSave(key, None)),
             ev.StartWorker: lambda a: self._runner.start_worker(
@@ -632,7 +632,7 @@ class Agent:
             ),
             ev.SendTasks: lambda a: self._runner.send_tasks(a.worker, self._output_retention.noted(a.attempts)),
             ev.Recall: lambda a: self._runner.recall(a.executor),
-            ev.StopWorker: self._stop_worker,
+            ev.StopWorker: lambda a: self._runner.stop_worker(a.worker, a.grace_s),
             ev.Suspend: lambda a: self._runner.suspend(a.executor, a.reason),
             ev.Resume: lambda a: self._runner.suspend(a.executor, a.reason, resume=True),
             ev.Lower: lambda a: self._link.send(msg.Lower(a.lowered)),
@@ -653,15 +653,6 @@ class Agent:
             ev.KillAll: self._cut_off,
             ev.Leave: self._leave,
         }
-
-    def _signal(self, action: ev.Signal) -> None:
-        self._sampler.tell_signal(action.attempt)
-        self._runner.tell_monitor(action.attempt, lambda key: msg.SignalTask(key, action.name))
-
-    def _stop_worker(self, action: ev.StopWorker) -> None:
-        if (worker := self._runner.workers.get(action.worker)) and worker.sent:
-            self._sampler.tell_signal(next(iter(worker.sent)))
-        self._runner.stop_worker(action.worker, action.grace_s)
 
     def _print_warning(self, action: ev.PrintWarning) -> None:
         log.warning("task %d.%d.%d: %s", *action.attempt, action.text)

@@ -72,12 +72,6 @@ class Sampler:
         for listener in self.listeners:
             listener.ended(ended)
 
-    def tell_signal(self, ref: AttemptRef) -> None:
-        """Tells the listeners that an attempt is about to get a signal."""
-        if attempt := self._core.attempts.get(ref):
-            for listener in self.listeners:
-                listener.signalled(attempt)
-
     async def processes(self) -> dict[AttemptRef, AttemptPids]:
         """Returns the processes of all running attempts, as listed by the monitor after this call began.
 

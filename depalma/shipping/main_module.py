@@ -41,8 +41,9 @@ class _ScriptModule(ModuleType):
             return script.lasting_attributes[name]
         current = script.current()
         # The file is not on this host. Libraries are prepared for a main module without one, as a notebook has.
-        if current is not None and name != "__file__":
-            for names in (current.globals, current.other_names):
+        if name != "__file__":
+            tables = [current.globals, current.other_names] if current else [script.globals_of_finalizer()]
+            for names in tables:
                 if name in names:
                     return names[name]
         raise AttributeError(f"module '__main__' has no attribute {name!r}")

@@ -10,9 +10,11 @@ from __future__ import annotations
 import copyreg
 import linecache
 import pickle
+import sys
+import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
-from types import CodeType
+from types import CodeType, FrameType
 from typing import Any, Literal, NamedTuple
 
 from depalma.shipping import script_classes
@@ -40,6 +42,13 @@ class Script:
     def tables(self) -> list[dict[Any, Any]]:
         """Returns the tables to which the arguments of a task may add."""
         return [self.globals, self.other_names, self.classes, self.reducers, self.pickles]
+
+
+class _Mark:
+    """Lives as long as the globals that hold it. A dictionary itself cannot have a weak reference."""
+
+
+_MARK = "__depalma_mark__"
 
 
 class LastingClass(NamedTuple):
@@ -106,6 +115,28 @@ def end_task() -> None:
     global _task
     _leave_script()
     _task = None
+
+
+def let_go() -> Callable[[], bool]:
+    """Ends the task, so that its script can be collected. Returns a function that tells whether the script is alive."""
+    mark = _Mark()
+    if (script := current()) is not None:
+        script.globals[_MARK] = mark
+    end_task()
+    script_classes.forget_notes()
+    reference = weakref.ref(mark)
+    return lambda: reference() is not None
+
+
+def globals_of_finalizer() -> dict[str, Any]:
+    """After `let_go`, returns the script's globals if its code is among the callers, and otherwise none.
+
+    Any other way to reach them would keep them alive, and weak references are cleared before finalizers run.
+    """
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and _MARK not in frame.f_globals:
+        frame = frame.f_back
+    return {} if frame is None else frame.f_globals
 
 
 def current() -> Script | None:

@@ -30,6 +30,12 @@ class Backup:
         with contextlib.suppress(Exception), open(NAMES[0], "wb") as file:
             pickle.dump(other["state"] if kept is self else None, file)
 
+class Owner:
+    def __init__(self, seed):
+        self.part, self.seed = Trainer(-1), seed
+    def __del__(self):
+        self.part.state = self.seed
+
 def epochs(seed):
     try:
         yield
@@ -74,9 +80,12 @@ BODIES = {
     "callable": "self.trainer = Trainer(seed)",
     "global": "kept = [Trainer(seed)]",
     "global that needs others": "kept = Backup(); other = {'state': seed, 'batches': (n for n in NAMES)}",
-    "global that needs a shelf": "other = shelve.Shelf({}); other['state'] = seed; kept = Backup()",
+    "owner and part": "kept = Owner(seed); other = kept.part",
+    "beside many objects": "kept = [(n for n in NAMES), *([n] for n in range(600)), [Trainer(seed)]]",
+    "closure": "trainer = Trainer(seed); kept = lambda: trainer",
+    "class": "Trainer.last = Trainer(seed)",
     "shelf": "kept = shelve.Shelf(dbm.dumb.open('ckpt/shelf'), writeback=True); kept['state'] = 10**30; "
-    "kept['state'] = State(seed)",
+    "kept['state'] = seed",
     "compressed": "kept = gzip.open(NAMES[0], 'wb'); pickle.dump(State(seed), kept)",
     "file in a cycle": "cycle = [open(NAMES[0], 'wb'), shelve.Shelf({})]; cycle.append(cycle); "
     "pickle.dump(State(seed), cycle[0])",
@@ -114,7 +123,13 @@ def test_a_kept_worker_leaves_no_garbage_to_the_next_call(saved_by):
 
 
 def test_an_object_that_is_not_freed_in_time_writes_to_no_other_call(saved_by):
-    assert saved_by("Trainer.last = Trainer(seed); Trainer.last.__del__()") == ["0", "1"]
+    assert saved_by("sys.last = Trainer(seed); sys.last.__del__()") == ["0", "1"]
+
+
+def test_a_global_that_cannot_be_freed_is_warned_of(saved_by):
+    first, second = saved_by("kept = Trainer(seed); kept.__del__(); sys.hook = lambda: None")
+    assert "the global 'kept', whose finalizer has not run" in first
+    assert second == "1"
 
 
 @pytest.mark.parametrize("options", [{}, {"keep_state": True}])
@@ -136,3 +151,9 @@ def test_a_finalizer_that_fails_is_warned_of(saved_by):
     first, second = saved_by("Trainer(seed).state = sys.stdout")
     assert "a finalizer that has failed with TypeError" in first
     assert second == "1"
+
+
+def test_a_librarys_finalizer_that_needs_a_class_of_the_script_is_warned_of(saved_by):
+    """It fails at home too."""
+    first, _ = saved_by("kept = shelve.open('ckpt/other', writeback=True); kept['a'] = State(seed); Trainer(seed)")
+    assert "a finalizer that has failed with PicklingError" in first

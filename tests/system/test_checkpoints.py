@@ -264,42 +264,82 @@ def is_warned_during_a_save(signal_name, handling):
     depalma.checkpoint()
     signals = []
 
-    def save_and_exit(*_):
+    def commit_and_exit(*_):
         saved.write_text("whole")
+        depalma.checkpoint()
         sys.exit(0)
 
-    handlers = {"exit": lambda *_: sys.exit(0), "flag": lambda *_: signals.append(True), "save": save_and_exit}
+    def restore_and_exit(number, frame):
+        signal.signal(number, signal.SIG_DFL)
+        sys.exit(0)
+
+    handlers = {
+        "exit": lambda *_: sys.exit(0),
+        "restore": restore_and_exit,
+        "_exit": lambda *_: os._exit(0),
+        "interrupt": signal.default_int_handler,
+        "flag": lambda *_: signals.append(True),
+        "commit": commit_and_exit,
+    }
     signal.signal(signal.Signals[f"SIG{signal_name}"], handlers[handling])
-    if handling == "save":
-        sys.kept = open("ckpt/log", "a")  # noqa: SIM115
-    with open(os.devnull if handling == "save" else saved, "w") as file:
-        file.write("who")
+    if handling != "commit":
+        saved.write_text("who")  # No file is open when the signal comes, as between two files of one save.
+    try:
         os.write(1, b"ready\n")
         while not signals:
             time.sleep(0.02)
-        file.write("le")
+    except KeyboardInterrupt:
+        sys.exit(0)
+    saved.write_text("whole")
     sys.exit(0)
 
 
-@pytest.mark.parametrize(("signal_name", "isolate"), [("TERM", False), ("TERM", True), ("USR1", False)])
-@pytest.mark.parametrize(("handling", "found"), [("exit", "good"), ("flag", "whole"), ("save", "whole")])
-def test_a_handler_that_exits_in_the_middle_of_a_save_costs_no_good_version(
-    client, evict, handling, found, signal_name, isolate
-):
-    options = {"signal": "USR1" if signal_name == "USR1" else None, "grace_s": 100, "isolate": isolate}
-    job = client.map(partial(is_warned_during_a_save, signal_name), [handling], checkpoint="ckpt", **options)
+@pytest.mark.parametrize("options", [{}, {"isolate": True}, {"keep_state": True}, {"signal": "USR1"}], ids=str)
+@pytest.mark.parametrize(
+    ("handling", "found"),
+    [("exit", "good"), ("restore", "good"), ("interrupt", "good"), ("flag", "whole"), ("commit", "whole")],
+)
+def test_a_handler_that_exits_in_the_middle_of_a_save_costs_no_good_version(client, evict, handling, found, options):
+    function = partial(is_warned_during_a_save, options.get("signal", "TERM"))
+    job = client.map(function, [handling], checkpoint="ckpt", grace_s=100, **options)
     evict(job)
     assert list(job.results()) == [found]
-    assert ("'a' was being written" in str(job.tasks()[0].warnings)) == (handling == "exit")
+    warnings = "".join(job.tasks()[0].warnings)
+    assert "signal handler" in warnings if found == "good" else not warnings
 
 
-def test_the_exit_of_a_function_in_a_kept_worker_commits_nothing(client, evict):
-    """It may come from the handler of an earlier call, which has saved that call's state."""
-    function = partial(saves_when_warned, "TERM")
-    job = client.map(function, ["sys.exit(0)"], checkpoint="ckpt", grace_s=100, keep_state=True)
+def test_an_isolated_call_that_ends_its_process_on_sigterm_costs_no_good_version(client, evict):
+    function = partial(is_warned_during_a_save, "TERM")
+    job = client.map(function, ["_exit"], checkpoint="ckpt", grace_s=100, isolate=True)
     evict(job)
-    assert list(job.results()) == ["afresh"]
-    assert "SystemExit" in str(job.tasks()[0].warnings)
+    assert list(job.results()) == ["good"]
+    assert "signal handler" in str(job.tasks()[0].warnings)
+
+
+CRASHES_WHEN_WARNED = """
+import os, signal
+signal.signal(signal.SIGUSR1, lambda *_: (open("new", "w").write("half"), os._exit(1)))
+print("ready", file=open(3, "w"), flush=True)
+signal.pause()
+"""
+
+
+@pytest.mark.parametrize("awaits_intervals", ["sleep 3", "sleep 3; exit"])  # Nothing shows that no commit comes.
+def test_no_interval_commits_what_a_script_leaves_after_its_warning(client, evict, awaits_intervals):
+    """Its exit tells whether the warned program has saved. The copy of a crashed save looks like any other file."""
+    line = f"{SHOW_OR}exec 3>&1; echo good >ckpt/a; depalmactl checkpoint; train; cp new ckpt/a; {awaits_intervals}"
+    job = python_in_script(client, CRASHES_WHEN_WARNED, line, signal="USR1@100", checkpoint_every_s=1)
+    evict(job)
+    assert job.logs() == "good\n"
+
+
+def test_intervals_go_on_for_a_warned_program_without_a_script(client, wait_until):
+    program = "import pathlib, signal, time\n"
+    program += "signal.signal(signal.SIGUSR1, lambda *_: pathlib.Path('ckpt/a').write_text('new'))\ntime.sleep(200)"
+    options = {"timeout_s": 200, "signal": "USR1@197", "checkpoint_every_s": 1}
+    job = client.command([sys.executable, "-c", program], checkpoint="ckpt", **options)
+    wait_until(lambda: job.tasks()[0].checkpoint is not None)
+    client.cancel(job)
 
 
 def test_a_time_limit_is_announced_and_resumed(client):

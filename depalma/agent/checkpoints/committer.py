@@ -57,12 +57,16 @@ _QUIET_PART, _LEAST_QUIET_S, _MOST_QUIET_S = 0.25, 0.05, 10.0
 _OTHER_RANK_EVERY_S = 5.0
 #: A program may take so long to exit after its save has raised an error, as when a library uploads its logs first.
 _SLOW_EXIT_S = 60.0
-#: So many entries of a function's directory are looked at before a signal. The agent does nothing else meanwhile.
-_ENTRIES_BEFORE_SIGNAL = 2000
 #: The topics of warnings.
 _NOT_COMMITTED, _CRASHED_SAVE, _LEFT_OUT = "checkpoint", "crashed save", "checkpoint files"
 _STORED_TOPICS = DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LATE_FAILURE, _LEFT_OUT, DROPPED_FILES
 _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
+#: A handler runs between any two statements. Looking for open files just before the signal would miss a save that
+#: begins a moment later, or that is between two files.
+_INTERRUPTED = (
+    "the function was ended by a signal handler or os._exit, perhaps in the middle of a save; "
+    "let the handler only set a flag, or call depalma.checkpoint() after its own save"
+)
 
 
 class _Commits:
@@ -77,7 +81,6 @@ class _Commits:
         self.answers: asyncio.Queue[CheckpointAnswer] = asyncio.Queue()
         self.stored: deque[Checkpoint] = deque(maxlen=MAX_PENDING)  #: the last checkpoints that the leader has recorded
         self.warnings: tuple[CommitWarning, ...] = ()  #: the warnings that were sent with the last checkpoint
-        self.open_at_signal: set[str] = set()  #: the files that a function was writing when it was told to end
 
 
 class Committer(AttemptListener):
@@ -129,12 +132,13 @@ class Committer(AttemptListener):
                 self._staging.note_verified(ref)
                 self._crashes.warn_of_suspects(ref)
                 return ""
+            if attempt.is_interrupted:
+                return _INTERRUPTED if await self._has_uncommitted_files(ref, directory) else ""
             # By the checkpoint exit code, the script itself says that the files are complete.
             if report.exit_code and report.exit_code == attempt.job.spec.checkpoint_exit_code:
                 self._crashes.warn_of_suspects(ref)
             else:
                 await self._check_no_crash(attempt, directory, has_succeeded=report.outcome == "succeeded")
-            self._check_not_interrupted(attempt)
             await self._warn_of_own_requeue(attempt, directory)
             await self._commit(attempt, directory, _now_ns(), at_exit=True)
         except CheckpointFailed as error:
@@ -142,32 +146,6 @@ class Committer(AttemptListener):
         finally:
             self._runner.emit(WarnUser(ref, AWAITS_ROOM, ""))
         return ""
-
-    def signalled(self, attempt: LocalAttempt) -> None:
-        """Notes which files a function is writing. Once its handler has raised SystemExit, they are closed."""
-        is_told_to_end = attempt.is_being_ended or attempt.notice is not None
-        if (
-            attempt.job.is_function
-            and attempt.keeps_checkpoints
-            and is_told_to_end
-            and self._runner.scratch_of(attempt)
-        ):
-            with contextlib.suppress(CheckpointFailed):  # The commit names the cause.
-                names = self._live_directory(attempt).open_for_writing(_ENTRIES_BEFORE_SIGNAL)
-                self._of(attempt).open_at_signal |= names
-
-    def _check_not_interrupted(self, attempt: LocalAttempt) -> None:
-        """Raises CheckpointFailed if a signal handler has ended a function in the middle of a save.
-
-        A file that has stayed open is more likely a log, and the worker has warned of it.
-        """
-        if attempt.open_after_interruption is None:
-            return
-        if cut_short := self._of(attempt).open_at_signal - attempt.open_after_interruption:
-            raise CheckpointFailed(
-                f"a signal handler ended the function while {min(cut_short)!r} was being written; "
-                "let the handler set a flag, or use should_stop()"
-            )
 
     async def _check_no_crash(
         self, attempt: LocalAttempt, directory: CheckpointDirectory, *, has_succeeded: bool
@@ -314,7 +292,7 @@ class Committer(AttemptListener):
         if await self._is_unchanged(attempt, directory, before):
             return False
         await asyncio.to_thread(directory.check_closed)
-        if await self._crashes.may_have_exited(attempt):
+        if await self._crashes.must_await_exit(attempt):
             return False
         await self._commit(attempt, directory, _now_ns(), expected=before)
         return True

@@ -1,6 +1,6 @@
 """Reads the checkpoint directory of a task. The task may change it meanwhile, or put links in its place.
 
-All of this blocks, and is to be called in a thread unless it has a small limit.
+All of this blocks, and is to be called in a thread.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import re
 import shutil
 import stat
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -80,14 +79,10 @@ class CheckpointDirectory(NamedTuple):
 
     def check_closed(self) -> None:
         """Raises NotReady if a file is open for writing: a writer that only pauses has not finished."""
-        if names := self.open_for_writing():
-            raise NotReady(f"{min(names)!r} is still open for writing")
-
-    def open_for_writing(self, most_entries: int | None = None) -> set[str]:
-        """Returns the names of the files that some process has open for writing, among the first `most_entries`."""
         with self._opened() as path:
-            entries = islice(scratch_walk.walk(path, os.path.realpath(path)), most_entries)
-            return {entry.name for entry in entries if stat.S_ISREG(entry.status.st_mode) and has_writer(entry.path)}
+            for entry in scratch_walk.files(path, os.path.realpath(path)):
+                if stat.S_ISREG(entry.status.st_mode) and has_writer(entry.path):
+                    raise NotReady(f"{entry.name!r} is still open for writing")
 
     def pack(self, expected: Listing, target: Path, *, compact: bool, has_ended: bool = False) -> Packed:
         """Packs the directory into `target`, and raises NotReady if its files differ from `expected` afterwards.

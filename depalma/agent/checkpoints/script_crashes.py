@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import signal
 from collections import deque
 from collections.abc import Set
 
@@ -14,7 +15,7 @@ from depalma.agent.checkpoints.programs import ADVICE_ON_FAILURE, Program, progr
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LocalAttempt, WarnUser
 from depalma.agent.monitor import messages as msg
-from depalma.agent.monitor import process_tree
+from depalma.agent.monitor import process_roles, process_tree
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.errors import CheckpointFailed
@@ -110,8 +111,12 @@ class ScriptCrashes(AttemptListener):
                 self.warn_of_suspects(ref)
             self._watches[ref].accept_changes(is_requested=is_requested)
 
-    async def may_have_exited(self, attempt: LocalAttempt) -> bool:
-        """Returns whether a command has an exit that the monitor does not report yet, as while a filter finishes."""
+    async def must_await_exit(self, attempt: LocalAttempt) -> bool:
+        """Returns whether only the monitor's report of a command's exit can tell that its files are whole.
+
+        The command may have exited already, while a filter finishes. Or it is a script whose program was warned: the
+        monitor knows whether that has crashed, even while there was no agent, and whatever the script did next.
+        """
         try:
             pids = (await self._sampler.processes()).get(attempt.ref)
         except TimeoutError:
@@ -119,7 +124,18 @@ class ScriptCrashes(AttemptListener):
         if pids is None or not pids.own:
             return False
         main = pids.own[0]
-        return process_tree.stat(main) is not None and process_tree.is_stuck(main)
+        if process_tree.stat(main) is not None and process_tree.is_stuck(main):
+            return True
+        if attempt.job.is_function or attempt.notice is None or not attempt.notice.heard:
+            return False
+        if not self._has_heard_warning(attempt, main):  # It may be the last command of a script, which has become it.
+            return True
+        return any(process.is_shell for process in await asyncio.to_thread(process_roles.look_at, pids.own))
+
+    def _has_heard_warning(self, attempt: LocalAttempt, pid: int) -> bool:
+        if name := attempt.job.spec.warn_signal.rpartition(":")[2]:
+            return process_tree.handles(pid, signal.Signals[f"SIG{name}"])
+        return pid in self._pollers.get(attempt.ref, ())
 
     def note_poll(self, attempt: LocalAttempt, pid: int) -> None:
         """Remembers a process to which `should_stop()` returns False.

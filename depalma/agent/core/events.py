@@ -343,8 +343,8 @@ class LocalAttempt:
 
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
-        "exited_ago_s", "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "job", "last_values",
-        "may_have_checkpoint", "missing_needs", "notice", "open_after_interruption", "outliving", "polls", "ports",
+        "exited_ago_s", "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "is_interrupted",
+        "job", "last_values", "may_have_checkpoint", "missing_needs", "notice", "outliving", "polls", "ports",
         "preparation", "reason", "ref", "state", "undisturbed_until_s", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
@@ -378,8 +378,7 @@ class LocalAttempt:
         self.last_values: LastValues = ()  #: what it has reported, once it has ended
         self.gpu_use: GpuUse | None = None  #: once it has ended
         self.deciding_exits: tuple[tuple[str, int], ...] | bool = ()  #: see `ProcessExit`; also of `sys.exit`
-        #: If a signal handler has ended its function: the files of the checkpoint that were still open afterwards.
-        self.open_after_interruption: frozenset[str] | None = None
+        self.is_interrupted = False  #: see `Outcome` of a worker
         self.exited_ago_s = 0.0  #: how long after its exit the monitor has told of it; the runner sets it
         self.undisturbed_until_s = 0.0  #: it is known to have been neither warned nor stopped before this time
         self.commits_at_exit = False  #: it has exited, and left a checkpoint

@@ -1,6 +1,8 @@
 """Frees the objects of a call that has a checkpoint, since some of them save in `__del__`, as a `shelve` does.
 
-That has to happen before the commit, and while `__main__` still shows the call's script: `pickle` finds classes there.
+That has to happen before the commit. The call's garbage goes first, while `__main__` still shows its script. Then the
+script goes as a whole, as at the end of a program: the collector runs all finalizers before it clears any object. If
+globals were removed one by one, a finalizer could empty its file and then miss the state that it wants to write.
 """
 
 from __future__ import annotations
@@ -14,9 +16,11 @@ from collections.abc import Callable
 from io import IOBase
 from itertools import islice
 from types import FunctionType, GeneratorType, ModuleType
-from typing import Any
 
-#: So many objects of each global are searched for a finalizer. A model has millions.
+from depalma.agent.workers.kept_objects import collect_garbage
+from depalma.shipping import script
+
+#: So many objects of each global are searched for a finalizer to warn of. A model has millions.
 _MOST_OBJECTS = 500
 
 
@@ -33,51 +37,22 @@ def drop_signal_handlers() -> None:
             signal.signal(number, lambda *_: None)
 
 
-def drop_globals(namespace: dict[str, Any]) -> bool:
-    """Removes the globals that hold a finalizer, the last one first. Returns whether there were any.
-
-    The script's own finalizers may use any global, so they are called before one is removed. Those of libraries are
-    left to reference counting, which closes nested files in the right order.
-    """
-    values = {name: value for name, value in reversed(namespace.copy().items()) if name != "__builtins__"}
-    names = [name for name, value in values.items() if _objects_with_finalizers(value)]
-    _finalize_own([values[name] for name in names], namespace)
-    values.clear()
-    for name in names:
-        namespace.pop(name, None)
-    return bool(names)
+def free_script() -> list[str]:
+    """Frees the task's script. If something else holds it, this describes the globals that have a finalizer."""
+    names = _globals_with_finalizers()
+    is_alive = script.let_go()
+    collect_garbage()
+    return [f"the global {name!r}, whose finalizer has not run" for name in names] if is_alive() else []
 
 
-def _finalize_own(roots: list[object], namespace: dict[str, Any]) -> None:
-    """Runs the finalizers of the script's classes and generators once. Only for a process that runs no further call."""
-    objects: dict[int, Any] = {id(each): each for root in roots for each in _objects_with_finalizers(root)}
-    instances = [each for each in objects.values() if _is_own_class_with_finalizer(type(each))]
-    for instance in instances:
-        _CallAsFinalizer(instance.__del__)
-    for instance in instances:
-        type(instance).__del__ = lambda _: None  # Python would call it again when the object is freed.
-    for each in objects.values():
-        is_paused = type(each) is GeneratorType and each.gi_suspended  # A daemon thread may be running it.
-        if is_paused and each.gi_frame.f_globals is namespace:
-            _CallAsFinalizer(each.close)
+def _globals_with_finalizers() -> list[str]:
+    loaded = script.current()
+    values = loaded.globals.copy() if loaded is not None else {}
+    return [name for name, value in values.items() if name != "__builtins__" and _holds_finalizer(value)]
 
 
-def _is_own_class_with_finalizer(kind: type) -> bool:
-    return kind.__module__ == "__main__" and type(getattr(kind, "__del__", None)) is FunctionType
-
-
-class _CallAsFinalizer:
-    """Calls a function as soon as it is dropped, so that Python reports an exception as for any other finalizer."""
-
-    def __init__(self, function: Callable[[], object]) -> None:
-        self._function = function
-
-    def __del__(self) -> None:
-        self._function()
-
-
-def failures_during(free_objects: Callable[[], None]) -> list[str]:
-    """Calls `free_objects`, and describes the finalizers that raise an exception, which Python only prints."""
+def failures_during(free_objects: Callable[[], list[str]]) -> list[str]:
+    """Returns the problems that `free_objects` returns, and the finalizers that fail, which Python only prints."""
     failures: list[str] = []
     former_hook = sys.unraisablehook
 
@@ -87,15 +62,14 @@ def failures_during(free_objects: Callable[[], None]) -> list[str]:
 
     sys.unraisablehook = note
     try:
-        free_objects()
+        failures += free_objects()
     finally:
         sys.unraisablehook = former_hook
     return failures
 
 
-def _objects_with_finalizers(root: object) -> list[object]:
-    """Returns those that `root` holds, each before its own parts."""
-    pending, seen, found = deque([root]), set[int](), []
+def _holds_finalizer(root: object) -> bool:
+    pending, seen = deque([root]), set[int]()
     while pending and len(seen) < _MOST_OBJECTS:
         value = pending.popleft()
         kind = type(value)
@@ -103,9 +77,9 @@ def _objects_with_finalizers(root: object) -> list[object]:
             continue
         seen.add(id(value))
         if _has_finalizer(kind):
-            found.append(value)
+            return True
         pending += islice(gc.get_referents(value), _MOST_OBJECTS)
-    return found
+    return False
 
 
 def _has_finalizer(kind: type) -> bool:

@@ -26,7 +26,7 @@ _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _MOST_NAMES = 3
 
 
-def finish(directory: str, free_objects: Callable[[], None]) -> str:
+def finish(directory: str, free_objects: Callable[[], list[str]]) -> str:
     """Waits for writing threads, runs finalizers and flushes files. Returns a warning of what remains."""
     pid, threads = os.getpid(), _await_writing_threads(directory)
     names = finalizers.failures_during(free_objects)
@@ -46,12 +46,6 @@ def finish(directory: str, free_objects: Callable[[], None]) -> str:
     )
 
 
-def open_names(directory: str) -> list[str]:
-    """Returns the files that this process has open for writing, relative to the directory."""
-    top = os.path.realpath(directory)
-    return [os.path.relpath(path, top) for path in _open_files(os.getpid(), directory).values()]
-
-
 def has_left_signal_handler(problem: BaseException) -> bool:
     """Returns whether an exception, or one that it has replaced, was raised in a signal handler.
 
@@ -62,6 +56,8 @@ def has_left_signal_handler(problem: BaseException) -> bool:
     chain: list[BaseException] = [problem]
     while (earlier := chain[-1].__context__) is not None and all(earlier is not each for each in chain):
         chain.append(earlier)
+    if any(isinstance(each, KeyboardInterrupt) for each in chain):  # Python's own handler has no frame.
+        return True
     frames = [frame for each in chain for frame, _ in traceback.walk_tb(each.__traceback__)]
     # The first frame has caught the exception. A copy of its variables would keep the call's objects alive.
     return any(frame.f_code in installed or _has_its_caller_as_argument(frame) for frame in frames[1:])

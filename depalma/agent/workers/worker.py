@@ -296,6 +296,8 @@ class Worker:
             return outcome
 
         outcome = isolated.run(work, job.limits, self.scratch, self._output.spools)
+        if isolated.is_told_to_end and outcome.exit_code == 0:  # Nothing tells where `os._exit` was called.
+            outcome = outcome._replace(is_interrupted=True)
         self._warn_of_stopped_work(task, outcome, isolated.stopped_programs)
         if isolated.learnt:  # The agent is told at once, since this worker may never get another task.
             self._tell(isolated.learnt, isolated.configured)
@@ -415,7 +417,7 @@ class Worker:
         if not job.is_cleaned_up:
             preparation.watch = partial(self._preparing, task)
             preparation.warn = partial(self._warn, task, kind="warning")
-        may_commit, was_interrupted = bool(job.checkpoint), False
+        may_commit = bool(job.checkpoint)
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -424,22 +426,21 @@ class Worker:
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
-            # In a kept worker, the handler of an earlier call may have saved that call's state and exited.
-            system_exit = _exit_code_of(problem) if job.is_cleaned_up or job.limits else None
+            system_exit = _exit_code_of(problem)
             may_commit &= system_exit is not None
-            was_interrupted = may_commit and unfinished_saves.has_left_signal_handler(problem)
+            is_interrupted = may_commit and unfinished_saves.has_left_signal_handler(problem)
             error = describe(problem)
-            return self._pack_exception(problem, error)._replace(error=error, system_exit=system_exit)
+            failure = self._pack_exception(problem, error)
+            return failure._replace(error=error, system_exit=system_exit, is_interrupted=is_interrupted)
         finally:
             value = None  # The result may have a finalizer too.
             if may_commit and os.getpid() == self.pid:
-                self._finish_save(task, job, was_interrupted=was_interrupted)
+                self._finish_save(task, job)
             elif job.checkpoint and os.getpid() == self.pid:
                 self._free_objects(job)
             if job.is_cleaned_up and (loaded := script.current()) is not None:
                 self._old_subclasses.note(loaded)
-            if not self._is_last_call or self._prepared is not None:  # Otherwise late finalizers may need it.
-                script.end_task()
+            script.end_task()
             watch, self._variable_watch = self._variable_watch, None
             for warning in (*harmful_hooks.warnings, *(watch.warnings() if watch else ())):
                 self._warn(task, warning, "warning")
@@ -447,31 +448,32 @@ class Worker:
             if reporting is not None:
                 reporting.end_task()
 
-    def _finish_save(self, task: WorkerTask, job: WorkerJob, *, was_interrupted: bool) -> None:
+    def _finish_save(self, task: WorkerTask, job: WorkerJob) -> None:
         finish = partial(unfinished_saves.finish, job.checkpoint, partial(self._free_objects, job))
+        warning = None
         try:
             warning = finish()
         except SystemExit as late:  # The function's signal handlers are still in place.
             if late.code:
                 raise
+        if warning is None:  # Within `except`, the traceback would keep the script alive.
             warning = finish()
         if warning:
             self._warn(task, warning, "unfinished")
-        if was_interrupted:  # The agent knows what was open at the signal (checkpoints/committer.py).
-            self._say("interrupted", (task.job, task.task, task.attempt), unfinished_saves.open_names(job.checkpoint))
 
-    def _free_objects(self, job: WorkerJob) -> None:
-        """Frees what a call has left, except for the state that is kept for later calls or for `drop_kept_state`."""
+    def _free_objects(self, job: WorkerJob) -> list[str]:
+        """Frees what a call has left, except for the state that is kept for later calls or for `drop_kept_state`.
+
+        Returns descriptions of what could not be freed.
+        """
         if not (job.limits or finalizers.exist()):
-            return  # This spares the collections, and the worker can be used again.
+            return []  # This spares the collections, and the worker can be used again.
         if job.limits or job.is_cleaned_up:
             self._is_last_call = True
             finalizers.drop_signal_handlers()
             loaded_functions.forget_all()  # A bound method or a `partial` holds objects too.
         collect_garbage()
-        loaded = script.current()
-        if self._is_last_call and self._prepared is None and loaded and finalizers.drop_globals(loaded.globals):
-            collect_garbage()
+        return finalizers.free_script() if self._is_last_call and self._prepared is None else []
 
     def _call(self, task: WorkerTask) -> Any:
         """Sets up a task's environment, loads its argument and function, and calls it. A coroutine is awaited."""

@@ -181,6 +181,7 @@ class WorkerHandle:
                 report = self._report(ref, outcome, *details)
                 if outcome.system_exit is not None:
                     self.sent[ref].deciding_exits = (("the function", int(outcome.system_exit)),)
+                self.sent[ref].is_interrupted = bool(outcome.is_interrupted)
                 del self.sent[ref]  # This fails if it answers for the task of another worker.
                 self._last_job = report.job
                 if self.stopped and not self.sent:
@@ -192,8 +193,6 @@ class WorkerHandle:
                 self.sent[ref].warnings[DROPPED_FILES] = as_warning(warning)
             case ("unfinished", ref, str(warning)):
                 self.sent[ref].warnings[DOUBTFUL_CHECKPOINT] = as_warning(warning)
-            case ("interrupted", ref, list(names)):
-                self.sent[ref].open_after_interruption = frozenset(names)
             case ("warning", ref, str(warning)):
                 text = as_warning(warning)
                 if len(self.sent[ref].warnings) < _MOST_WARNINGS:
