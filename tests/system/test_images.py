@@ -375,6 +375,7 @@ def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until
         assert job.tasks()[0].attempt == 0
         server.is_open.set()
         assert output_of(job) == "1.0"
+        assert "among the added packages" not in "".join(job.view().warnings)
     assert output_of(ann.command(command, image=app, packages=packages, on_host="h2")) == "1.0"
 
 

@@ -227,3 +227,27 @@ def test_a_job_says_that_its_entry_point_may_hide_the_added_packages(client, tmp
     direct = client.command(command, image=layout.path, packages=[package], entrypoint="")
     assert output_of(direct) == "2"
     assert "entry point" not in "".join(direct.view().warnings)
+
+
+def test_a_job_says_which_files_and_programs_of_its_image_are_covered(client, tmp_path):
+    site = run("/usr/bin/python3", "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip("/\n")
+    old = zipfile.ZipFile(io.BytesIO(wheel("plain", "1", module="shared")))
+    other = zipfile.ZipFile(io.BytesIO(wheel("other", "1", module="shared")))
+    files = {f"{site}/{name}": each.read(name) for each in (old, other) for name in each.namelist()}
+    files |= dict.fromkeys(("usr/local/bin/solve", "usr/local/bin/same", "usr/bin/tool"), b"old")
+    scripts = {"scripts/solve": "new", "scripts/same": "old", "scripts/tool": "new", "scripts/added": "new"}
+    layer = tar_of(
+        *python_and_loaders(),
+        *(member(path, data, mode=0o755) for path, data in files.items()),
+        member("plain-2-py3-none-any.whl", wheel("plain", "2", data=scripts)),
+        member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]'),
+    )
+    layout = Layout(tmp_path / "layout")
+    layout.add("programs", layer)
+    (warning,) = client.command(["python3", "-V"], image=layout.path, packages=["plain==2"]).wait(100).view().warnings
+    assert warning.split("; ") == [
+        "among the added packages, plain 2 replaces the image's 1",
+        "plain 2 hides the image's /usr/bin/tool on PATH",
+        "plain 2 overwrites the image's /usr/local/bin/solve",
+        f"the installation removes the image's /{site}/shared.py",
+    ]

@@ -174,7 +174,9 @@ class ImageInstallation:
     async def _install_packages(self, archive: Path) -> None:
         """Installs the job's packages inside the image, and writes the changed files to `archive` as a layer."""
         image = self._image
-        arguments = [tools.UV, image.interpreter, f"/{REPLACED_PACKAGES}", *image.packages]
+        # The agent's directory has the same path inside, so the installer can compare the image with its changes.
+        lower, upper = str(self._directory.root_of(self._order.key)), f"{self._stem}{ROOT_SUFFIX}/{UPPER}"
+        arguments = [tools.UV, image.interpreter, f"/{REPLACED_PACKAGES}", lower, upper, *image.packages]
         command = [tools.PYTHON, "-I", "-m", "depalma.agent.images.package_installer", *arguments]
         done = await self._run_inside(command, _INSTALL_FOR_S)
         if done.exit_code:
@@ -182,7 +184,7 @@ class ImageInstallation:
             summary = f"{', '.join(image.packages)} cannot be added to {image.reference}"
             raise NotInstalled("host" if os.strerror(errno.ENOSPC) in done.output else kind, done.output + summary)
         packed = f"{self._stem}.tar"
-        command = [sys.executable, "-I", "-S", _PACKER, f"{self._stem}{ROOT_SUFFIX}/{UPPER}", packed]
+        command = [sys.executable, "-I", "-S", _PACKER, upper, packed]
         done = await self._run_in_sandbox(command, {}, _INSTALL_FOR_S)
         if done.exit_code:
             raise NotInstalled("host", done.output or done.reason)

@@ -5,16 +5,19 @@ from __future__ import annotations
 import csv
 import json
 import os
+import pkgutil
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cache, partial
 from importlib import metadata
 from typing import NamedTuple
 
 from packaging.utils import canonicalize_name
 from packaging.version import InvalidVersion, Version
 
-_MODULE_ENDINGS = (".py", ".so")
+_MODULE_ENDINGS = (".py", ".pyc", ".so")
+_METADATA_ENDINGS = (".dist-info", ".egg-info", ".egg-link")
 
 
 class Package(NamedTuple):
@@ -26,6 +29,15 @@ class Package(NamedTuple):
     requirements: list[str]
     extras: list[str]
     modules: dict[str, str]  #: the hashes of each module's files, by `_module_of`
+    files: frozenset[str]  #: the absolute paths in its RECORD; empty if it has none
+    scripts: frozenset[str]  #: the names of the programs among its entry points
+
+
+class Replacement(NamedTuple):
+    """What a new package has done to a package or a module of the image."""
+
+    clause: str
+    explains: Callable[[str], bool]  #: whether the clause accounts for the loss of the image's file at a path
 
 
 def installed_packages(search_path: Sequence[str]) -> list[Package]:
@@ -45,7 +57,22 @@ def _package(distribution: metadata.Distribution, directory: str) -> Package:
     if not about or "Name" not in about or "Version" not in about:
         raise ValueError("incomplete metadata")
     name, extras = canonicalize_name(about["Name"], validate=True), about.get_all("Provides-Extra") or []
-    return Package(name, about["Version"], directory, distribution.requires or [], extras, _modules(distribution, name))
+    contents = _modules(distribution, name), _files(distribution, directory), _scripts(distribution)
+    return Package(name, about["Version"], directory, distribution.requires or [], extras, *contents)
+
+
+def _files(distribution: metadata.Distribution, directory: str) -> frozenset[str]:
+    rows = filter(None, csv.reader((distribution.read_text("RECORD") or "").splitlines()))
+    paths = (os.path.split(os.path.join(directory, row[0])) for row in rows)
+    resolve = cache(os.path.realpath)  # `bin` may be a link, and a package has far fewer directories than files.
+    return frozenset(os.path.join(resolve(parent), name) for parent, name in paths)
+
+
+def _scripts(distribution: metadata.Distribution) -> frozenset[str]:
+    try:
+        return frozenset(each.name for each in distribution.entry_points if each.group.endswith("_scripts"))
+    except (TypeError, ValueError):  # The list is damaged, but the package can still be imported.
+        return frozenset()
 
 
 def _modules(distribution: metadata.Distribution, name: str) -> dict[str, str]:
@@ -53,7 +80,7 @@ def _modules(distribution: metadata.Distribution, name: str) -> dict[str, str]:
     record = distribution.read_text("RECORD")
     modules: dict[str, str] = {}
     for row in sorted(csv.reader((record or "").splitlines())):
-        if len(row) > 1 and row[0].endswith(_MODULE_ENDINGS):
+        if len(row) > 1 and row[0].endswith(_MODULE_ENDINGS) and "__pycache__/" not in row[0]:
             module = _module_of(row[0])
             modules[module] = modules.get(module, "") + (row[1] or unknown_hash)
     # Debian's packages have no list of their files, and that of an editable package leaves out its modules.
@@ -82,12 +109,21 @@ def unlisted_modules(search_path: Sequence[str], packages: Sequence[Package]) ->
     listed |= sys.stdlib_module_names
     found: dict[str, str] = {}
     for directory in search_path:
-        with suppress(OSError):  # It does not exist, or is an archive.
-            for name in os.listdir(directory):
-                is_package = name.isidentifier() and os.path.isdir(f"{directory}/{name}")
-                if (is_package or name.endswith(_MODULE_ENDINGS)) and _module_of(name) not in listed:
-                    found.setdefault(_module_of(name), directory)
+        with suppress(OSError):  # Python cannot import from there either.
+            for module in _top_modules(directory):
+                if module not in listed:
+                    found.setdefault(module, directory)
     return found
+
+
+def _top_modules(entry: str) -> Iterator[str]:
+    """Yields the modules in an entry of `sys.path`, which may be a zip archive or a directory within one."""
+    if not os.path.isdir(entry):
+        yield from (module.name for module in pkgutil.iter_modules([entry]))
+        return
+    for name in os.listdir(entry):
+        if name.endswith(_MODULE_ENDINGS) or (name.isidentifier() and os.path.isdir(f"{entry}/{name}")):
+            yield _module_of(name)
 
 
 def parsed_version(text: str) -> Version | None:
@@ -109,7 +145,9 @@ def importable(packages: Sequence[Package]) -> dict[str, Package]:
     return {package.name: package for package in reversed(packages)}
 
 
-def replacements(before: Sequence[Package], after: Sequence[Package], unlisted: Mapping[str, str]) -> Iterator[str]:
+def replacements(
+    before: Sequence[Package], after: Sequence[Package], unlisted: Mapping[str, str]
+) -> Iterator[Replacement]:
     """Yields a clause for each package or `unlisted` module of the image that a new one replaces, or collides with."""
     of_image, current = importable(before), importable(after)
     kept = [package for name, package in sorted(of_image.items()) if current.get(name) == package]
@@ -119,15 +157,47 @@ def replacements(before: Sequence[Package], after: Sequence[Package], unlisted: 
     for new in sorted(installed, key=lambda package: (package.name not in of_vendor, package.name)):
         added = f"{new.name} {new.version}"
         if (old := of_image.get(new.name)) and old in kept and old.directory != new.directory:
-            yield f"{added} has no effect, because Python finds the image's {old.version} first"
+            clause = f"{added} has no effect, because Python finds the image's {old.version} first"
+            yield Replacement(clause, lambda _: False)
         elif old:
-            yield f"{added} replaces the image's {old.version}"
+            copies = [package for package in before if package.name == new.name]
+            yield Replacement(f"{added} replaces the image's {old.version}", partial(_is_only_of, copies, kept))
         # Distributions of different names may have the same modules, as onnxruntime and onnxruntime-gpu do.
         for other in kept:
             if other.name != new.name and _collide(new, other):
-                yield f"{added} replaces modules of the image's {other.name} {other.version}"
+                clause = f"{added} replaces modules of the image's {other.name} {other.version}"
+                yield Replacement(clause, partial(_is_overwritten_module, new, other))
         for module in sorted(new.modules.keys() & unlisted.keys()):
-            yield f"{added} collides with the image's module {module} in {unlisted[module]}"
+            clause = f"{added} collides with the image's module {module} in {unlisted[module]}"
+            yield Replacement(clause, partial(_is_of_module, unlisted[module], module))
+
+
+def _is_only_of(copies: Sequence[Package], kept: Sequence[Package], path: str) -> bool:
+    """Returns whether a file belongs to a replaced package, and to none that stays and would miss it."""
+    return any(_has(copy, path) for copy in copies) and not any(path in package.files for package in kept)
+
+
+def _is_overwritten_module(new: Package, old: Package, path: str) -> bool:
+    return path in new.files and path.startswith(f"{old.directory}/") and _has(old, path)
+
+
+def _has(package: Package, path: str) -> bool:
+    """Returns whether a file belongs to a package. Without a RECORD, only its name can tell."""
+    top = _top_entry(package.directory, path)
+    if top.endswith(_METADATA_ENDINGS):
+        return canonicalize_name(os.path.splitext(top)[0].partition("-")[0]) == package.name or path in package.files
+    if package.files:
+        return path in package.files
+    return _module_of(top) in package.modules if top else os.path.basename(path) in package.scripts
+
+
+def _is_of_module(directory: str, module: str, path: str) -> bool:
+    return _module_of(_top_entry(directory, path)) == module
+
+
+def _top_entry(directory: str, path: str) -> str:
+    """Returns the entry of a directory that leads to a path; empty if the path is elsewhere."""
+    return path.removeprefix(f"{directory}/").partition("/")[0]
 
 
 def _collide(new: Package, old: Package) -> bool:

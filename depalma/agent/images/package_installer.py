@@ -1,8 +1,8 @@
-"""The program that adds packages to an image's Python: `package_installer UV PYTHON REPORT REQUIREMENT...`.
+"""The program that adds packages to an image: `package_installer UV PYTHON REPORT LOWER UPPER REQUIREMENT...`.
 
 It runs inside the image, with the agent's Python. Left alone, uv replaces whatever does not satisfy a dependency, and a
 vendor's `torch 2.6.0a0+abc` does not satisfy `torch>=2.6`. So such builds are pinned unless the user names another
-version, and everything that is replaced is listed in the file REPORT.
+version, and everything that is replaced is listed in the file REPORT. LOWER and UPPER are those of the root's overlay.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from depalma.agent.images.covered_files import Overlay, covered_files, programs_on_path
 from depalma.agent.images.installed_packages import (
     Package,
     importable,
@@ -57,7 +58,8 @@ class _Python(NamedTuple):
 class PackageInstaller:
     """Adds packages to one Python. `work` is an empty directory."""
 
-    def __init__(self, uv: str, interpreter: str, work: Path) -> None:
+    def __init__(self, uv: str, interpreter: str, work: Path, overlay: Overlay) -> None:
+        self._overlay = overlay
         self._uv_program = uv
         self._work = work
         self._python = _ask_python(interpreter)
@@ -65,11 +67,15 @@ class PackageInstaller:
         self._image_constraints = list(filter(self._applies, constraint_lines(self._python.prefix)))
 
     def add(self, texts: Sequence[str]) -> list[str]:
-        """Installs requirements. Returns what has happened to the image's packages. Errors: UvFailed, OSError."""
+        """Installs requirements. Returns what has happened to the image. Errors: UvFailed, OSError."""
         unlisted = unlisted_modules(self._search_path(), self._image_packages)
+        programs = programs_on_path()
         with self._placeholders(importable(self._image_packages).values()):
             self._install_with_pins(texts)
-        return list(replacements(self._image_packages, self._installed(), unlisted))
+        before, after = self._image_packages, self._installed()
+        replaced = list(replacements(before, after, unlisted))
+        of_files = covered_files(self._overlay, programs, before, after, replaced)
+        return [*(each.clause for each in replaced), *of_files]
 
     def _applies(self, text: str) -> bool:
         """Returns False for a requirement whose marker names another platform or Python than the image's."""
@@ -238,16 +244,16 @@ def _unreached_pythons(executable: str) -> Iterator[str]:
         yield f"all go to {executable}, and none to {others} (name the one that the job uses with --python)"
 
 
-def main(uv: str, interpreter: str, report: str, *requirements: str) -> None:
+def main(uv: str, interpreter: str, report: str, lower: str, upper: str, *requirements: str) -> None:
     """Exits with the reason if the packages cannot be added."""
     try:
         # The image's TMPDIR may be a directory that becomes part of the layer.
         with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as work:
-            replaced = PackageInstaller(uv, interpreter, Path(work)).add(requirements)
+            replaced = PackageInstaller(uv, interpreter, Path(work), Overlay(lower, upper)).add(requirements)
         if "/" not in interpreter:  # Otherwise the user has chosen among the image's.
             replaced = [*_unreached_pythons(_ask_python(interpreter).executable), *replaced]
         if replaced:
-            Path(report).write_text("; ".join(replaced), "utf-8")
+            Path(report).write_text("; ".join(replaced), "utf-8", "backslashreplace")
     except (UvFailed, OSError, subprocess.CalledProcessError) as error:
         sys.exit(str(error).rstrip() or 1)
 

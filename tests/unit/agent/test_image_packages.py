@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from depalma.agent.images.covered_files import Overlay
 from depalma.agent.images.package_installer import PackageInstaller, UvFailed
 from depalma.files.package_files import uv_program
 from tests.support.vendor_wheels import wheel
@@ -33,14 +34,24 @@ class ImagePython:
     def has(self, name: str, version: str, *requires: str, where: str = "site", module: str = "") -> None:
         zipfile.ZipFile(io.BytesIO(wheel(name, version, *requires, module=module))).extractall(getattr(self, where))
 
-    def offer(self, name: str, version: str, *requires: str) -> str:
+    def offer(self, name: str, version: str, *requires: str, data: dict[str, str] | None = None) -> str:
         file = self.index / f"{name}-{version}-py3-none-any.whl"
-        file.write_bytes(wheel(name, version, *requires))
+        file.write_bytes(wheel(name, version, *requires, data=data))
         return file.as_uri()
 
     def add(self, *requirements: str) -> list[str]:
+        """The environment is its own upper directory, as if all its files had been written again."""
+        lower = shutil.copytree(self.top, self.top.with_name(f"{self.top.name}-lower"), symlinks=True)
         (self.top / "work").mkdir()
-        return PackageInstaller(uv_program(), self.python, self.top / "work").add(requirements)
+        overlay = Overlay(str(lower), upper=str(self.top), root=str(self.top))
+        return PackageInstaller(uv_program(), self.python, self.top / "work", overlay).add(requirements)
+
+    def write(self, path: str, text: str = "of the image") -> Path:
+        file = self.top / path
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(text)
+        file.chmod(0o755)
+        return file
 
     def imports(self, module: str) -> str:
         return subprocess.check_output([self.python, "-c", f"print(__import__('{module}').VERSION)"], text=True).strip()
@@ -48,12 +59,13 @@ class ImagePython:
 
 @pytest.fixture
 def image(tmp_path, monkeypatch) -> ImagePython:
-    made = ImagePython(tmp_path)
+    made = ImagePython(tmp_path.resolve() / "image")
     for name in [name for name in os.environ if name.startswith(("UV_", "PIP_"))]:
         monkeypatch.delenv(name)
     (tmp_path / "uv.toml").write_text(f'offline = true\nno-index = true\nfind-links = ["{made.index}"]')
     monkeypatch.setenv("UV_CONFIG_FILE", str(tmp_path / "uv.toml"))
     monkeypatch.setenv("PYTHONPATH", str(made.earlier))
+    monkeypatch.setenv("PATH", f"{made.top}/first:{made.top}/bin:{made.top}/last:{os.environ['PATH']}")
     made.offer("torch", "2.7")
     made.offer("trainer", "2", "torch>=2.6")
     return made
@@ -199,7 +211,13 @@ def test_a_module_of_another_form_or_without_a_hash_is_not_replaced_in_silence(i
 
 @pytest.mark.parametrize(
     ("where", "file"),
-    [("site", "torch.py"), ("site", "torch.abi3.so"), ("later", "torch/__init__.py"), ("earlier", "torch/nn.py")],
+    [
+        ("site", "torch.py"),
+        ("site", "torch.pyc"),
+        ("site", "torch.abi3.so"),
+        ("later", "torch/__init__.py"),
+        ("earlier", "torch/nn.py"),
+    ],
 )
 def test_a_module_that_no_metadata_lists_is_not_replaced_in_silence(image, where, file):
     directory = getattr(image, where).resolve()
@@ -212,3 +230,38 @@ def test_metadata_that_stays_behind_does_not_deny_a_replacement(image):
     (image.site / "torch-2.5.egg-info").mkdir()
     (image.site / "torch-2.5.egg-info/PKG-INFO").write_text("Metadata-Version: 1.1\nName: torch\nVersion: 2.5\n")
     assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5"]
+
+
+def test_a_module_in_an_archive_on_the_path_is_named(image):
+    with zipfile.ZipFile(image.earlier, "w") as archive:
+        archive.writestr("torch/__init__.py", "")
+    assert image.add("torch") == [f"torch 2.7 collides with the image's module torch in {image.earlier}"]
+
+
+@pytest.mark.parametrize(("path", "in_wheel"), [("bin/solve", "scripts/solve"), ("lib/a.so.1", "data/lib/a.so.1")])
+@pytest.mark.parametrize("text", ["of the image", "of the wheel"])
+def test_an_overwritten_file_is_named_unless_it_is_equal(image, path, in_wheel, text):
+    file = image.write(path)
+    image.offer("solver", "2", data={in_wheel: text})
+    assert image.add("solver") == [f"solver 2 overwrites the image's {file}"] * (text == "of the wheel")
+
+
+@pytest.mark.parametrize("directory", ["first", "last"])
+def test_a_hidden_program_is_named(image, directory):
+    file = image.write(f"{directory}/solve")
+    image.offer("solver", "2", data={"scripts/solve": "of the wheel"})
+    assert image.add("solver") == [f"solver 2 hides the image's {file} on PATH"] * (directory == "last")
+
+
+@pytest.mark.parametrize(("where", "program"), [("site", "bin/solve"), ("later", "last/solve")])
+@pytest.mark.parametrize("owner", ["solver", "vendor"])
+def test_the_replacement_of_a_package_accounts_only_for_its_own_programs(image, where, program, owner):
+    for name in ("solver", "vendor"):
+        image.has(name, "1", where=where)
+    file, directory = image.write(program), getattr(image, where)
+    with (directory / f"{owner}-1.dist-info/RECORD").open("a") as record:
+        record.write(f"{os.path.relpath(file, directory)},,\n")
+    image.offer("solver", "2", data={"scripts/solve": "of the wheel"})
+    replaced, *others = image.add("solver==2")
+    assert replaced == "solver 2 replaces the image's 1"
+    assert [str(file) in clause for clause in others] == [True] * (owner == "vendor")
