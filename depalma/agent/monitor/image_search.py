@@ -26,12 +26,19 @@ _OF_SYSTEM = {
     "/usr/local": _OF_PREFIX,
     "/var": {"backups", "cache", "db", "lib", "lock", "log", "mail", "run", "spool", "tmp"},
 }
-#: The caches, settings and histories that programs leave in any home directory.
+#: The caches and settings that programs leave in any home directory.
 _OF_ANY_HOME = frozenset({
     ".astropy", ".cache", ".conda", ".config", ".cupy", ".dbus", ".fontconfig", ".gradle", ".ipynb_checkpoints",
-    ".ipython", ".java", ".julia", ".jupyter", ".keras", ".lesshst", ".local", ".m2", ".mamba", ".matplotlib",
-    ".mypy_cache", ".npm", ".numba", ".nv", ".pki", ".pytest_cache", ".Rhistory", ".rnd", ".ruff_cache", ".torch",
+    ".ipython", ".java", ".julia", ".jupyter", ".keras", ".local", ".m2", ".mamba", ".matplotlib",
+    ".mypy_cache", ".npm", ".numba", ".nv", ".pki", ".pytest_cache", ".rnd", ".ruff_cache", ".torch",
     ".triton", ".viminfo", ".wget-hsts", ".Xauthority",
+})  # fmt: skip
+#: Those of shells and other prompts. They are named one by one, because a `.loss_history` is a result.
+_HISTORIES = frozenset({
+    ".ash_history", ".bash_history", ".duckdb_history", ".gdb_history", ".irb_history", ".julia_history",
+    ".ksh_history", ".lesshst", ".mariadb_history", ".mysql_history", ".node_repl_history", ".php_history",
+    ".psql_history", ".python_history", ".R_history", ".rediscli_history", ".Rhistory", ".scala_history",
+    ".sh_history", ".sqlite_history", ".zsh_history",
 })  # fmt: skip
 
 
@@ -105,7 +112,7 @@ class ImageSearch:
         if not name.startswith("."):
             return True
         if parent == home:
-            return name not in _OF_ANY_HOME and not name.endswith("_history")
+            return name not in _OF_ANY_HOME and name not in _HISTORIES
         return bool(home) and parent.startswith(os.path.join(home, "."))
 
 

@@ -62,7 +62,7 @@ def test_applications_below_the_directories_of_the_system_are_searched(search, w
 
 @pytest.mark.parametrize("home", ["/srv/app", "/var/lib/app", "/"])
 def test_hidden_results_are_named_if_the_task_starts_in_its_home(search, write, tmp_path, home):
-    results = [os.path.join(home, name) for name in (".netrc", ".o/.cache", ".o/x")]
+    results = [os.path.join(home, name) for name in (".loss_history", ".netrc", ".o/.cache", ".o/x")]
     traces = [os.path.join(home, name) for name in (".cache/pip/a", ".local/share/a", ".bash_history", ".R_history")]
     for path in (*results, *traces, "/.depalma/started", "/etc/.pwd.lock"):
         write(path)
