@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import base64
 import os
+import shlex
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +22,8 @@ _DOCKER_HUB_KEY = "https://index.docker.io/v1/"
 #: `docker login` through a browser stores its OAuth tokens beside the login. The registry accepts neither.
 _BROWSER_TOKEN_KEYS = (f"{_DOCKER_HUB_KEY}access-token", f"{_DOCKER_HUB_KEY}refresh-token")
 _HELPER_S = 60.0
+#: By Docker's protocol, a helper that works but has no login for a registry fails with these words.
+_NO_LOGIN = b"credentials not found"
 
 
 class Login(NamedTuple):
@@ -56,12 +60,16 @@ class _HelperAnswer(Struct, rename="pascal"):
     secret: str
 
 
-def find_login(reference: Reference) -> Login | None:
-    """Returns the first login for an image. Errors: ImageError if a file is damaged."""
+def find_login(reference: Reference, note_failure: Callable[[str], None] = lambda _: None) -> Login | None:
+    """Returns the first login for an image. Errors: ImageError if a file is damaged.
+
+    A credential helper that fails is no error, since public images need no login. `note_failure` gets a clause on it.
+    """
     for path in _login_files():
         try:
             file = msgspec.json.decode(path.read_bytes().strip() or b"{}", type=_LoginFile)
-            login = _from_helper(file, reference.registry) or _from_entries(file.auths or {}, reference)
+            login = _from_helper(file, reference.registry, note_failure)
+            login = login or _from_entries(file.auths or {}, reference)
         except OSError:
             continue
         except (ValueError, msgspec.DecodeError):  # The error itself might quote a password.
@@ -98,7 +106,7 @@ def _scope_of(key: str) -> str:
     return canonical_registry(key.split("/")[2] if "://" in key else key.rstrip("/"))
 
 
-def _from_helper(file: _LoginFile, registry: str) -> Login | None:
+def _from_helper(file: _LoginFile, registry: str, note_failure: Callable[[str], None]) -> Login | None:
     """Returns the login from the credential helper that a login file names for a registry; None if it has none."""
     server = _docker_key(registry)
     helpers = file.cred_helpers or {}
@@ -109,9 +117,30 @@ def _from_helper(file: _LoginFile, registry: str) -> Login | None:
     try:
         done = subprocess.run(command, input=server.encode(), capture_output=True, timeout=_HELPER_S, check=True)
         answer = msgspec.json.decode(done.stdout, type=_HelperAnswer)
-    except (OSError, subprocess.SubprocessError, msgspec.DecodeError):
-        return None  # A helper fails when it has no login, and public images need none.
+    except (OSError, subprocess.SubprocessError, msgspec.DecodeError) as error:
+        if cause := _cause_of(error, f"echo {shlex.quote(server)} | {shlex.join(command)}"):
+            note_failure(f"the credential helper {command[0]} {cause}")
+        return None
     return Login(answer.username, answer.secret) if answer.secret else None
+
+
+def _cause_of(error: Exception, shell_line: str) -> str:
+    """Returns how a helper has failed; empty if it merely has no login.
+
+    Its output may hold a secret, so none of it is quoted.
+    """
+    if isinstance(error, FileNotFoundError):
+        return "is not on PATH"
+    if isinstance(error, OSError):
+        return f"cannot be started: {error.strerror}"
+    if isinstance(error, subprocess.TimeoutExpired):
+        return f"does not answer within {_HELPER_S:.0f} seconds"
+    if not isinstance(error, subprocess.CalledProcessError):
+        return "gives an answer that is no login"
+    if _NO_LOGIN in error.stdout + error.stderr:
+        return ""
+    ending = f"exits with {error.returncode}" if error.returncode > 0 else f"is killed by signal {-error.returncode}"
+    return f"{ending} (`{shell_line}` shows why)"
 
 
 def _from_entries(entries: dict[str, _Entry], reference: Reference) -> Login | None:

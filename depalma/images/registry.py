@@ -66,6 +66,7 @@ class Registry(ImageOrigin):
         self._cache = cache
         self._challenge: str | None = None  #: says where tokens come from; empty if the registry takes the login itself
         self._authorization = ""
+        self._helper_failures: set[str] = set()
         registry = self._reference.registry
         is_loopback = re.fullmatch(_LOOPBACK, registry) is not None
         is_plain = self._reference.is_plain_http or (is_loopback and not name.startswith("https://"))
@@ -124,7 +125,7 @@ class Registry(ImageOrigin):
     @cached_property
     def _login(self) -> Login | None:
         """The account's Docker or Podman login for this image; None if it has none, or may not use it."""
-        return find_login(self._reference) if self._may_log_in else None
+        return find_login(self._reference, self._helper_failures.add) if self._may_log_in else None
 
     def _request(self, method: str, path: str, headers: Headers) -> Response:
         """Sends a request for a path of the repository, and authenticates and retries if the registry refuses it."""
@@ -226,7 +227,8 @@ class Registry(ImageOrigin):
         registry = self._reference.registry
         why = "refuses your login" if self._login else "needs a login"
         advice = f"; try `docker login {registry}` or `podman login {registry}`" if self._may_log_in else ""
-        return AccessDenied(f"the image {self.name} does not exist, or {why}{advice}")
+        failures = "".join(f"; {failure}" for failure in sorted(self._helper_failures))
+        return AccessDenied(f"the image {self.name} does not exist, or {why}{failures}{advice}")
 
 
 def _authorities(registry: str) -> list[str]:

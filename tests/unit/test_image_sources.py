@@ -161,6 +161,30 @@ def test_a_tag_is_pinned_for_each_platform_of_the_cluster(hub):
         Registry(f"{hub.url}/lab").pin()
 
 
+@pytest.mark.parametrize(
+    ("script", "cause"),
+    [
+        (None, "is not on PATH"),
+        ("echo hunter2; echo hunter2 >&2; exit 3", "exits with 3 .*docker-credential-lab get` shows why"),
+        ("echo hunter2", "gives an answer that is no login"),
+        ("echo credentials not found in native keychain; exit 1", None),
+    ],
+)
+def test_a_denial_names_the_credential_helper_that_has_failed(hub, tmp_path, script, cause):
+    add_image(hub, "amd64")
+    (tmp_path / "auth.json").rename(tmp_path / "config.json")
+    (tmp_path / "auth.json").write_text(json.dumps({"credsStore": "lab"}))
+    if script:
+        (tmp_path / "docker-credential-lab").write_text(f"#!/bin/sh\n{script}")
+        (tmp_path / "docker-credential-lab").chmod(0o755)
+    assert Registry(f"{hub.url}/lab", may_log_in=True).pin()  # The failure matters only if access is denied.
+
+    (tmp_path / "config.json").unlink()
+    with pytest.raises(ImageError, match=f"docker-credential-lab {cause}" if cause else "needs a login; try") as denial:
+        Registry(f"{hub.url}/lab", may_log_in=True).pin()
+    assert "hunter2" not in str(denial.value)
+
+
 def test_an_unknown_authority_is_reported_with_the_ways_to_trust_it(hub, tmp_path):
     address = hub.url.removeprefix("https://")
     (tmp_path / ".docker/certs.d" / address / "ca.crt").unlink()
