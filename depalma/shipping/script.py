@@ -120,8 +120,9 @@ def end_task() -> None:
 def let_go() -> Callable[[], bool]:
     """Ends the task, so that its script can be collected. Returns a function that tells whether the script is alive."""
     mark = _Mark()
-    if (script := current()) is not None:
-        script.globals[_MARK] = mark
+    if _task is not None and _task.script is not None:
+        _task.script.globals[_MARK] = mark
+        _task.keys_before = None  # No task follows, and finalizers may need what this one has added.
     end_task()
     script_classes.forget_notes()
     reference = weakref.ref(mark)

@@ -9,13 +9,17 @@ from tests.system.calm import START_S, STEADY
 
 #: A real script, since `pickle` has to find its classes in `__main__`.
 SCRIPT = """
-import contextlib, dbm.dumb, gc, gzip, os, pathlib, pickle, shelve, signal, sys
+import contextlib, dbm.dumb, gc, gzip, os, pathlib, pickle, shelve, signal, sys, weakref
 import depalma
 
 NAMES = ["ckpt/state"]
 
 class State(int):
     pass
+
+class Seed(int):
+    def again(self):
+        return Seed(self)
 
 class Trainer:
     def __init__(self, seed):
@@ -47,6 +51,12 @@ class Sweep:
         global kept, other
         {body}
 
+class PreparedSweep(Sweep):
+    def setup(self):
+        pass
+    def __call__(self, seed):
+        self.train(seed)
+
 def try_out(seed):
     trainer = Trainer(seed)
     trainer.state = seed
@@ -67,8 +77,8 @@ client = depalma.Client(sys.argv[1], token_file=sys.argv[2])
 jobs = []
 if {trial}:
     list(client.map(try_out, [7], **{options}).results())
-for seed, function in enumerate([Sweep().train, save_and_collect]):
-    jobs.append(client.map(function, [seed], checkpoint="ckpt", **{options}))
+for seed, function in enumerate([{first}, save_and_collect]):
+    jobs.append(client.map(function, [{argument}], checkpoint="ckpt", **{options}))
     list(jobs[-1].results())
 for job in jobs:
     print(*client.map(load, [0], checkpoint=f"ckpt=job:{{job.id}}").results(), *job.tasks()[0].warnings)
@@ -103,9 +113,9 @@ def cluster(start_cluster):
 def saved_by(cluster, tmp_path):
     """Runs a call with the given body, and then another. Returns the committed state and the warnings of each."""
 
-    def saved_by(body, trial=False, **options):
+    def saved_by(body, trial=False, first="Sweep().train", argument="seed", **options):
         path = tmp_path / "train.py"
-        path.write_text(SCRIPT.format(body=body, trial=trial, options=options))
+        path.write_text(SCRIPT.format(body=body, trial=trial, first=first, argument=argument, options=options))
         argv = [sys.executable, path, cluster.masters[0], cluster.token_file]
         return subprocess.check_output(argv, text=True, cwd=tmp_path, timeout=100).splitlines()
 
@@ -126,8 +136,11 @@ def test_an_object_that_is_not_freed_in_time_writes_to_no_other_call(saved_by):
     assert saved_by("sys.last = Trainer(seed); sys.last.__del__()") == ["0", "1"]
 
 
-def test_a_global_that_cannot_be_freed_is_warned_of(saved_by):
-    first, second = saved_by("kept = Trainer(seed); kept.__del__(); sys.hook = lambda: None")
+@pytest.mark.parametrize(
+    "holds", ["kept = Trainer(seed); sys.hook = load", "kept = Sweep(); weakref.finalize(kept, load, 0)"]
+)
+def test_a_global_that_cannot_be_freed_is_warned_of(saved_by, holds):
+    first, second = saved_by(f"save_and_collect(seed); {holds}")
     assert "the global 'kept', whose finalizer has not run" in first
     assert second == "1"
 
@@ -157,3 +170,11 @@ def test_a_librarys_finalizer_that_needs_a_class_of_the_script_is_warned_of(save
     """It fails at home too."""
     first, _ = saved_by("kept = shelve.open('ckpt/other', writeback=True); kept['a'] = State(seed); Trainer(seed)")
     assert "a finalizer that has failed with PicklingError" in first
+
+
+def test_a_finalizer_finds_its_script_in_an_isolated_call_with_a_setup(saved_by):
+    assert saved_by(BODIES["global"], isolate=True, first="PreparedSweep()") == ["0", "1"]
+
+
+def test_a_finalizer_finds_its_script_if_the_argument_has_added_to_that(saved_by):
+    assert saved_by(BODIES["global"], argument="seed or Seed()") == ["0", "1"]

@@ -271,6 +271,8 @@ def is_warned_during_a_save(signal_name, handling):
 
     def restore_and_exit(number, frame):
         signal.signal(number, signal.SIG_DFL)
+        if signal_name == "USR1":
+            del number, frame  # as some style guides ask for unused arguments
         sys.exit(0)
 
     handlers = {
@@ -314,6 +316,27 @@ def test_an_isolated_call_that_ends_its_process_on_sigterm_costs_no_good_version
     evict(job)
     assert list(job.results()) == ["good"]
     assert "signal handler" in str(job.tasks()[0].warnings)
+
+
+SAVES_AGAIN_AT_EXIT = """
+import atexit, pathlib
+def save_again(exists=os.path.exists):
+    try:
+        pathlib.Path("ckpt/a").write_text("")
+    finally:
+        pathlib.Path(os.environ["REPORT"]).write_text(str(exists("ckpt/a")))
+atexit.register(save_again)
+"""
+
+
+def test_the_exit_handlers_of_a_kept_worker_do_not_reach_the_files_of_its_last_call(
+    client, evict, wait_until, tmp_path
+):
+    options = {"grace_s": 100, "keep_state": True, "env": {"REPORT": str(tmp_path / "reached")}}
+    job = client.map(partial(saves_when_warned, "TERM"), [SAVES_AGAIN_AT_EXIT], checkpoint="ckpt", **options)
+    evict(job)
+    assert list(job.results()) == ["resumed"]
+    assert wait_until(lambda: (tmp_path / "reached").exists() and (tmp_path / "reached").read_text()) == "False"
 
 
 CRASHES_WHEN_WARNED = """

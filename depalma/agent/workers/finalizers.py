@@ -17,7 +17,6 @@ from io import IOBase
 from itertools import islice
 from types import FunctionType, GeneratorType, ModuleType
 
-from depalma.agent.workers.kept_objects import collect_garbage
 from depalma.shipping import script
 
 #: So many objects of each global are searched for a finalizer to warn of. A model has millions.
@@ -37,11 +36,11 @@ def drop_signal_handlers() -> None:
             signal.signal(number, lambda *_: None)
 
 
-def free_script() -> list[str]:
-    """Frees the task's script. If something else holds it, this describes the globals that have a finalizer."""
+def free_script(collect: Callable[[], None]) -> list[str]:
+    """Lets `collect` free the task's script. If it stays alive, this describes its globals that have a finalizer."""
     names = _globals_with_finalizers()
     is_alive = script.let_go()
-    collect_garbage()
+    collect()
     return [f"the global {name!r}, whose finalizer has not run" for name in names] if is_alive() else []
 
 
@@ -76,10 +75,14 @@ def _holds_finalizer(root: object) -> bool:
         if id(value) in seen or not gc.is_tracked(value) or issubclass(kind, type | ModuleType | FunctionType):
             continue
         seen.add(id(value))
-        if _has_finalizer(kind):
+        if _has_finalizer(kind) or any(map(_is_of_finalize, weakref.getweakrefs(value))):
             return True
         pending += islice(gc.get_referents(value), _MOST_OBJECTS)
     return False
+
+
+def _is_of_finalize(reference: object) -> bool:
+    return type(reference) is weakref.ref and type(reference.__callback__) is weakref.finalize
 
 
 def _has_finalizer(kind: type) -> bool:

@@ -49,7 +49,8 @@ def finish(directory: str, free_objects: Callable[[], list[str]]) -> str:
 def has_left_signal_handler(problem: BaseException) -> bool:
     """Returns whether an exception, or one that it has replaced, was raised in a signal handler.
 
-    A handler is known by its code if it is still installed, and otherwise by its argument: the interrupted frame.
+    A handler is known by its code if it is still installed, and otherwise by its argument: the interrupted frame. A
+    function that has deleted its last argument, as handlers do that ignore it, counts as one too.
     """
     handlers = map(signal.getsignal, signal.valid_signals())
     installed = [getattr(handler, "__code__", None) for handler in handlers]
@@ -60,11 +61,14 @@ def has_left_signal_handler(problem: BaseException) -> bool:
         return True
     frames = [frame for each in chain for frame, _ in traceback.walk_tb(each.__traceback__)]
     # The first frame has caught the exception. A copy of its variables would keep the call's objects alive.
-    return any(frame.f_code in installed or _has_its_caller_as_argument(frame) for frame in frames[1:])
+    return any(frame.f_code in installed or _has_arguments_of_handler(frame) for frame in frames[1:])
 
 
-def _has_its_caller_as_argument(frame: FrameType) -> bool:
-    values = list(frame.f_locals.values())
+def _has_arguments_of_handler(frame: FrameType) -> bool:
+    code, variables = frame.f_code, frame.f_locals
+    if code.co_argcount > 1 and code.co_varnames[code.co_argcount - 1] not in variables:
+        return True
+    values = list(variables.values())
     values += [value[-1] for value in values if type(value) is tuple and value]  # as in `lambda *_: sys.exit(0)`
     return frame.f_back is not None and any(value is frame.f_back for value in values)
 

@@ -332,6 +332,8 @@ class Worker:
         left_files = self._renew_scratch(task.keep_scratch)
         if self._prepared:
             left_files |= self._prepared.share_with_first_call(task.keep_scratch)
+        if self.jobs[task.job_key].checkpoint:
+            self._leave(task.keep_scratch)
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
     def _warn_of_stopped_work(self, task: WorkerTask, outcome: Outcome, names: list[str]) -> None:
@@ -462,7 +464,7 @@ class Worker:
             self._warn(task, warning, "unfinished")
 
     def _free_objects(self, job: WorkerJob) -> list[str]:
-        """Frees what a call has left, except for the state that is kept for later calls or for `drop_kept_state`.
+        """Frees what a call has left, except for the state that is kept for later calls.
 
         Returns descriptions of what could not be freed.
         """
@@ -473,7 +475,9 @@ class Worker:
             finalizers.drop_signal_handlers()
             loaded_functions.forget_all()  # A bound method or a `partial` holds objects too.
         collect_garbage()
-        return finalizers.free_script() if self._is_last_call and self._prepared is None else []
+        if not self._is_last_call:
+            return []
+        return finalizers.free_script(collect_garbage if self._prepared is None else drop_kept_state)
 
     def _call(self, task: WorkerTask) -> Any:
         """Sets up a task's environment, loads its argument and function, and calls it. A coroutine is awaited."""
@@ -646,6 +650,12 @@ class Worker:
                 os.rename(self.scratch, target)
         os.mkdir(self.scratch, 0o700)
         return True
+
+    def _leave(self, kept: str) -> None:
+        """Leaves the files of an ended call, so that exit handlers cannot change them while they are committed."""
+        with suppress(OSError):  # The function has removed its working directory.
+            if kept and f"{os.getcwd()}/".startswith(f"{os.path.realpath(kept)}/"):
+                os.chdir(self.scratch)
 
     def _new_trash(self) -> str:
         self._trashed += 1
