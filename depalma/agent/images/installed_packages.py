@@ -202,6 +202,15 @@ def _top_entry(directory: str, path: str) -> str:
 
 def _collide(new: Package, old: Package) -> bool:
     common = new.modules.keys() & old.modules.keys()
-    if new.directory != old.directory:  # Even an equal `__init__.py` hides the modules beside the other one.
-        return bool(common)
-    return any(new.modules[module] != old.modules[module] for module in common)
+    if new.directory == old.directory:
+        return any(new.modules[module] != old.modules[module] for module in common)
+    # Even an equal `__init__.py` hides the modules beside the other one, and the parts of a namespace package.
+    tops = {module.partition("/")[0] for module in old.modules}
+    related = [module for module in new.modules if module.partition("/")[0] in tops]
+    return bool(common) or any(module in tops or _is_in(old, module) for module in related)
+
+
+def _is_in(package: Package, module: str) -> bool:
+    """Returns whether a package without a RECORD, of which only the top-level names are known, has a module."""
+    path = f"{package.directory}/{module}"
+    return not package.files and (os.path.isdir(path) or os.path.isfile(f"{path}.py"))

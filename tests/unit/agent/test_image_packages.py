@@ -193,6 +193,24 @@ def test_modules_of_a_package_without_a_list_of_files_are_not_replaced_in_silenc
     assert image.add("torch") == ["torch 2.7 replaces modules of the image's debians 1"]
 
 
+@pytest.mark.parametrize(
+    ("of_image", "added", "has_record", "collides"),
+    [
+        ("space/part", "space/part", False, True),
+        ("space/part", "space/other", False, False),
+        ("space/part", "space", True, True),
+        ("space/part", "space/other", True, False),
+    ],
+)
+def test_a_part_of_a_namespace_package_is_not_hidden_in_silence(image, of_image, added, has_record, collides):
+    image.has("debians", "1", where="later", module=of_image)
+    if not has_record:
+        (image.later / "debians-1.dist-info/RECORD").unlink()
+        (image.later / "debians-1.dist-info/top_level.txt").write_text("space\n")
+    (image.index / "fork-1-py3-none-any.whl").write_bytes(wheel("fork", "1", module=added))
+    assert image.add("fork") == ["fork 1 replaces modules of the image's debians 1"] * collides
+
+
 def test_modules_of_an_editable_package_are_not_replaced_in_silence(image):
     """Its list of files has only the import hook, as with setuptools."""
     image.has("fork", "1", module="hook_of_fork")
