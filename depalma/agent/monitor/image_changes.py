@@ -123,13 +123,15 @@ def _writable(path: str) -> Iterator[None]:
     if not stat.S_ISDIR(mode) or mode & stat.S_IWUSR:
         yield
         return
-    directory = os.open(path, os.O_DIRECTORY | os.O_NOFOLLOW)  # It may have another path afterwards.
+    # It may have another path afterwards. O_PATH needs no permission to read it, but rules out `fchmod`.
+    directory = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
+    opened = f"/proc/self/fd/{directory}"
     try:
-        os.fchmod(directory, mode | stat.S_IWUSR)
+        os.chmod(opened, mode | stat.S_IWUSR)
         yield
     finally:
         with contextlib.suppress(OSError):
-            os.fchmod(directory, mode)
+            os.chmod(opened, mode)
         os.close(directory)
 
 

@@ -8,7 +8,7 @@ import sys
 from depalma.agent.monitor.image_roots import KEPT_NOTE, ROOT_SUFFIX, UPPER
 
 KEEP = "import sys; from depalma.agent.monitor.image_changes import ImageChanges as C; list(C(sys.argv[1]).keep())"
-OBEYING_MODES = ["setpriv", "--bounding-set", "-dac_override"] if os.geteuid() == 0 else []
+OBEYING_MODES = ["setpriv", "--bounding-set", "-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
 
 
 def test_read_only_directories_keep_their_modes_and_links(tmp_path):
@@ -30,3 +30,19 @@ def test_read_only_directories_keep_their_modes_and_links(tmp_path):
     for name in ("results/best", "results"):
         assert (scratch / name / "link").read_text() == "weights"
         assert stat.S_IMODE((scratch / name).stat().st_mode) == 0o555
+
+
+def test_a_directory_that_nobody_may_read_is_kept(tmp_path):
+    scratch, root = tmp_path / "0", tmp_path / f"0{ROOT_SUFFIX}"
+    locked = root / UPPER / "app/locked"
+    scratch.mkdir()
+    locked.mkdir(parents=True)
+    (root / KEPT_NOTE).symlink_to("/app")
+    (locked / "model").write_text("weights")
+    locked.chmod(0)
+
+    subprocess.run([*OBEYING_MODES, sys.executable, "-c", KEEP, scratch], check=True)
+
+    assert stat.S_IMODE((scratch / "locked").stat().st_mode) == 0
+    (scratch / "locked").chmod(0o700)
+    assert (scratch / "locked/model").read_text() == "weights"
