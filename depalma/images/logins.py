@@ -110,7 +110,7 @@ def _from_helper(file: _LoginFile, registry: str, note_failure: Callable[[str], 
     """Returns the login from the credential helper that a login file names for a registry; None if it has none."""
     server = _docker_key(registry)
     helpers = file.cred_helpers or {}
-    helper = helpers.get(registry) or helpers.get(server) or file.creds_store
+    helper = helpers.get(registry, helpers.get(server, file.creds_store))  # As in Docker, an empty one means the file.
     if not helper:
         return None
     command = [f"docker-credential-{helper}", "get"]

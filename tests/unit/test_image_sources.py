@@ -68,6 +68,14 @@ def test_logins_come_from_podman_docker_and_helpers(tmp_path):
     assert [find_login(parse_reference(name)) for name in names] == [*(Login("a", each) for each in "1234"), None]
 
 
+def test_an_empty_helper_exempts_a_registry_from_the_store(tmp_path):
+    docker = {"auths": {"a.example": {"auth": "YTox"}}, "credHelpers": {"a.example": ""}, "credsStore": "own"}
+    (tmp_path / "config.json").write_text(json.dumps(docker))
+    (tmp_path / "docker-credential-own").write_text("""#!/bin/sh\necho '{"Username": "a", "Secret": "stale"}'""")
+    (tmp_path / "docker-credential-own").chmod(0o755)
+    assert find_login(parse_reference("a.example/x")) == Login("a", "1")
+
+
 HUB_KEY = "https://index.docker.io/v1/"
 
 
