@@ -22,6 +22,8 @@ class WarningRequest(Struct, frozen=True, tag="warning"):
     """A task asks its agent whether it is about to be ended."""
 
     attempt: tuple[int, int, int]
+    #: This process has asked before, perhaps a former agent. Clients before 0.6 do not say so.
+    is_repeated: bool = False
 
 
 class EndingRequest(Struct, frozen=True, tag="ending"):

@@ -356,15 +356,6 @@ def test_no_interval_commits_what_a_script_leaves_after_its_warning(client, evic
     assert job.logs() == "good\n"
 
 
-def test_intervals_go_on_for_a_warned_program_without_a_script(client, wait_until):
-    program = "import pathlib, signal, time\n"
-    program += "signal.signal(signal.SIGUSR1, lambda *_: pathlib.Path('ckpt/a').write_text('new'))\ntime.sleep(200)"
-    options = {"timeout_s": 200, "signal": "USR1@197", "checkpoint_every_s": 1}
-    job = client.command([sys.executable, "-c", program], checkpoint="ckpt", **options)
-    wait_until(lambda: job.tasks()[0].checkpoint is not None)
-    client.cancel(job)
-
-
 def test_a_time_limit_is_announced_and_resumed(client):
     line = f"{SHOW_OR}trap 'echo saved >ckpt/a; exit 0' USR1{IDLE}"
     job = shell(client, line, timeout_s=100, signal="USR1@98", resume_on_timeout=1).wait(60)
@@ -563,6 +554,66 @@ def test_a_script_does_not_hide_a_crash_after_should_stop(client, evict):
     job = python_in_script(client, CRASHES_IN_ITS_SAVE, f"{SHOW_OR}train --poll | tee log")
     evict(job)
     assert (job.logs(), "exited with 3, not with 0" in job.tasks()[0].attempts[0].reason) == ("whole", True)
+
+
+POLLS_ONCE_BEFORE_ITS_WARNING = """
+import os, pathlib, subprocess, sys, depalma
+state = pathlib.Path("ckpt/a")
+state.write_text("whole")
+depalma.checkpoint()
+depalma.should_stop()
+print("ready", flush=True)
+open(sys.argv[1]).read()
+while not subprocess.call([sys.executable, "-c", "import depalma; exit(depalma.should_stop())"]):
+    pass
+while not depalma.should_stop():
+    pass
+state.write_text("half")
+os._exit(3)
+"""
+
+
+def test_a_new_agent_awaits_the_save_of_a_program_that_has_polled_the_former_one(cluster, client, wait_until, tmp_path):
+    os.mkfifo(tmp_path / "go")
+    line = f"{SHOW_OR}train {tmp_path}/go | tee log"
+    job = python_in_script(client, POLLS_ONCE_BEFORE_ITS_WARNING, line, signal="@100")
+    wait_until(lambda: job.tasks()[0].state == "running" and "ready" in job.logs())
+    host = job.tasks()[0].host
+    cluster.kill(host)
+    cluster.restart(host)
+    client.drain_host(host, deadline_s=0)
+    try:
+        (tmp_path / "go").write_text("")
+        job.wait(60)
+    finally:
+        client.undrain_host(host)
+    assert (job.logs(), "exited with 3, not with 0" in job.tasks()[0].attempts[0].reason) == ("whole", True)
+
+
+LINGERS_AFTER_A_CRASHED_SAVE = """
+import os, pathlib, signal, sys
+if os.environ["DEPALMA_ATTEMPT"] == "1":
+    signal.signal(signal.SIGUSR1, lambda *_: pathlib.Path("ckpt/a").write_text("half"))
+    print("ready", flush=True)
+    open(sys.argv[1]).read()
+    sys.exit(1)
+"""
+
+
+def test_a_warned_program_that_fails_just_after_an_interval_is_warned_of(client, wait_until, tmp_path):
+    os.mkfifo(tmp_path / "go")
+    argv = [sys.executable, "-c", LINGERS_AFTER_A_CRASHED_SAVE, str(tmp_path / "go")]
+    job = client.command(argv, checkpoint="ckpt", signal="USR1@100", checkpoint_every_s=1)
+    wait_until(lambda: job.tasks()[0].state == "running" and "ready" in job.logs())
+    host = job.tasks()[0].host
+    client.drain_host(host, deadline_s=0)
+    try:
+        wait_until(lambda: job.tasks()[0].checkpoint is not None)
+        (tmp_path / "go").write_text("")
+        job.wait(60)
+    finally:
+        client.undrain_host(host)
+    assert "the checkpoint may be half written" in str(job.tasks()[0].warnings)
 
 
 @needs_exit_codes

@@ -138,7 +138,7 @@ class ScriptCrashes(AttemptListener):
         return pid in self._pollers.get(attempt.ref, ())
 
     def note_poll(self, attempt: LocalAttempt, pid: int) -> None:
-        """Remembers a process to which `should_stop()` returns False.
+        """Remembers a process to which `should_stop()` returns False, or has done so before.
 
         `expect_save` awaits a checkpoint only from a process that has polled before.
         """

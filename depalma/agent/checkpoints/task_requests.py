@@ -72,5 +72,7 @@ class TaskRequests:
         if not attempt.should_stop:
             self._crashes.note_poll(attempt, pid)
             return AgentAnswer()
+        if request.is_repeated:
+            self._crashes.note_poll(attempt, pid)
         await self._crashes.expect_save(attempt, pid)
         return AgentAnswer(should_stop=True)
