@@ -25,8 +25,11 @@ _MOST_OBJECTS = 500
 
 def exist() -> bool:
     """Returns whether freeing some object would run Python code. The fork server's objects are not looked at."""
-    kinds = {id(kind): kind for kind in map(type, gc.get_objects())}  # A metaclass may have made one unhashable.
-    return any(map(_has_finalizer, kinds.values()))
+    try:
+        kinds = set(map(type, gc.get_objects()))
+    except TypeError:  # A metaclass has made one unhashable. A wrong yes costs only time.
+        return True
+    return any(map(_has_finalizer, kinds))
 
 
 def drop_signal_handlers() -> None:
