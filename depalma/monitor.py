@@ -35,8 +35,9 @@ from depalma.agent.monitor.alarm import Alarm
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
+from depalma.agent.monitor.exit_reports import COALESCE_S
 from depalma.agent.monitor.fork_exec import ChildMessages
-from depalma.agent.monitor.processes import AGENT_DIED, COALESCE_S, SANDBOX_ENDS_S, Monitor, say
+from depalma.agent.monitor.processes import AGENT_DIED, SANDBOX_ENDS_S, Monitor, say
 from depalma.agent.monitor.spawner import fork_helper
 from depalma.agent.monitor.takeover import Dismissed, TakeoverSocket
 

@@ -28,6 +28,7 @@ from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Confirmation, Deadlines
+from depalma.agent.monitor.exit_reports import COALESCE_S, ExitReports
 from depalma.agent.monitor.fork_exec import SpawnError
 from depalma.agent.monitor.messages import (
     EXEC_REFUSED,
@@ -39,19 +40,11 @@ from depalma.agent.monitor.messages import (
     ProcessExit,
     SpawnRequest,
 )
+from depalma.agent.monitor.orphans import Orphans
 from depalma.agent.monitor.process_suspender import ProcessSuspender
 from depalma.agent.monitor.sandbox_links import SandboxLink
 from depalma.agent.monitor.save_watch import SaveWatch
-from depalma.agent.monitor.spawner import (
-    FORK_SERVER,
-    HELPER,
-    NO_TASKS,
-    SANDBOX,
-    SlotDirectories,
-    SpawnedProcess,
-    Spawner,
-    marker,
-)
+from depalma.agent.monitor.spawner import HELPER, NO_TASKS, SANDBOX, SlotDirectories, SpawnedProcess, Spawner
 from depalma.agent.monitor.spool_labels import SpoolLabels
 from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
 from depalma.agent.monitor.unkillable import UnkillableProcesses
@@ -64,11 +57,6 @@ _KILL_AGAIN_S = 0.05
 _KEEPING_S = 0.05
 #: /proc may list too few children while some of them end, so the list is read again at this interval.
 _SWEEP_S = 1.0
-#: Exits that the agent does not wait for are batched for so long. With 2 ms, short commands took 50 % more processor
-#: time.
-COALESCE_S = 0.02
-#: The agent names a forked worker within this time. An older child of a fork server is taken for an orphan.
-_ADOPT_WITHIN_S = 5.0
 #: Children whose end is remembered in case the agent names them later.
 _REMEMBERED = 256
 #: A sandbox has ended by then after its lifeline was cut, unless the process around it hangs.
@@ -97,19 +85,17 @@ class Monitor:
         self.suspender = ProcessSuspender(groups)
         self.unkillable = UnkillableProcesses()
         self.output = self.spawner.output
-        self._children = process_tree.OwnChildren()
         self.deadlines = Deadlines()
         self.due_s = 0.0  #: the first deadline that is not known to have been enforced; 0 = there is none
         self.outliving: dict[int, tuple[Any, ...]] = {}  #: by key, the notes of `LetOutlive`
         self.sandbox_links: dict[int, SandboxLink] = {}  #: by the key of the sandbox
         self.outside: MonitorChannel | None = None  #: in a sandbox: the other end of such a link
         self.has_agent = True
-        self._outliving_exits: dict[int, ProcessExit] = {}  #: the agent may die before it has recorded them
         self._watchdog_fd = -1
         self._confirmed = Confirmation()
         self.by_pid: dict[int, SpawnedProcess] = {}
         self.by_key: dict[int, SpawnedProcess] = {}
-        self.unattributed: dict[int, set[int]] = {}  #: orphans without a marker, and the keys they may belong to
+        self.orphans = Orphans(self.by_pid, self.by_key, self.unkillable, _LEASE_OVER)
         self.identity: dict[str, Any] = {}
         self.sandbox_method = ""
         self.stopping = ""  #: why, when the agent asked for an orderly end
@@ -119,9 +105,7 @@ class Monitor:
         #: Main processes that have ended while others of their task use its grace time. As long as one is not reaped,
         #: its task counts as running for leases and limits, and no stranger can get the number of its process group.
         self._unreaped: set[int] = set()
-        self._exits: list[ProcessExit] = []  #: to be told
-        self._exits_since_s = 0.0
-        self._tell_now = True  #: the agent waits for what there is to tell
+        self.exits = ExitReports(self.outliving)
         #: The deadlines have changed, and `tick` has yet to pass the latest of them on to the sandboxes.
         self._lifelines_due = False
         self._next_sweep_s = self._next_look_s = self._next_leaves_s = 0.0
@@ -142,8 +126,8 @@ class Monitor:
                 for slot in self.queues.keys() - self.running.keys():
                     self._start_next(slot)
             case msg.Release(attempt):
-                for key in [key for key in self._outliving_exits if self.outliving[key][0] == attempt]:
-                    del self.outliving[key], self._outliving_exits[key]
+                for key in [key for key in self.exits.kept if self.outliving[key][0] == attempt]:
+                    del self.outliving[key], self.exits.kept[key]
             case msg.Stop(reason, grace_s):
                 self._stop(reason, grace_s)
             case _ if isinstance(message, msg.ToProcess) and message.key in self.by_key:
@@ -175,28 +159,18 @@ class Monitor:
 
         Errors: OSError when the agent is gone.
         """
-        if self._exits and (self._tell_now or time.monotonic() - self._exits_since_s >= COALESCE_S):
+        if self.exits.is_due():
             self._expire_if_due()  # after a stall, a start may have been refused since the last look
             self._queue_exits()
         self.channel.flush()
 
     def _queue_exits(self) -> None:
-        if self._exits:
-            self.tell(msg.Exits(self._exits))
-            self._exits = []
-        self._tell_now = False
-
-    def _tell_exit(self, ended: ProcessExit) -> None:
-        """Adds an exit to the next batch. That of an outliving command is also kept until an agent releases it."""
-        if ended.key in self.outliving:
-            self._outliving_exits[ended.key] = ended
-        if not self._exits:
-            self._exits_since_s = time.monotonic()
-        self._exits.append(ended)
+        if batch := self.exits.take():
+            self.tell(msg.Exits(batch))
 
     def wait_s(self) -> float:
         """Returns how long the loop may sleep."""
-        if self._exits:
+        if self.exits.batch:
             return COALESCE_S
         is_ending = any(process.kill_at is not None or process.status is not None for process in self.by_key.values())
         if is_ending or self._unreaped or self._watches_with_pauses():
@@ -205,9 +179,9 @@ class Monitor:
             return LOOK_S
         now = boottime()
         if self.due_s:
-            look_s = _LOOK_S if self.unattributed else _CALM_S
+            look_s = _LOOK_S if self.orphans.unattributed else _CALM_S
             return min(look_s, self.suspender.wait_s(now), max(COALESCE_S, self.due_s - now))
-        return _LOOK_S if self.unattributed else 5.0
+        return _LOOK_S if self.orphans.unattributed else 5.0
 
     def tick(self) -> None:
         """Does the periodic work: enforces the lease first, then grace times and limits, and looks for orphans."""
@@ -232,7 +206,7 @@ class Monitor:
             self._next_look_s = now + LOOK_S
             for process in self.by_key.values():
                 process.check_limits()
-        ending = self.unattributed or any(process.status is not None for process in self.by_key.values())
+        ending = self.orphans.unattributed or any(process.status is not None for process in self.by_key.values())
         if ending or now >= self._next_sweep_s:
             self.sweep()
             self._next_sweep_s = now + _SWEEP_S
@@ -241,7 +215,7 @@ class Monitor:
             self._give_leaves()
         if self.suspender.due(now):
             self.sweep()
-            self.suspender.look(self.by_key.values(), self.unattributed, now)
+            self.suspender.look(self.by_key.values(), self.orphans.unattributed, now)
 
     def _watches_with_pauses(self) -> list[SaveWatch]:
         """Returns the watches of the commands whose shell scripts are being paused while their programs save."""
@@ -265,7 +239,7 @@ class Monitor:
             return
         self._start(request, self.channel.received_fds.popleft() if request.has_descriptor else -1)
         if slot >= 0 and slot not in self.running:
-            self._tell_now = True
+            self.exits.hurry()
 
     def _start(self, request: SpawnRequest, fd: int) -> None:
         """Starts a process and watches it. A failure to start is reported to the agent as an exit."""
@@ -293,7 +267,7 @@ class Monitor:
             end = ProcessExit(
                 request.key, error.exit_code << 8, now, now, str(error), LEASE_OVER if process.cause else ""
             )
-            self._tell_exit(end._replace(left_files=process.left_files, in_submit_dir=process.in_submit_dir))
+            self.exits.add(end._replace(left_files=process.left_files, in_submit_dir=process.in_submit_dir))
             return
         finally:
             if fd >= 0:
@@ -320,7 +294,7 @@ class Monitor:
         while queue and slot not in self.running and not self.suspender.suspends_all:
             self._start(queue.popleft(), -1)
         if slot not in self.running:
-            self._tell_now = True
+            self.exits.hurry()
 
     def _adopt(self, key: int, pid: int, start: int) -> None:
         """Registers a forked worker under the agent's key. The double fork has made it a child of the monitor.
@@ -332,18 +306,13 @@ class Monitor:
         now = process_tree.stat(pid)
         if now is None or (now.ppid, now.start) != (os.getpid(), start):
             status = self._not_adopted.pop((pid, start), 9)
-            self._tell_exit(ProcessExit(key, status, worker.started_at, time.time()))
-            self._tell_now = True
+            self.exits.add(ProcessExit(key, status, worker.started_at, time.time()))
+            self.exits.hurry()
             return
         worker.pid = pid
-        self._forget_orphan(pid)
+        self.orphans.forget(pid)
         self.look_after(worker)
         self.due_s = self.deadlines.until_s  # The lease may have ended before this worker was known.
-
-    def _forget_orphan(self, pid: int) -> None:
-        self.unattributed.pop(pid, None)
-        for process in self.by_key.values():
-            process.orphans.discard(pid)
 
     # ------------------------------------------------------------ exec: what users run inside a task
     #
@@ -360,9 +329,9 @@ class Monitor:
             task = self._task_for_exec(request.task)
             self.spawner.spawn_in_task(process, request, fds, _limits_for_exec(task, isolated=request.isolated))
         except ExecRefused as refusal:
-            self._tell_exit(ProcessExit(request.key, 0, now, now, str(refusal), EXEC_REFUSED))
+            self.exits.add(ProcessExit(request.key, 0, now, now, str(refusal), EXEC_REFUSED))
         except SpawnError as error:
-            self._tell_exit(ProcessExit(request.key, error.exit_code << 8, now, now, str(error)))
+            self.exits.add(ProcessExit(request.key, error.exit_code << 8, now, now, str(error)))
         else:
             task.exec_processes = [other for other in task.exec_processes if other.key in self.by_key] + [process]
             self.look_after(process)
@@ -402,7 +371,7 @@ class Monitor:
         elif process.lingers_since_s:
             process.kill_at = boottime() + grace_s  # Its filters would die of SIGTERM, and not be named as killed.
         elif grace_s > 0:
-            self._attribute_orphans()
+            self.orphans.attribute_all()
             task_signals.terminate(process, boottime(), grace_s)
         else:
             process.kill()
@@ -419,7 +388,7 @@ class Monitor:
             case msg.SignalSession(_, number) if process.exec_task is not None and number != signal.SIGKILL:
                 process.signal(number)
             case msg.SignalTask(_, name) if process.status is None:
-                self._attribute_orphans()
+                self.orphans.attribute_all()
                 if warning := task_signals.send(process, name):
                     self._act_on(process, msg.PrintWarning(process.key, warning))
             case msg.PrintWarning(_, text):
@@ -485,12 +454,12 @@ class Monitor:
         """Begins the orderly stop: sends SIGTERM to all processes, and waits for the grace time or the lease to end."""
         self.stopping = reason
         self.queues.clear()
-        if self.by_key or self.unattributed:
+        if self.by_key or self.orphans.unattributed:
             for process in self.by_key.values():
                 if process.exec_task is not None:
                     process.kill()
             commands = [process for process in self.by_key.values() if process.slot >= 0]
-            self._attribute_orphans()
+            self.orphans.attribute_all()
             told = [pid for command in commands for pid in (command.pid, *command.orphans)]
             # The monitors in sandboxes get this message too.
             told += [process.pid for process in self.by_key.values() if process.slot == SANDBOX]
@@ -533,7 +502,7 @@ class Monitor:
         """Returns whether a command has ended, but a filter of its output is still at work and has time left."""
         if command.slot < 0 or (command.kill_at is not None and boottime() >= command.kill_at):
             return False
-        self._attribute_orphans()
+        self.orphans.attribute_all()
         if not command.orphans:
             return False
         if not command.lingers_since_s:
@@ -553,8 +522,8 @@ class Monitor:
         ended = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT | os.WNOHANG)
         if ended is None or ended.si_status != 0:
             return False
-        children = self._attribute_orphans()
-        perhaps_its_own = {pid for pid, candidates in self.unattributed.items() if process.key in candidates}
+        children = self.orphans.attribute_all()
+        perhaps_its_own = {pid for pid, candidates in self.orphans.unattributed.items() if process.key in candidates}
         return not children.isdisjoint(process.orphans | perhaps_its_own)
 
     def _reap_child(self, pid: int) -> None:
@@ -576,11 +545,11 @@ class Monitor:
                 if task.checkpoint_writers is not None:
                     task.checkpoint_writers.note_reaped(pid, status)
             self.unkillable.pids.discard(pid)
-            self._forget_orphan(pid)
+            self.orphans.forget(pid)
             return
         process.cut_lifeline()
         if process.slot >= 0:
-            self._note_what_is_left(process)
+            self.orphans.note_what_is_left(process)
         with contextlib.suppress(ProcessLookupError, PermissionError):  # of another user, by `sudo`
             os.killpg(pid, signal.SIGKILL)  # The unreaped zombie reserves the group's id, so this hits no stranger.
         peak_bytes = process.reap()
@@ -589,30 +558,10 @@ class Monitor:
             process.cause = process.cause or process.limit_watch.at_end(process.status, peak_bytes)
             process.limit_watch.group.kill()
 
-    def _note_what_is_left(self, command: SpawnedProcess) -> None:
-        """Notes the names of the processes that an ended command has left running, before they are killed."""
-        orphans = self._children() - self.by_pid.keys() - self.unkillable.pids - {command.pid}
-        if not orphans:
-            command.ended_alone = not command.exec_processes
-            return
-        for pid in orphans:
-            self._attribute(pid)
-        names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
-        command.left_running = tuple(sorted(names))
-        if command.checkpoint_writers is not None:
-            command.checkpoint_writers.note_leftovers(command.pids())
-
-    def _attribute_orphans(self) -> set[int]:
-        """Finds the task of each process that has lost its parent. Returns all children of the monitor."""
-        children = self._children()
-        for pid in children - self.by_pid.keys() - self.unkillable.pids:
-            self._attribute(pid)
-        return children
-
     def sweep(self) -> None:
         """Attributes orphans, kills those whose task has ended, and reports the exit of tasks with no process left."""
         own = os.getpid()
-        known = self._attribute_orphans()
+        known = self.orphans.attribute_all()
         keep_until_s = time.monotonic() + _KEEPING_S
         # Newest first, so that exec processes are finished before their task.
         for process in [process for process in reversed(self.by_key.values()) if process.status is not None]:
@@ -633,38 +582,6 @@ class Monitor:
         if task.kill_at is not None and relay.kill_at is None:
             relay.kill_at = boottime() + _RELAY_ENDS_S
         return True
-
-    def _attribute(self, pid: int) -> None:
-        """Finds the task that an orphan came from, by its process group, its session or its marker.
-
-        One that shows none of them is kept in `unattributed` with all tasks that it may belong to, and killed when none
-        of those is left.
-        """
-        now = process_tree.stat(pid)
-        if now is None or now.state == "Z" or any(pid in process.orphans for process in self.by_key.values()):
-            return
-        for process in self.by_key.values():
-            if process.pid in (now.pgrp, now.session):
-                process.orphans.add(pid)
-                return
-        # This comes last: reading the environment may hang while the process maps a file on a dead server.
-        mark = process_tree.environment_value(pid, process_tree.MARKER)
-        for process in self.by_key.values():
-            if mark == marker(process.key):
-                if process.slot != FORK_SERVER:
-                    process.orphans.add(pid)
-                    return
-                if now.session == pid and process_tree.age_s(now) < _ADOPT_WITHIN_S:
-                    return  # a worker that was just forked
-                mark = ""  # it may come from any worker that was forked there
-        # It hid its environment: it may belong to any task that lived when it was first seen.
-        tasks = {key for key, process in self.by_key.items() if process.slot not in NO_TASKS}
-        candidates = self.unattributed.setdefault(pid, tasks)
-        candidates &= self.by_key.keys()
-        may_have_expired = any(self.by_key[key].cause == _LEASE_OVER for key in candidates)
-        if not candidates or may_have_expired or mark.startswith(marker(0)[:-1]):
-            process_tree.send_to_descendants(pid, signal.SIGKILL)
-            process_tree.send(pid, os.getpid(), signal.SIGKILL)
 
     def _finish(self, process: SpawnedProcess) -> None:
         """Cleans up after a process tree that is gone, reports its exit, and starts the slot's next command."""
@@ -695,11 +612,11 @@ class Monitor:
             error += msg.BEFORE_WARNING + warning
         began, ended = process.started_at, process.ended_at
         traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
-        self._tell_exit(ProcessExit(process.key, status, began, ended, error, cause.code, *traces, deciding_exits))
+        self.exits.add(ProcessExit(process.key, status, began, ended, error, cause.code, *traces, deciding_exits))
         if process.slot >= 0:
             self._start_next(process.slot)
         else:
-            self._tell_now = True
+            self.exits.hurry()
 
     def _finish_output(self, process: SpawnedProcess) -> LimitExceeded | None:
         """Copies the rest of a task's output. Returns an error if some was lost, which the task could not notice."""
@@ -734,7 +651,7 @@ class Monitor:
         late_s, count = now - self.deadlines.last_s, len(self.by_key)
         self._set(Deadlines())
         self.tell(msg.Expired(late_s))
-        if count or self.unattributed or self.outliving:
+        if count or self.orphans.unattributed or self.outliving:
             self.kill_everything()
             say(f"lease over ({late_s:.2f} s ago): killed {count} process trees")
 
@@ -791,11 +708,11 @@ class Monitor:
             self.output.finish(process.pipes + process.report_pipes)
             if problem := self.slot_directories.finish(process):
                 say(f"a killed task: {problem}")
-        for known in (self.by_pid, self.by_key, self.unattributed, self.running, self.queues, self._exits):
+        for known in (self.by_pid, self.by_key, self.orphans.unattributed, self.running, self.queues, self.exits.batch):
             known.clear()
         self.suspender.forget()
         self.outliving.clear()
-        self._outliving_exits.clear()
+        self.exits.kept.clear()
         while self.sandbox_links:
             self.sandbox_links.popitem()[1].close()
 
@@ -846,8 +763,7 @@ class Monitor:
             channel.queue(("kept", 0, self.outliving))
             for key, link in self.sandbox_links.items():
                 channel.queue(("kept", key, link.outliving), link.connect_agent())
-        self._exits = list(self._outliving_exits.values())
-        self._tell_now = True
+        self.exits.repeat_kept()
 
 
 def _limits_for_exec(task: SpawnedProcess, *, isolated: bool) -> Callable[[list[bytes]], list[bytes]] | None:

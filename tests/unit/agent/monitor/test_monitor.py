@@ -15,8 +15,8 @@ import pytest
 
 from depalma.agent.monitor.cgroups import own_places
 from depalma.agent.monitor.clock import boottime
+from depalma.agent.monitor.exit_reports import COALESCE_S
 from depalma.agent.monitor.messages import SpawnRequest
-from depalma.agent.monitor.processes import COALESCE_S
 from depalma.agent.monitor.spawner import FORK_SERVER
 
 

@@ -123,10 +123,10 @@ def test_the_end_of_a_task_of_another_user_is_told_as_any_other(tmp_path: Path) 
         "spawned = SpawnedProcess(1, 0, ('', ''))\n"
         "spawned.pid = task.pid\n"
         "monitor.by_pid[task.pid] = monitor.by_key[1] = spawned\n"
-        "while not monitor._exits:\n"
+        "while not monitor.exits.batch:\n"
         "    monitor.reap()\n"
         "    time.sleep(0.01)\n"
-        "print(monitor._exits[0][:2])\n"
+        "print(monitor.exits.batch[0][:2])\n"
     )
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=False, timeout=60, cwd=tmp_path
