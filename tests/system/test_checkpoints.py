@@ -1062,6 +1062,17 @@ def test_the_early_end_of_any_script_around_a_save_is_warned_of(client, evict, t
     assert "a script has ended early" in str(job.tasks()[0].warnings)
 
 
+@pytest.mark.parametrize("target", ["", "all:"])
+def test_a_script_that_goes_on_after_its_time_to_save_is_warned_of(client, evict, target):
+    line = (
+        "[ -e ckpt/a ] && exec cat ckpt/a; exec 3>&1; trap : USR1; trap 'rm -f new' EXIT TERM; "
+        "train >new; cp new ckpt/a; sleep 100; cp new ckpt/b; true"
+    )
+    job = python_in_script(client, PRINTS_ITS_STATE.replace("TERM", "USR1"), line, signal=f"{target}USR1@3")
+    evict(job)
+    assert "still ran when SIGTERM followed its warning" in str(job.tasks()[0].warnings)
+
+
 @pytest.mark.parametrize("trap", ["", "trap : EXIT;"])
 def test_a_signal_that_kills_the_first_process_instead_of_reaching_the_program_is_named(client, ctl, evict, trap):
     """An image's entry point can be such a process, which the user does not even see."""

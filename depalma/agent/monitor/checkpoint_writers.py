@@ -25,6 +25,10 @@ _SCRIPT_WAS_INTERRUPTED = (
     "a script has ended early after the signal, and may have skipped lines or run its exit trap too soon; "
     "if the script has a part in the save, let it wait for its program and exit with 0"
 )
+_SCRIPT_WAS_LATE = (
+    "the script still ran when SIGTERM followed its warning, and its trap may have hidden an unfinished save; "
+    "if the script has a part in the save, give it more time with --signal"
+)
 #: A trap passes SIGTERM on with `kill $$` or `exit 143`.
 _CODES_OF_SIGTERM = (-signal.SIGTERM, 128 + signal.SIGTERM)
 #: Searching the text of more scripts would hold up the monitor.
@@ -46,6 +50,7 @@ class CheckpointWriters:
         self._scripts: list[TaskProcess] = []  #: those that have got SIGTERM, and may have a part in the save
         self._with_exit_trap: list[TaskProcess] = []  #: scripts whose death by SIGTERM would not prevent a commit
         self._has_got_sigterm = False
+        self._has_late_script = False  #: A script's trap has taken the SIGTERM that ends its time to save.
         self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
 
     def warning(self, main_status: int, interrupted_scripts: Iterable[TaskProcess]) -> str:
@@ -60,14 +65,21 @@ class CheckpointWriters:
         # A trapped signal makes `wait` fail, and `set -e` then ends the script. A plain death by SIGTERM is usual.
         elif any(script.handles_signal or not self._has_got_sigterm for script in interrupted_scripts):
             parts.append(_SCRIPT_WAS_INTERRUPTED)
+        if self._has_late_script:
+            parts.append(_SCRIPT_WAS_LATE)
         return "; ".join(parts)
 
-    def note_sigterm(self, processes: Sequence[TaskProcess], recipients: Iterable[TaskProcess]) -> None:
+    def note_sigterm(
+        self, processes: Sequence[TaskProcess], recipients: Iterable[TaskProcess], *, was_warned: bool
+    ) -> None:
         """Notes the writers that a SIGTERM is about to end. A file that one has inherited is taken for a common log.
 
         The first of `processes` is the main one. It stands in for the parent of an orphan.
         """
         self._has_got_sigterm = True
+        # After `trap cleanup TERM`, a script goes on behind the step that the signal has killed, and may exit with 0.
+        trapping = [one for one in processes if one.role is Role.SAVER and one.is_shell and one.handles_signal]
+        self._has_late_script = was_warned and bool(trapping)
         spared = [one for one in processes if one.is_compressor and one.role is Role.READER]
         shells = [above for one in spared for above in one.ancestors() if above.is_shell]
         scripts = [one for one in processes if one.role is Role.SCRIPT]

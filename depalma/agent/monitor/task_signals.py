@@ -25,6 +25,7 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     task.kill_at = now + grace_s
     if task.status is not None:
         return
+    was_warned = task.save_watch is not None  # Here, a warning to `main:` looks like any signal of the user.
     processes = process_roles.survey(task.pids(), signal.SIGTERM, ends_scripts=True)
     _watch(task, processes, signal.SIGTERM, awaited=processes)
     spared = [process for process in processes if process.role in _SPARED]
@@ -34,7 +35,7 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     recipients = [process for process in processes if process not in spared]
     # Without a saver, nothing is committed anyway.
     if task.checkpoint_writers is not None and any(process.role is Role.SAVER for process in processes):
-        task.checkpoint_writers.note_sigterm(processes, recipients)
+        task.checkpoint_writers.note_sigterm(processes, recipients, was_warned=was_warned)
     if spared:
         # Scripts get it too, or they would go on with their next line as if the program had finished its work.
         _send_each(recipients, signal.SIGTERM)
