@@ -1,4 +1,4 @@
-"""Names the files of an image that an installation has overwritten or removed, and the programs that it has hidden.
+"""Names the files of an image that an installation has overwritten or removed, and programs that hide others.
 
 Metadata does not list all files of an image, so the overlay's upper directory, which becomes the layer, is compared
 with the image. It runs inside the image.
@@ -45,7 +45,8 @@ def covered_files(
     replaced: Sequence[Replacement],
 ) -> Iterator[str]:
     """Yields a clause for each covered file that `replaced` does not account for. `programs` are the image's."""
-    writers = {path: f"{new.name} {new.version}" for new in after if new not in before for path in new.files}
+    added = [package for package in after if package not in before]
+    writers = {path: f"{package.name} {package.version}" for package in added for path in package.files}
 
     def writer_of(path: str) -> str:
         return writers.get(path, "the installation")
@@ -53,14 +54,26 @@ def covered_files(
     def is_unexplained(path: str) -> bool:
         return not any(each.explains(path) for each in replaced)
 
-    for name, new in sorted(programs_on_path().items()):
+    on_path = programs_on_path()
+    for name, new in sorted(on_path.items()):
         old = programs.get(name, new)
         if old != new and os.path.exists(old) and is_unexplained(old) and not _have_equal_contents(old, new):
             yield f"{writer_of(new)} hides the image's {old} on PATH"
+    for new in sorted(path for package in added for path in _programs_of(package)):
+        old = on_path.get(os.path.basename(new), new)
+        if old not in writers and not _have_equal_contents(old, new):
+            yield f"the image's {old} hides the program of {writer_of(new)} on PATH"
     changed = (os.path.join(overlay.root, path) for path in _changed_below(overlay, "", is_hidden=False))
     # A warning shows only the beginning of a long list, and programs matter most.
     for path in sorted(filter(is_unexplained, changed), key=lambda path: (path not in programs.values(), path)):
         yield f"{writer_of(path)} {'overwrites' if os.path.lexists(path) else 'removes'} the image's {path}"
+
+
+def _programs_of(package: Package) -> list[str]:
+    """Returns the programs that a package means to be on PATH, and not those in a `bin` among its modules."""
+    modules = f"{os.path.realpath(package.directory)}/"
+    outside = (path for path in package.files if not path.startswith(modules))
+    return [path for path in outside if os.path.isfile(path) and os.access(path, os.X_OK)]
 
 
 def _changed_below(overlay: Overlay, directory: str, is_hidden: bool) -> Iterator[str]:

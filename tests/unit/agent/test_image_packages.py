@@ -268,7 +268,11 @@ def test_an_overwritten_file_is_named_unless_it_is_equal(image, path, in_wheel, 
 def test_a_hidden_program_is_named(image, directory):
     file = image.write(f"{directory}/solve")
     image.offer("solver", "2", data={"scripts/solve": "of the wheel"})
-    assert image.add("solver") == [f"solver 2 hides the image's {file} on PATH"] * (directory == "last")
+    clauses = {
+        "first": f"the image's {file} hides the program of solver 2 on PATH",
+        "last": f"solver 2 hides the image's {file} on PATH",
+    }
+    assert image.add("solver") == [clauses[directory]]
 
 
 @pytest.mark.parametrize(("where", "program"), [("site", "bin/solve"), ("later", "last/solve")])
