@@ -286,3 +286,19 @@ def test_an_agent_that_is_stopped_lets_idle_workers_exit_and_logs_the_late(clust
         assert "since its agent was stopped" in cluster.log("h1")
         cluster.restart("h1", wait_s=START_S)
         wait_until((tmp_path / "saved").exists)
+
+
+def test_an_exit_handler_does_not_run_among_the_outputs_of_the_last_call(client, tmp_path, wait_until):
+    report = tmp_path / "directory"
+
+    class Model:
+        def setup(self):
+            atexit.register(lambda: report.write_text(os.readlink("/proc/self/cwd")))
+
+        def __call__(self, item):
+            with open("result", "w") as file:
+                file.write("whole")
+            return os.getcwd()
+
+    (scratch,) = client.map(Model(), [0], outputs=["result"]).results()
+    assert wait_until(lambda: report.exists() and report.read_text()) == scratch

@@ -12,7 +12,7 @@ import signal
 import sys
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from io import IOBase
 from itertools import islice
 from types import FunctionType, GeneratorType, ModuleType
@@ -25,10 +25,11 @@ _MOST_OBJECTS = 500
 
 def exist() -> bool:
     """Returns whether freeing some object would run Python code. The fork server's objects are not looked at."""
+    kinds: Iterable[type]
     try:
         kinds = set(map(type, gc.get_objects()))
-    except TypeError:  # A metaclass has made one unhashable. A wrong yes costs only time.
-        return True
+    except TypeError:  # A metaclass has made one unhashable. This way is slower.
+        kinds = {id(kind): kind for kind in map(type, gc.get_objects())}.values()
     return any(map(_has_finalizer, kinds))
 
 

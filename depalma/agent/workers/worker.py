@@ -289,7 +289,7 @@ class Worker:
             self.pid = os.getpid()
             self._output.close()  # Its descriptors would count against the task's limit of open files.
             outcome = self._work(task)
-            if self._prepared is not None:
+            if self._prepared is not None and not self._is_last_call:  # Otherwise `_free_objects` has done it.
                 drop_kept_state()
             if os.getpid() == self.pid:  # Otherwise the function has forked, and its child came back here.
                 self._warn_of_stopped_work(task, outcome, background_work.threads() + background_work.processes())
@@ -332,8 +332,7 @@ class Worker:
         left_files = self._renew_scratch(task.keep_scratch)
         if self._prepared:
             left_files |= self._prepared.share_with_first_call(task.keep_scratch)
-        if self.jobs[task.job_key].checkpoint:
-            self._leave(task.keep_scratch)
+        self._leave(task.keep_scratch)
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
     def _warn_of_stopped_work(self, task: WorkerTask, outcome: Outcome, names: list[str]) -> None:
@@ -652,9 +651,11 @@ class Worker:
         return True
 
     def _leave(self, kept: str) -> None:
-        """Leaves the files of an ended call, so that exit handlers cannot change them while they are committed."""
+        """Leaves the files of an ended call, so that exit handlers cannot change them while they are packed."""
+        if not kept:
+            return
         with suppress(OSError):  # The function has removed its working directory.
-            if kept and f"{os.getcwd()}/".startswith(f"{os.path.realpath(kept)}/"):
+            if f"{os.getcwd()}/".startswith(f"{os.path.realpath(kept)}/"):
                 os.chdir(self.scratch)
 
     def _new_trash(self) -> str:
