@@ -8,7 +8,7 @@ from depalma.agent.core.needs import BlobNeed
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.scratch.needs import StagedFilesNeed
-from depalma.agent.workers.worker import read_item
+from depalma.agent.workers.argument_files import read_item
 from depalma.model.jobs import has_staged_files
 from depalma.model.protocol import Assignment
 

@@ -15,13 +15,11 @@ import atexit
 import faulthandler
 import marshal
 import os
-import pickle
 import socket
-import struct
 import sys
 import traceback
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from os import urandom
@@ -40,13 +38,17 @@ if "depalma" not in sys.modules:  # Started by file name.
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
 from depalma.agent.workers import (
+    argument_files,
     background_work,
     earlier_imports,
     finalizers,
     harmful_hooks,
     import_hook,
+    outcomes,
     unfinished_saves,
+    worker_job,
 )
+from depalma.agent.workers.argument_files import read_item, read_whole
 from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
@@ -54,7 +56,7 @@ from depalma.agent.workers.forks import new_modules, newest_module
 from depalma.agent.workers.import_seeds import seed_warnings
 from depalma.agent.workers.kept_objects import collect_garbage, drop_kept_state
 from depalma.agent.workers.library_globals import LibraryGlobals
-from depalma.agent.workers.messages import CALLER_PYTHON, MESSAGE_BYTES, Outcome, WorkerTask
+from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.object_baseline import ObjectBaseline
 from depalma.agent.workers.old_subclasses import OldSubclasses
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
@@ -63,13 +65,13 @@ from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.python_path import (
     EMPTY_ENTRY_WARNING,
     IMPORTED_EARLIER_WARNING,
-    PythonPath,
     may_hold_unseen_modules,
 )
 from depalma.agent.workers.usage import UsageMeter
+from depalma.agent.workers.worker_job import WorkerJob
 from depalma.model.function_names import find
 from depalma.model.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
-from depalma.model.in_task import CHECKPOINT_VARIABLE, OUTPUT_NOT_WRITTEN
+from depalma.model.in_task import CHECKPOINT_VARIABLE
 from depalma.model.kept_state import KEEP_STATE
 from depalma.model.log_levels import LOG_LEVELS
 from depalma.shipping import (
@@ -89,46 +91,23 @@ if TYPE_CHECKING:
     from depalma.agent.workers.isolated_task import IsolatedTasks
     from depalma.agent.workers.prepared_files import PreparedFiles
 
-_INLINE_BYTES = 4096  # = model.INLINE_LIMIT_BYTES, which would cost an import of msgspec
 _ERROR_BYTES = 65_536
 _MODULES = 2000  #: told to the agent at once
 _MEASURED_S = 0.01  #: what shorter tasks use is not worth the time to find it out
 _JOBS = 256  # many more than the agent counts on, see worker_handle.py
-_ITEM = struct.Struct("<2Q")
 #: Tracebacks leave out the frames of files whose names begin like this.
-_HIDDEN_FILES = (__file__, import_hook.__file__, coroutines.__file__, "<frozen importlib.")
+_HIDDEN_FILES = (
+    __file__,
+    argument_files.__file__,
+    coroutines.__file__,
+    import_hook.__file__,
+    outcomes.__file__,
+    worker_job.__file__,
+    "<frozen importlib.",
+)
 #: A shorter task cannot have run pip.
 _QUICKEST_PIP_S = 0.005
 _FINALIZER = "an object with a finalizer"  #: as a reason to replace this worker
-
-
-class WorkerJob:
-    """What the tasks of a job share in this worker."""
-
-    def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
-        self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
-        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs, self.files_digest = rest
-        self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
-        self.checkpoint: str = self.environment.get(CHECKPOINT_VARIABLE, "")
-        # A worker that keeps its state is like that of a pool, and a single isolated task is like a run at home.
-        self.may_repeat_seeds = not self.has_one_task if self.limits else self.is_cleaned_up
-        python_path = self.environment.get("PYTHONPATH", "")
-        self.search_paths = self.environment.get("PATH"), python_path
-        self.python_path = PythonPath(python_path)
-        self.caller_python: str = self.environment.get(CALLER_PYTHON) or results.PYTHON
-        self._function: Callable[..., Any] | None = None
-
-    def function(self) -> Callable[..., Any]:
-        """Returns the job's function. Errors: whatever its module raises."""
-        if self.reference:
-            if self._function is None:
-                self._function = find(self.reference)
-            return self._function
-        if not (self.pickled or self.path):
-            raise RuntimeError("neither the job nor the task's argument names a function")
-        if self.has_one_task and self.is_cleaned_up:
-            return loaded_functions.load(self.pickled or self.path)
-        return loaded_functions.function_of(self.pickled or self.path, self.key)
 
 
 class Worker:
@@ -207,7 +186,7 @@ class Worker:
 
     def _remember_job(self, shared: tuple[Any, ...] | str, rest: tuple[Any, ...]) -> None:
         """Stores a job as `WorkerHandle.job_message` has sent it, and evicts the oldest one if there are too many."""
-        job = WorkerJob(marshal.loads(_read(shared)) if isinstance(shared, str) else shared, rest)
+        job = WorkerJob(marshal.loads(read_whole(shared)) if isinstance(shared, str) else shared, rest)
         self.jobs.pop(job.key, None)
         self.jobs[job.key] = job
         if len(self.jobs) > _JOBS:
@@ -324,7 +303,7 @@ class Worker:
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
             loss = self._output.take_loss()
             if loss is not None:
-                outcome = _with_lost_output(outcome, loss)
+                outcome = outcomes.with_lost_output(outcome, loss)
         if self._project is not None:
             self._project.clean(time() - started_at)
         if self._prepared_in_project:
@@ -423,15 +402,15 @@ class Worker:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
                 clients.send_all()  # what the task has submitted and not waited for
-            return self._pack(*results.dump_pieces(value))
+            return outcomes.pack(self.root, *results.dump_pieces(value))
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
-            system_exit = _exit_code_of(problem)
+            system_exit = outcomes.exit_code_of(problem)
             may_commit &= system_exit is not None
             is_interrupted = may_commit and unfinished_saves.has_left_signal_handler(problem)
             error = describe(problem)
-            failure = self._pack_exception(problem, error)
+            failure = outcomes.pack_exception(self.root, problem, error, self.result_limit_bytes)
             return failure._replace(error=error, system_exit=system_exit, is_interrupted=is_interrupted)
         finally:
             value = None  # The result may have a finalizer too.
@@ -488,7 +467,7 @@ class Worker:
             self._variable_watch = earlier_imports.VariableWatch()
         source_results.begin_task(task.source_results)
         if task.path:
-            argument = read_item(task.path, task.item) if task.item >= 0 else _read(task.path)
+            argument = read_item(task.path, task.item) if task.item >= 0 else read_whole(task.path)
         self._old_subclasses.free_young()
         own, args, kwargs = script.load(argument) if argument else (None, (), {})
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
@@ -602,30 +581,6 @@ class Worker:
         if misses_directory and may_hold_unseen_modules(job.cwd or self.scratch):
             self._warn(task, EMPTY_ENTRY_WARNING, "warning")
 
-    def _pack(self, *pieces: results.Data) -> Outcome:
-        """Returns a pickled result, or where it was put if it is large. Errors: OSError."""
-        size_bytes = sum(map(len, pieces))
-        if size_bytes <= _INLINE_BYTES:
-            return Outcome(inline=b"".join(pieces), size_bytes=size_bytes)
-        name = urandom(32).hex()  # It looks like a digest. The agent computes the real one.
-        path = f"{self.root}/blobs/out/{name}"
-        try:
-            with open(f"{path}.{self.pid}", "wb") as file:
-                file.writelines(pieces)
-            os.rename(f"{path}.{self.pid}", path)
-        except OSError:
-            with suppress(OSError):
-                os.unlink(f"{path}.{self.pid}")
-            raise
-        return Outcome(digest=name, size_bytes=size_bytes)
-
-    def _pack_exception(self, problem: BaseException, error: str) -> Outcome:
-        try:
-            return self._pack(results.dump_error(problem, self.result_limit_bytes))
-        except OSError:
-            # The disk is full; a short exception that says the same needs none.
-            return self._pack(pickle.dumps(RuntimeError(error.rstrip().rsplit("\n", 1)[-1][:900])))
-
     def _renew_scratch(self, keep: str) -> bool:
         """Gives the next task an empty scratch directory. Returns whether files went to `keep` or the trash."""
         if self._prepared:
@@ -669,14 +624,6 @@ def _pip_variables(whole: dict[str, str]) -> dict[str, str]:
     return {attempt_packages.PIP_PYTHON: sys.executable} | {name.decode(): os.fsdecode(added[name]) for name in added}
 
 
-def _with_lost_output(outcome: Outcome, reason: str) -> Outcome:
-    """Fails a task whose output is incomplete, since its function saw no error. One that has failed keeps its cause."""
-    message = f"{OUTPUT_NOT_WRITTEN}: {reason}"
-    if outcome.error:
-        return outcome._replace(error=f"{message}\n{outcome.error}")  # Summaries show the last line.
-    return Outcome(error=message, error_code="bad_outputs")
-
-
 def describe(problem: BaseException) -> str:
     """Returns the traceback as the user would see it, without our own frames, its end at most 64 KiB."""
     try:
@@ -689,34 +636,6 @@ def describe(problem: BaseException) -> str:
     if len(data) > _ERROR_BYTES:
         return "…" + data[3 - _ERROR_BYTES :].decode(errors="ignore")
     return data.decode()
-
-
-def _exit_code_of(problem: BaseException) -> int | None:
-    """Returns the code with which a SystemExit would end a program; None for any other exception."""
-    if not isinstance(problem, SystemExit):
-        return None
-    if problem.code is None:
-        return 0
-    return int(problem.code) % 256 if isinstance(problem.code, int) else 1
-
-
-def _read(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return file.read()
-
-
-def read_item(path: str, item: int) -> bytes:
-    """Returns item `item` of a packed arguments file (items.py) without reading the others."""
-    with open(path, "rb") as file:
-        magic, count = struct.unpack("<4sI", file.read(8))
-        if magic != b"DPI1" or item >= count:
-            raise RuntimeError(f"argument {item} is not in its blob of {count} items")
-        file.seek(8 + 8 * item)
-        begin, end = _ITEM.unpack(file.read(16))
-        if not begin <= end <= os.fstat(file.fileno()).st_size:
-            raise RuntimeError(f"argument {item} is damaged in its blob: {begin}..{end}")
-        file.seek(8 + 8 * (count + 1) + begin)
-        return file.read(end - begin)
 
 
 def prepare(code_dir: str) -> None:

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 
 from depalma import items
-from depalma.agent.workers.worker import read_item
+from depalma.agent.workers.argument_files import read_item
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.config import Secrets
 from depalma.leader.agent_session import QUEUED_BYTES, AgentSession

@@ -18,6 +18,7 @@ import pytest
 
 from depalma.agent.directory.agent_directory import OutputFiles, ReportJournal
 from depalma.agent.monitor.death_notice import _records
+from depalma.agent.workers import outcomes
 from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.worker import Worker
 from depalma.model import Report
@@ -173,7 +174,7 @@ def test_a_function_may_do_away_with_its_scratch_directory(tmp_path: Path) -> No
 def test_a_result_for_which_there_is_no_room_takes_none(tmp_path: Path) -> None:
     """What had fitted stayed, one such file a task, so the disk stayed full."""
     with worker(tmp_path) as one, largest_file(5000), pytest.raises(OSError):
-        one._pack(b"x" * 9000)
+        outcomes.pack(one.root, b"x" * 9000)
 
     assert list((tmp_path / "blobs/out").iterdir()) == []
 
