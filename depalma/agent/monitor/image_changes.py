@@ -10,12 +10,14 @@ import contextlib
 import os
 import stat
 from collections.abc import Callable, Generator, Iterator
+from itertools import islice
 
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
     KEPT_NOTE,
     LINKED_NOTE,
     LOWER,
+    MAX_ENTRIES,
     MOUNT_POINT_TIME,
     NOT_OF_APPLICATION,
     ROOT_SUFFIX,
@@ -54,6 +56,17 @@ class ImageChanges:
     def working_directory(self) -> str:
         """Returns the working directory that the image names."""
         return self._note(WORKDIR_NOTE) or "/"
+
+    def image_has(self, path: str) -> bool:
+        """Returns whether the image itself has an entry at an absolute path."""
+        return os.path.lexists(self._lower + path)
+
+    def link_targets(self, directory: str) -> Iterator[str]:
+        """Yields the absolute paths that the image's visible links in a directory name."""
+        for entry in islice(entries_of(self._lower + directory), MAX_ENTRIES):
+            with contextlib.suppress(OSError):
+                if entry.is_symlink() and not entry.name.startswith("."):
+                    yield os.path.normpath(os.path.join(directory, os.readlink(entry.path)))
 
     def keep(self) -> Iterator[None]:
         """Moves what an ended command has written where it started into its scratch directory, one entry a step."""

@@ -58,7 +58,15 @@ class ImageSearch:
         temporary = (f"/tmp/{entry.name}" for entry in in_tmp if self._may_be_result(entry))
         # `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
         directories = [*self._tops, OUTSIDE, *filter(os.path.isdir, temporary)]
-        return self._first_results(directories, start=self._changes.kept_directory())
+        start = self._changes.kept_directory()
+        return self._first_results([*directories, *self._passing_for_own(start)], start)
+
+    def _passing_for_own(self, start: str) -> list[str]:
+        """Returns the system's directories that a command takes for its own, as it reaches them by relative paths."""
+        if start == "/":
+            return [] if self._changes.image_has("/run") else ["/run"]
+        targets = self._changes.link_targets(start) if start else ()
+        return [path for path in targets if f"{path}/".startswith(("/var/", "/run/")) and path not in _TEMPORARY]
 
     def lost_files_of_call(self, cwd: str, since_ns: int) -> list[str]:
         """Returns the first files that a function has written into its image since `since_ns`, and that look like

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.monitor.image_changes import ImageChanges
-from depalma.agent.monitor.image_roots import HOME_NOTE, KEPT_NOTE, MAX_ENTRIES, ROOT_SUFFIX, UPPER
+from depalma.agent.monitor.image_roots import HOME_NOTE, KEPT_NOTE, LOWER, MAX_ENTRIES, ROOT_SUFFIX, UPPER
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.workers import dropped_files
 from depalma.agent.workers.dropped_files import DroppedFiles
@@ -104,3 +104,28 @@ def test_a_file_is_found_in_a_directory_that_earlier_calls_have_left_empty(tmp_p
 
     write("/out/deep/result")
     assert "not kept: /out/deep/result;" in dropped.after_call()
+
+
+@pytest.mark.parametrize(
+    ("start", "has_run", "is_named"), [("/", False, True), ("/", True, False), ("/a", False, False)]
+)
+def test_a_directory_run_that_the_task_makes_where_it_starts_is_searched(
+    search, write, tmp_path, start, has_run, is_named
+):
+    write("/run/metrics.csv")
+    top = tmp_path / f"w1{ROOT_SUFFIX}"
+    (top / KEPT_NOTE).symlink_to(start)
+    (top / LOWER / ("run" if has_run else "bin")).mkdir(parents=True)
+    assert search.lost_files() == ["/run/metrics.csv"] * is_named
+
+
+@pytest.mark.parametrize("target", ["/var/log", "../var/log/"])
+def test_files_behind_a_link_in_the_start_directory_are_named(search, write, tmp_path, target):
+    for name in ("/var/log/train.log", "/var/tmp/part", "/var/cache/index", "/etc/hosts"):
+        write(name)
+    top = tmp_path / f"w1{ROOT_SUFFIX}"
+    (top / KEPT_NOTE).symlink_to("/app")
+    (top / LOWER / "app").mkdir(parents=True)
+    for name, leads_to in {"logs": target, "tmp": "/var/tmp", "settings": "/etc"}.items():
+        (top / LOWER / "app" / name).symlink_to(leads_to)
+    assert search.lost_files() == ["/var/log/train.log"]
