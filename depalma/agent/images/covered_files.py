@@ -52,7 +52,8 @@ def covered_files(
         return writers.get(path, "the installation")
 
     def is_unexplained(path: str) -> bool:
-        return not any(each.explains(path) for each in replaced)
+        # uv also rewrites the list of files of a package that it only marks as requested.
+        return not path.endswith(".dist-info/RECORD") and not any(each.explains(path) for each in replaced)
 
     on_path = programs_on_path()
     for name, new in sorted(on_path.items()):

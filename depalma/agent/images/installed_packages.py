@@ -18,6 +18,8 @@ from packaging.version import InvalidVersion, Version
 
 _MODULE_ENDINGS = (".py", ".pyc", ".so")
 _METADATA_ENDINGS = (".dist-info", ".egg-info", ".egg-link")
+#: uv adds this mark to a package of the image that a job names, and leaves the package as it is.
+_REQUESTED = ".dist-info/REQUESTED"
 
 
 class Package(NamedTuple):
@@ -63,7 +65,7 @@ def _package(distribution: metadata.Distribution, directory: str) -> Package:
 
 def _files(distribution: metadata.Distribution, directory: str) -> frozenset[str]:
     rows = filter(None, csv.reader((distribution.read_text("RECORD") or "").splitlines()))
-    paths = (os.path.split(os.path.join(directory, row[0])) for row in rows)
+    paths = (os.path.split(os.path.join(directory, row[0])) for row in rows if not row[0].endswith(_REQUESTED))
     resolve = cache(os.path.realpath)  # `bin` may be a link, and a package has far fewer directories than files.
     return frozenset(os.path.join(resolve(parent), name) for parent, name in paths)
 
@@ -170,6 +172,16 @@ def replacements(
         for module in sorted(new.modules.keys() & unlisted.keys()):
             clause = f"{added} collides with the image's module {module} in {unlisted[module]}"
             yield Replacement(clause, partial(_is_of_module, unlisted[module], module))
+        for top, hiding in _hidden_namespaces(new, {*(package.directory for package in kept), *unlisted.values()}):
+            yield Replacement(f"the image's {hiding} may hide the modules of {added} in {top}", lambda _: False)
+
+
+def _hidden_namespaces(new: Package, directories: set[str]) -> Iterator[tuple[str, str]]:
+    """Yields each namespace of a package with a regular module of its name, which wins anywhere on Python's path."""
+    for top in sorted({module.partition("/")[0] for module in new.modules} - new.modules.keys()):
+        if top.isidentifier() and not os.path.isfile(f"{new.directory}/{top}/__init__.py"):
+            files = (f"{each}/{top}{ending}" for each in sorted(directories) for ending in ("/__init__.py", ".py"))
+            yield from ((top, file) for file in files if os.path.isfile(file))
 
 
 def _is_only_of(copies: Sequence[Package], kept: Sequence[Package], path: str) -> bool:

@@ -287,3 +287,40 @@ def test_the_replacement_of_a_package_accounts_only_for_its_own_programs(image, 
     replaced, *others = image.add("solver==2")
     assert replaced == "solver 2 replaces the image's 1"
     assert [str(file) in clause for clause in others] == [True] * (owner == "vendor")
+
+
+@pytest.mark.parametrize("setting", ['target = "{}/elsewhere"', 'prefix = "{}/elsewhere"', "no-deps = true"])
+@pytest.mark.parametrize("is_named", [True, False])
+def test_the_images_settings_for_uv_do_not_divert_the_installation(image, monkeypatch, setting, is_named):
+    image.has("torch", "2.5")
+    of_user = image.write("user/uv/uv.toml", 'offline = true\n[pip]\nno-index = true\nfind-links = ["../../index"]\n')
+    of_system = image.write("system/uv/uv.toml", f"[pip]\n{setting.format(image.top)}")
+    if is_named:
+        of_user.write_text(of_user.read_text() + setting.format(image.top))
+        monkeypatch.setenv("UV_CONFIG_FILE", str(of_user))
+    else:
+        monkeypatch.delenv("UV_CONFIG_FILE")
+        monkeypatch.setenv("XDG_CONFIG_HOME", str(of_user.parents[1]))
+        monkeypatch.setenv("XDG_CONFIG_DIRS", str(of_system.parents[1]))
+    monkeypatch.chdir(image.top)
+    assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5"]
+    assert image.imports("torch") == "2.7"
+
+
+def test_a_named_version_that_the_image_overrides_is_reported(image, monkeypatch):
+    image.has("torch", "2.5")
+    monkeypatch.setenv("UV_OVERRIDE", str(image.write("overrides", "torch==2.5")))
+    assert image.add("torch==2.7") == ["torch==2.7 is not installed, because the image's overrides for uv choose 2.5"]
+
+
+def test_a_named_package_that_the_image_has_is_not_said_to_be_replaced(image):
+    image.has("torch", "2.5")
+    assert image.add("torch") == []
+
+
+@pytest.mark.parametrize("where", ["earlier", "later"])
+def test_a_part_of_a_namespace_package_that_a_regular_package_hides_is_named(image, where):
+    image.has("regular", "1", where=where, module="space/__init__")
+    (image.index / "plugin-1-py3-none-any.whl").write_bytes(wheel("plugin", "1", module="space/part"))
+    hiding = getattr(image, where) / "space/__init__.py"
+    assert image.add("plugin") == [f"the image's {hiding} may hide the modules of plugin 1 in space"]
