@@ -145,7 +145,7 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
         process.handles_signal = process.catches_signal = process_tree.handles(process.pid, number)
         if process.is_shell and process.catches_signal:
             process.handles_signal, process.is_trap_guessed = shell_traps.find(process.pid, process.executable, number)
-    reacting = {one for one in processes if one.handles_signal or (ends_scripts and one.catches_signal)}
+    reacting = {one for one in processes if one.handles_signal or (ends_scripts and _may_run_exit_trap(one, number))}
     # These need no reader, and a compressor may be one itself.
     dying = {one for one in processes if one.dies_of_sigterm and number == signal.SIGTERM}
     reacting -= {one for one in dying if one.is_compressor and one.input_pipe()}
@@ -199,6 +199,12 @@ def _mark_savers_and_wrappers(processes: list[TaskProcess], reacting: set[TaskPr
         elif process in reacting and _may_save(process):
             process.role = Role.SAVER
             above_saver.update(process.ancestors())
+
+
+def _may_run_exit_trap(process: TaskProcess, number: int) -> bool:
+    """Returns whether a shell may run an exit trap on a signal. A subshell may catch the signal only to die of it."""
+    is_catching_shell = process.is_shell and process.catches_signal
+    return is_catching_shell and shell_traps.may_run_exit_trap(process.pid, process.executable, number)
 
 
 def _may_save(process: TaskProcess) -> bool:

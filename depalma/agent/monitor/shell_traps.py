@@ -1,7 +1,8 @@
 """Finds out whether a shell script has a trap for a signal. Standard library only.
 
 The kernel tells only which signals a process catches, and shells catch some in order to die of them. After
-`trap ... EXIT`, Bash catches nearly all, so it looks the same with and without `trap ... USR1`.
+`trap ... EXIT`, Bash catches nearly all, so it looks the same with and without `trap ... USR1`. Its subshells
+lose the traps, but go on catching some or all of these signals.
 """
 
 from __future__ import annotations
@@ -27,7 +28,12 @@ SHELLS = {
 _MOST_EXECUTABLE_BYTES, _MOST_SCRIPT_BYTES = 8 << 20, 256 << 10
 #: Bash exports this array for loadable builtins. It holds the address of each trap's command, by signal number.
 _BASH_TRAPS = b"trap_list\0"
-_ADDRESS = struct.Struct("=Q")
+_EXIT = 0  #: the number of the exit trap
+#: Bash exports these flags too. Their values are in its command.h.
+_BASH_SUBSHELL_FLAGS = b"subshell_environment\0"
+_SUBSHELL_PROCSUB, _SUBSHELL_RESETTRAP, _SUBSHELL_IGNTRAP = 0x20, 0x80, 0x100
+_ADDRESS, _FLAGS = struct.Struct("=Q"), struct.Struct("=i")
+_FLAGS_FIELD, _PF_FORKNOEXEC = 6, 0x40  #: in what `process_tree.stat_fields` returns
 # The fields of 64-bit ELF that are needed here; see elf(5) and getauxval(3).
 _ELF64, _SHT_DYNSYM, _AT_ENTRY = b"\x7fELF\x02", 11, 9
 _HEADER = struct.Struct("=24xQ8xQ12xH")  #: e_entry, e_shoff, e_shnum
@@ -45,29 +51,78 @@ class Trap(NamedTuple):
 
 def find(pid: int, shell: str, number: int) -> Trap:
     """Returns whether one of `SHELLS`, which catches a signal, does so for a trap of its script."""
-    if not runs_exit_trap_on_signals(pid) and number not in SHELLS[shell]:
-        return Trap(is_set=True)
-    now = process_tree.stat(pid)
-    if now is None or now.state == "D":  # Reading the memory of a process that waits for a file server might hang.
-        return Trap(is_set=False, is_guessed=True)
-    try:
-        return Trap(_bash_has_trap(pid, number))
-    except (OSError, LookupError, OverflowError, ValueError, struct.error):  # It is no Bash, or may not be read.
-        return Trap(_names_trap(script_text(pid), number), is_guessed=True)
+    # The handler that a subshell of Bash has inherited does not always show in the other signals that it catches.
+    shells = {pid, _script_of(pid)} if shell == "bash" else {pid}
+    is_plain = number not in SHELLS[shell] and not any(map(_catches_nearly_all, shells))
+    if (shell == "bash" or not is_plain) and (is_set := _bash_has_trap(pid, number)) is not None:
+        return Trap(is_set)
+    return Trap(is_set=True) if is_plain else Trap(_guess_trap(pid, number), is_guessed=True)
 
 
 def runs_exit_trap_on_signals(pid: int) -> bool:
-    """Returns whether a shell catches nearly all fatal signals, as Bash and ksh do after `trap ... EXIT`."""
+    """Returns whether a shell catches nearly all fatal signals for its own `trap ... EXIT`, as Bash and ksh do."""
+    if not _catches_nearly_all(pid):
+        return False
+    if _script_of(pid) == pid:
+        return True
+    is_set = _bash_has_trap(pid, _EXIT)
+    return _guess_trap(pid, _EXIT) if is_set is None else is_set
+
+
+def may_run_exit_trap(pid: int, shell: str, number: int) -> bool:
+    """Returns whether one of `SHELLS`, which catches a signal without a trap for it, may do more than die of it."""
+    return number in SHELLS[shell] or runs_exit_trap_on_signals(pid)
+
+
+def _catches_nearly_all(pid: int) -> bool:
     return process_tree.handles(pid, signal.SIGSYS)  # Scripts have no use for this signal.
 
 
-def _bash_has_trap(pid: int, number: int) -> bool:
-    """Looks a signal up in the table of traps in the memory of a running Bash."""
+def _script_of(pid: int) -> int:
+    """Returns the shell that a subshell descends from by forks alone; for any other shell, that shell itself."""
+    executable = process_tree.link(pid, "exe")
+    while executable and (words := process_tree.stat_fields(f"/proc/{pid}/stat")):
+        parent = int(words[1])
+        if not int(words[_FLAGS_FIELD]) & _PF_FORKNOEXEC or process_tree.link(parent, "exe") != executable:
+            break
+        pid = parent
+    return pid
+
+
+def _is_readable(pid: int) -> bool:
+    """Returns whether a process exists and does not wait for a file server, when reading its memory might hang."""
+    now = process_tree.stat(pid)
+    return now is not None and now.state != "D"
+
+
+def _bash_has_trap(pid: int, number: int) -> bool | None:
+    """Looks a trap up in the memory of a running Bash. Returns None if it is no Bash, or cannot be read."""
+    if not _is_readable(pid):
+        return None
+    try:
+        trapped, flags = _read_bash_traps(pid)
+    except (OSError, LookupError, OverflowError, ValueError, struct.error):
+        return None
+    # A subshell keeps the commands of its parent's traps, only for `trap -p`, until it sets or removes a trap itself.
+    if flags & (_SUBSHELL_RESETTRAP | _SUBSHELL_IGNTRAP):
+        return False
+    # In `(a | tee >(b))`, Bash loses those flags. An exit trap that no signal would run shows that the table is stale.
+    if flags & _SUBSHELL_PROCSUB and _EXIT in trapped and not _catches_nearly_all(pid):
+        return False
+    return number in trapped
+
+
+def _read_bash_traps(pid: int) -> tuple[set[int], int]:
+    """Returns the numbers that have a command in the table of traps of a running Bash, and its subshell flags."""
     entry_point = dict(_AUXILIARY_VALUE.iter_unpack(process_tree.read(f"/proc/{pid}/auxv")))[_AT_ENTRY]
-    traps = entry_point + _offset_from_entry_point(_read_local(pid, "exe", _MOST_EXECUTABLE_BYTES), _BASH_TRAPS)
+    executable = _read_local(pid, "exe", _MOST_EXECUTABLE_BYTES)
+    traps_at = entry_point + _offset_from_entry_point(executable, _BASH_TRAPS)
+    flags_at = entry_point + _offset_from_entry_point(executable, _BASH_SUBSHELL_FLAGS)
     with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-        (command,) = _ADDRESS.unpack(os.pread(memory.fileno(), _ADDRESS.size, traps + number * _ADDRESS.size))
-    return command not in (signal.SIG_DFL, signal.SIG_IGN)
+        # The flags come first: `trap` empties the table before it clears them.
+        (flags,) = _FLAGS.unpack(os.pread(memory.fileno(), _FLAGS.size, flags_at))
+        table = _ADDRESS.iter_unpack(os.pread(memory.fileno(), signal.NSIG * _ADDRESS.size, traps_at))
+    return {number for number, (at,) in enumerate(table) if at not in (signal.SIG_DFL, signal.SIG_IGN)}, flags
 
 
 def _offset_from_entry_point(executable: bytes, symbol: bytes) -> int:
@@ -102,15 +157,25 @@ def without_comments(script: str) -> str:
     return re.sub(r"(?m)(^|[ \t])#.*|\\\n", "", script)
 
 
-def _names_trap(script: str, number: int) -> bool:
-    """Guesses from the text of a script whether it sets a trap for a signal."""
-    name = signal.Signals(number).name.removeprefix("SIG")
+def _guess_trap(pid: int, number: int) -> bool:
+    """Guesses from the text of its script whether a shell has a trap."""
+    script = _script_of(pid)  # A subshell may have closed the file.
+    if not _is_readable(script):
+        return False
+    # If the script catches the signal too, one trap is taken for the script's, and a subshell needs another.
+    is_shared = script != pid and process_tree.handles(script, signal.SIGSYS if number == _EXIT else number)
+    return _count_traps(script_text(script), number) > (1 if is_shared else 0)
+
+
+def _count_traps(script: str, number: int) -> int:
+    """Returns in how many places the text of a script seems to set a trap for a signal, or an exit trap."""
+    name = "EXIT" if number == _EXIT else signal.Signals(number).name.removeprefix("SIG")
     code = without_comments(script)
     # The action is one word, whose quoted parts may span lines. `-` removes a trap. The bounds keep the search fast.
     action = r"""(?!-\s)(?:'[^']*+'|"(?:\\.|[^"\\])*+"|\\.|[^\s'"\\;]){1,200}+"""
     trap = rf"\btrap[ \t]+(?:-- )?{action}(?:[ \t]+\w+){{0,32}}[ \t]+(?i:(?:SIG)?{name}|{number})\b"
     zsh_function, fish_function = rf"\bTRAP{name}\b", rf"--on-signal[ =](?:SIG)?{name}\b"
-    return re.search(f"{trap}|{zsh_function}|{fish_function}", code) is not None
+    return len(re.findall(f"{trap}|{zsh_function}|{fish_function}", code))
 
 
 def _read_local(pid: int, link: str, most_bytes: int) -> bytes:

@@ -237,6 +237,30 @@ def test_after_sigterm_the_cleanup_waits_for_the_save(monitor, line):
     assert (unclean_exits(monitor), logged(monitor)) == ([], ["signals: 1", "cleanup"])
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "main() { ./train; echo next; }; main 2>&1 | tee log",
+        '(./train; echo next) | while read -r line; do echo "$line"; done >log',
+    ],
+)
+def test_a_warning_spares_the_subshells_of_a_script_that_traps_it(monitor, line):
+    start(monitor, f"set -e -o pipefail; {CLEAN_UP}; trap 'echo trapped >>log' USR1; {line}")
+    interrupt(monitor, WARN)
+    finish_save(monitor)
+    assert (monitor.exit(1), logged(monitor)) == ((0, ""), ["signals: 1", "next", "trapped", "cleanup"])
+
+
+@pytest.mark.parametrize(
+    "line", ['./train | while read -r line; do echo "$line"; done >log', "(./train >log; echo next >>log)"]
+)
+def test_a_trap_for_sigterm_waits_for_a_save_in_or_beside_a_subshell(monitor, line):
+    start(monitor, f"{CLEAN_UP}; trap exit TERM; {line}")
+    interrupt(monitor, TERMINATE)
+    finish_save(monitor)
+    assert (unclean_exits(monitor), logged(monitor)) == ([], ["signals: 1", "cleanup"])
+
+
 def test_the_cleanup_also_waits_when_the_agent_stops(monitor):
     start(monitor, f"{CLEAN_UP}; ./train >>log")
     interrupt(monitor, ("stop", "stopped", 100.0))
