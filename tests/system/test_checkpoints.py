@@ -1,5 +1,6 @@
 """Checkpoints, warnings and ranges of memory on a real cluster, whose hosts share no directory."""
 
+import asyncio
 import gzip
 import os
 import shlex
@@ -275,7 +276,14 @@ def is_warned_during_a_save(signal_name, handling):
             del number, frame  # as some style guides ask for unused arguments
         sys.exit(0)
 
+    def restore_and_walk(number, frame):
+        signal.signal(number, signal.SIG_DFL)
+        while frame:
+            frame = frame.f_back
+        sys.exit(0)
+
     handlers = {
+        "walk": restore_and_walk,
         "exit": lambda *_: sys.exit(0),
         "restore": restore_and_exit,
         "_exit": lambda *_: os._exit(0),
@@ -299,7 +307,7 @@ def is_warned_during_a_save(signal_name, handling):
 @pytest.mark.parametrize("options", [{}, {"isolate": True}, {"keep_state": True}, {"signal": "USR1"}], ids=str)
 @pytest.mark.parametrize(
     ("handling", "found"),
-    [("exit", "good"), ("restore", "good"), ("interrupt", "good"), ("flag", "whole"), ("commit", "whole")],
+    [*((each, "good") for each in ("exit", "restore", "walk", "interrupt")), ("flag", "whole"), ("commit", "whole")],
 )
 def test_a_handler_that_exits_in_the_middle_of_a_save_costs_no_good_version(client, evict, handling, found, options):
     function = partial(is_warned_during_a_save, options.get("signal", "TERM"))
@@ -308,6 +316,39 @@ def test_a_handler_that_exits_in_the_middle_of_a_save_costs_no_good_version(clie
     assert list(job.results()) == [found]
     warnings = "".join(job.tasks()[0].warnings)
     assert "signal handler" in warnings if found == "good" else not warnings
+
+
+async def is_warned_while_a_save_awaits(handling):
+    saved = Path("ckpt/a")
+    if os.environ["DEPALMA_ATTEMPT"] != "1":
+        return saved.read_text()
+    saved.write_text("good")
+    depalma.checkpoint()
+
+    async def shut_down():
+        sys.exit(0)
+
+    loop = asyncio.get_running_loop()
+    handlers = {"callback": sys.exit, "task": lambda: loop.create_task(shut_down())}
+    loop.add_signal_handler(signal.SIGTERM, handlers[handling])
+    saved.write_text("who")
+    os.write(1, b"ready\n")
+    return await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("handling", ["callback", "task"])
+def test_an_exit_from_an_event_loop_costs_no_good_version(client, evict, handling):
+    job = client.map(is_warned_while_a_save_awaits, [handling], checkpoint="ckpt", grace_s=100)
+    evict(job)
+    assert list(job.results()) == ["good"]
+    assert "event loop" in str(job.tasks()[0].warnings)
+
+
+def test_a_function_that_deletes_its_argument_is_no_handler(client, evict):
+    end = "def train(settings, data):\n    del data\n    sys.exit(0)\ntrain(1, 2)"
+    job = client.map(partial(saves_when_warned, "TERM"), [end], checkpoint="ckpt", grace_s=100)
+    evict(job)
+    assert list(job.results()) == ["resumed"]
 
 
 def test_an_isolated_call_that_ends_its_process_on_sigterm_costs_no_good_version(client, evict):
@@ -1071,6 +1112,32 @@ def test_a_script_that_goes_on_after_its_time_to_save_is_warned_of(client, evict
     job = python_in_script(client, PRINTS_ITS_STATE.replace("TERM", "USR1"), line, signal=f"{target}USR1@3")
     evict(job)
     assert "still ran when SIGTERM followed its warning" in str(job.tasks()[0].warnings)
+
+
+HANGS_IN_ITS_SAVE = """
+import signal
+signal.signal(signal.SIGUSR1, lambda *_: print("half", file=open("ckpt/a", "w"), flush=True))
+print("ready", file=open(3, "w"), flush=True)
+while True:
+    signal.pause()
+"""
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(
+    ("target", "line"),
+    [
+        ("", "trap : EXIT TERM; train | cat; true"),
+        ("", "set -e; trap 'exit 0' TERM; train; true"),
+        ("main:", "trap : TERM; trap 'kill -USR1 $!' USR1; train & wait $! || wait $!; true"),
+    ],
+)
+def test_a_trap_does_not_hide_that_a_warned_program_was_ended_in_its_save(client, evict, target, line):
+    line = f"[ -e ckpt/a ] && exec cat ckpt/a; echo good >ckpt/a; depalmactl checkpoint >&2; exec 3>&1; {line}"
+    job = python_in_script(client, HANGS_IN_ITS_SAVE, line, signal=f"{target}USR1@3")
+    evict(job)
+    assert job.logs() == "good\n"
+    assert "died of signal 15" in str(job.tasks()[0].warnings)
 
 
 @pytest.mark.parametrize("trap", ["", "trap : EXIT;"])

@@ -64,8 +64,8 @@ _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 #: A handler runs between any two statements. Looking for open files just before the signal would miss a save that
 #: begins a moment later, or that is between two files.
 _INTERRUPTED = (
-    "the function was ended by a signal handler or os._exit, perhaps in the middle of a save; "
-    "let the handler only set a flag, or call depalma.checkpoint() after its own save"
+    "the function was ended by a signal handler, within an event loop or by os._exit, perhaps in the middle of a save; "
+    "let a handler only set a flag and the function return, or call depalma.checkpoint() before the exit"
 )
 
 

@@ -26,11 +26,14 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     if task.status is not None:
         return
     was_warned = task.save_watch is not None  # Here, a warning to `main:` looks like any signal of the user.
+    warned_programs = task.save_watch.saving_programs() if task.save_watch is not None else set()
     processes = process_roles.survey(task.pids(), signal.SIGTERM, ends_scripts=True)
     _watch(task, processes, signal.SIGTERM, awaited=processes)
     spared = [process for process in processes if process.role in _SPARED]
-    pauses = task.save_watch.pauses if task.save_watch is not None else None
-    if pauses is not None:
+    pauses = None
+    if task.save_watch is not None:
+        task.save_watch.note_overdue([one for one in processes if one in warned_programs and one.role is Role.OTHER])
+        pauses = task.save_watch.pauses
         spared += pauses.delay_sigterm(processes, task.kill_at - min(grace_s * _CLEANUP_PART, _MOST_CLEANUP_S))
     recipients = [process for process in processes if process not in spared]
     # Without a saver, nothing is committed anyway.

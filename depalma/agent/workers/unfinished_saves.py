@@ -24,6 +24,7 @@ _WAIT_S = 60.0
 _QUIET_S = 2.0
 _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _MOST_NAMES = 3
+_EVENT_LOOPS = ("asyncio", "uvloop", "trio", "gevent", "eventlet", "twisted")
 
 
 def finish(directory: str, free_objects: Callable[[], list[str]]) -> str:
@@ -46,11 +47,11 @@ def finish(directory: str, free_objects: Callable[[], list[str]]) -> str:
     )
 
 
-def has_left_signal_handler(problem: BaseException) -> bool:
-    """Returns whether an exception, or one that it has replaced, was raised in a signal handler.
+def may_have_interrupted_save(problem: BaseException) -> bool:
+    """Returns whether an exception, or one that it has replaced, was raised in a signal handler or an event loop.
 
-    A handler is known by its code if it is still installed, and otherwise by its argument: the interrupted frame. A
-    function that has deleted its last argument, as handlers do that ignore it, counts as one too.
+    A handler is known by its code if it is still installed, and otherwise by its argument: the interrupted frame. An
+    event loop calls handlers later, and any of its tasks can end it while another one is saving.
     """
     handlers = map(signal.getsignal, signal.valid_signals())
     installed = [getattr(handler, "__code__", None) for handler in handlers]
@@ -61,13 +62,24 @@ def has_left_signal_handler(problem: BaseException) -> bool:
         return True
     frames = [frame for each in chain for frame, _ in traceback.walk_tb(each.__traceback__)]
     # The first frame has caught the exception. A copy of its variables would keep the call's objects alive.
-    return any(frame.f_code in installed or _has_arguments_of_handler(frame) for frame in frames[1:])
+    return any(
+        one.f_code in installed or _is_of_event_loop(one) or _has_arguments_of_handler(one) for one in frames[1:]
+    )
+
+
+def _is_of_event_loop(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).partition(".")[0] in _EVENT_LOOPS
 
 
 def _has_arguments_of_handler(frame: FrameType) -> bool:
     code, variables = frame.f_code, frame.f_locals
-    if code.co_argcount > 1 and code.co_varnames[code.co_argcount - 1] not in variables:
-        return True
+    if code.co_argcount > 1:
+        # A handler may delete both arguments because it ignores them, or use the last one to walk up the stack.
+        number, last = code.co_varnames[code.co_argcount - 2 : code.co_argcount]
+        if number not in variables and last not in variables:
+            return True
+        if type(variables.get(last)) is FrameType or (variables.get(last) is None and "frame" in last):
+            return True
     values = list(variables.values())
     values += [value[-1] for value in values if type(value) is tuple and value]  # as in `lambda *_: sys.exit(0)`
     return frame.f_back is not None and any(value is frame.f_back for value in values)

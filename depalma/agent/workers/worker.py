@@ -408,7 +408,7 @@ class Worker:
                 os._exit(1)
             system_exit = outcomes.exit_code_of(problem)
             may_commit &= system_exit is not None
-            is_interrupted = may_commit and unfinished_saves.has_left_signal_handler(problem)
+            is_interrupted = may_commit and unfinished_saves.may_have_interrupted_save(problem)
             error = describe(problem)
             failure = outcomes.pack_exception(self.root, problem, error, self.result_limit_bytes)
             return failure._replace(error=error, system_exit=system_exit, is_interrupted=is_interrupted)
