@@ -251,3 +251,18 @@ def test_a_job_says_which_files_and_programs_of_its_image_are_covered(client, tm
         "plain 2 overwrites the image's /usr/local/bin/solve",
         f"the installation removes the image's /{site}/shared.py",
     ]
+
+
+def test_a_job_says_which_modules_its_own_path_puts_before_the_added_packages(client, tmp_path):
+    files = [member("plain-2-py3-none-any.whl", wheel("plain", "2")), member("opt/p/plain.py", b"VERSION = 1")]
+    settings = member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]\npip.target = "/opt/t"')
+    layout = Layout(tmp_path / "layout")
+    layout.add("hiding", tar_of(settings, *files, *python_and_loaders()))
+    command = ["python3", "-c", "import plain; print(plain.VERSION)"]
+    options = {"image": layout.path, "packages": ["plain"]}
+    healthy = client.command(command, env={"PYTHONPATH": ".:src", "HOME": "/tmp"}, **options)
+    assert (output_of(healthy), healthy.view().warnings) == ("2", ())
+    for choice in ({"env": {"PYTHONPATH": "/opt/p"}}, {"cwd": "/opt/p"}):
+        job = client.command(command, **options, **choice)
+        assert output_of(job) == "1"
+        assert "the image's /opt/p/plain.py in place of" in " ".join(job.view().warnings)

@@ -1,4 +1,4 @@
-"""Warns each attempt in an image of replaced packages, of a PYTHONPATH that stays, and of a too old driver."""
+"""Warns each attempt in an image of replaced or hidden packages, of a PYTHONPATH that stays, and of an old driver."""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ from pathlib import Path
 from depalma.agent.attempt_listener import AttemptListener
 from depalma.agent.core import events as ev
 from depalma.agent.images.directory import ImageDirectory
-from depalma.agent.images.runtime import entry_point_of, variables_of
+from depalma.agent.images.hiding_modules import hiding_warning
+from depalma.agent.images.runtime import entry_point_of, for_this_host, variables_of
 from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.model.driver_requirements import compatibility_warning
-from depalma.model.environments import image_key
-from depalma.model.images import Image
-from depalma.model.jobs import JobSpec
+from depalma.model.environments import image_key, user_of
+from depalma.model.images import Image, packages_layer_name
+from depalma.model.jobs import JobSpec, has_staged_files
+from depalma.model.submit_directory import SUBMIT_DIR_ID
 
 #: The file that says which packages of an image were replaced. It is part of the layer with the added packages, and so
 #: reaches every host. It lies directly in the root, so that no link of the image is on the way to it.
@@ -55,14 +57,30 @@ class ImageWarnings(AttemptListener):
         spec, cards = attempt.job.spec, attempt.argument.cards
         warnings = {}
         if spec.image is not None and spec.image.packages:
-            root = self._directory.root_of(image_key(spec.image, attempt.job.template.proven_user))
+            key = image_key(spec.image, attempt.job.template.proven_user)
+            root = self._directory.root_of(key)
             clauses = _replacement_warning(root / REPLACED_PACKAGES), _entry_point_warning(spec, spec.image)
             warnings["replaced packages"] = "; ".join(filter(None, clauses))
+            layer = self._directory.layers / packages_layer_name(spec.image, user_of(key))
+            warnings["hidden packages"] = hiding_warning(root, layer, spec.env, _start_in_image(spec, spec.image))
         if spec.image is not None and cards and cards[0].driver is not None:
             warnings["older driver"] = compatibility_warning(spec.image, spec.env, cards[0].driver)
         if spec.image is not None and spec.kind == "function" and "PYTHONPATH" in spec.env:
             warnings["image's path"] = _python_path_warning(spec.image, spec.env["PYTHONPATH"])
         return {topic: text for topic, text in warnings.items() if text}
+
+
+def _start_in_image(spec: JobSpec, image: Image) -> str:
+    """Returns the directory of its image in which a command may start; empty if it starts outside, or is a function."""
+    if spec.kind == "function":
+        return ""
+    if spec.cwd or has_staged_files(spec) or spec.outputs or SUBMIT_DIR_ID in spec.env:
+        return spec.cwd
+    try:
+        directory = for_this_host(image).working_directory
+    except OSError:  # The image is for another processor, so the attempt fails anyway.
+        return ""
+    return directory and os.path.join("/", directory)
 
 
 def _entry_point_warning(spec: JobSpec, image: Image) -> str:
