@@ -35,7 +35,7 @@ from depalma.agent.images.installed_packages import (
 )
 from depalma.agent.images.other_pythons import other_pythons
 from depalma.agent.images.pip_constraints import constraint_lines
-from depalma.agent.images.uv_settings import settings_without_diversions
+from depalma.agent.images.uv_settings import diverting_settings
 from depalma.model.images import IMAGE_PYTHON
 
 _PRINT_FACTS = "import json, sys; print(json.dumps([sys.executable, sys.prefix, sys.version_info[:3], sys.path]))"
@@ -63,7 +63,6 @@ class PackageInstaller:
         self._overlay = overlay
         self._uv_program = uv
         self._work = work
-        self._variables = _variables_of_uv(work)
         self._python = _ask_python(interpreter)
         self._image_packages = self._installed()
         self._image_constraints = list(filter(self._applies, constraint_lines(self._python.prefix)))
@@ -77,7 +76,7 @@ class PackageInstaller:
         before, after = self._image_packages, self._installed()
         replaced = list(replacements(before, after, unlisted))
         of_files = covered_files(self._overlay, programs, before, after, replaced)
-        return [*self._overridden(texts), *(each.clause for each in replaced), *of_files]
+        return [*diverting_settings(), *self._overridden(texts), *(each.clause for each in replaced), *of_files]
 
     def _overridden(self, texts: Sequence[str]) -> Iterator[str]:
         """Yields a clause for each named version in place of which uv has installed or kept another."""
@@ -85,7 +84,7 @@ class PackageInstaller:
         for each in filter(None, map(_requirement, filter(self._applies, texts))):
             version = versions.get(each.name, "")
             if not each.url and parsed_version(version) and _asks_for_other(each, versions):
-                yield f"{each} is not installed, because the image's overrides for uv choose {version}"
+                yield f"{each} is not installed, because the image's settings for uv choose {version}"
 
     def _applies(self, text: str) -> bool:
         """Returns False for a requirement whose marker names another platform or Python than the image's."""
@@ -189,25 +188,15 @@ class PackageInstaller:
         return {name for name, _ in self._versions().items() - earlier.items()}
 
     def _uv(self, command: str, *arguments: str) -> str:
+        variables = os.environ | {"UV_BREAK_SYSTEM_PACKAGES": "1", "UV_CACHE_DIR": str(self._work / "cache")}
+        variables.pop("UV_CONSTRAINT", None)  # Its files are among the image's constraints.
+        variables.pop("UV_LINK_MODE", None)  # Symbolic links would lead into the cache, which is removed.
+        variables.pop("UV_EXCLUDE", None)  # The job would lack packages that it names or needs.
         argv = [self._uv_program, "pip", command, "--system", f"--python={self._python.executable}", *arguments]
-        done = subprocess.run(
-            argv, env=self._variables, capture_output=True, encoding="utf-8", errors="replace", check=False
-        )
+        done = subprocess.run(argv, env=variables, capture_output=True, encoding="utf-8", errors="replace", check=False)
         if done.returncode:
             raise UvFailed(done.stderr)
         return done.stdout
-
-
-def _variables_of_uv(work: Path) -> dict[str, str]:
-    """Returns the variables for uv, and writes its settings to `work` if it must not read the image's."""
-    variables = os.environ | {"UV_BREAK_SYSTEM_PACKAGES": "1", "UV_CACHE_DIR": str(work / "cache")}
-    variables.pop("UV_CONSTRAINT", None)  # Its files are among the image's constraints.
-    variables.pop("UV_LINK_MODE", None)  # Symbolic links would lead into the cache, which is removed.
-    variables.pop("UV_EXCLUDE", None)  # The job would lack packages that it names or needs.
-    if (settings := settings_without_diversions()) is not None:
-        (work / "uv.toml").write_text(settings, "utf-8")
-        variables["UV_CONFIG_FILE"] = str(work / "uv.toml")
-    return variables
 
 
 def _ask_python(interpreter: str) -> _Python:

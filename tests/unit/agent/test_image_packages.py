@@ -291,7 +291,7 @@ def test_the_replacement_of_a_package_accounts_only_for_its_own_programs(image, 
 
 @pytest.mark.parametrize("setting", ['target = "{}/elsewhere"', 'prefix = "{}/elsewhere"', "no-deps = true"])
 @pytest.mark.parametrize("is_named", [True, False])
-def test_the_images_settings_for_uv_do_not_divert_the_installation(image, monkeypatch, setting, is_named):
+def test_the_images_settings_that_divert_an_installation_are_named(image, monkeypatch, setting, is_named):
     image.has("torch", "2.5")
     of_user = image.write("user/uv/uv.toml", 'offline = true\n[pip]\nno-index = true\nfind-links = ["../../index"]\n')
     of_system = image.write("system/uv/uv.toml", f"[pip]\n{setting.format(image.top)}")
@@ -303,14 +303,14 @@ def test_the_images_settings_for_uv_do_not_divert_the_installation(image, monkey
         monkeypatch.setenv("XDG_CONFIG_HOME", str(of_user.parents[1]))
         monkeypatch.setenv("XDG_CONFIG_DIRS", str(of_system.parents[1]))
     monkeypatch.chdir(image.top)
-    assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5"]
-    assert image.imports("torch") == "2.7"
+    file, name = of_user if is_named else of_system, setting.split()[0]
+    assert image.add("trainer")[0] == f"the image's {file} sets {name}, so the job may not get what it needs"
 
 
 def test_a_named_version_that_the_image_overrides_is_reported(image, monkeypatch):
     image.has("torch", "2.5")
     monkeypatch.setenv("UV_OVERRIDE", str(image.write("overrides", "torch==2.5")))
-    assert image.add("torch==2.7") == ["torch==2.7 is not installed, because the image's overrides for uv choose 2.5"]
+    assert image.add("torch==2.7") == ["torch==2.7 is not installed, because the image's settings for uv choose 2.5"]
 
 
 def test_a_named_package_that_the_image_has_is_not_said_to_be_replaced(image):
