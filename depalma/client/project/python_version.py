@@ -13,6 +13,7 @@ from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.request import ProjectError
 
 _MINOR_VERSIONS = range(8, 30)
+_PATCHES = range(40)
 
 
 def choose_python(
@@ -23,10 +24,7 @@ def choose_python(
     `directories` are the project's, and those above it in its workspace. `requires` may have alternatives, which
     `||` separates. `environment` is the project's virtual environment, if that is not `.venv`. Errors: ConfigError.
     """
-    try:
-        allowed = [SpecifierSet(one) for one in str(requires or "").split("||")]
-    except InvalidSpecifier:
-        raise ProjectError(f'requires-python is {requires!r}, but must be like ">=3.12"') from None
+    allowed = _alternatives(requires)
     # If any patch release of a version fits, then the first, the last, or one that the text names does.
     patches = {"0", "99", *re.findall(r"3\.[0-9]+\.([0-9]+)", str(requires))}
     fitting = [
@@ -55,3 +53,21 @@ def choose_python(
             return f"3.{used[1]}"
     # The caller's own version is preferred, since functions cannot be sent to another version.
     return f"3.{min(fitting, key=lambda minor: abs(minor - sys.version_info.minor))}"
+
+
+def fitting_patterns(requires: str) -> list[str]:
+    """Returns shell patterns, such as `3.11.4` and `3.12.*`, for the versions that fit. Errors: ProjectError."""
+    allowed, patterns = _alternatives(requires), []
+    for series in ("2.7", *(f"3.{minor}" for minor in range(_MINOR_VERSIONS.stop))):
+        versions = [f"{series}.{patch}" for patch in _PATCHES]
+        fitting = [version for version in versions if any(version in one for one in allowed)]
+        patterns += [f"{series}.*"] if fitting == versions else fitting
+    return patterns
+
+
+def _alternatives(requires: object) -> list[SpecifierSet]:
+    """Parses a `requires-python`, whose alternatives `||` separates. Errors: ProjectError."""
+    try:
+        return [SpecifierSet(one) for one in str(requires or "").split("||")]
+    except InvalidSpecifier:
+        raise ProjectError(f'requires-python is {requires!r}, but must be like ">=3.12"') from None

@@ -18,6 +18,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
 
+from depalma.client.project.request import ProjectError, parse_toml, script_metadata
 from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.interpreters import BY_SUFFIX
@@ -26,6 +27,7 @@ from depalma.ctl.spec.script_place import placing_lines
 from depalma.model.images import IMAGE_PYTHON
 from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 #: A word after `#!` that names Python, and is no assignment for `env`.
 _PYTHON = re.compile(r"^(?!\w+=)(.*/)?(python|pypy)[0-9.]*$")
@@ -51,7 +53,7 @@ def write_files(
     if python and project:
         python = _python_of(project)
     placing = placing_lines(script, name, project, cwd, python=python, is_for_uv=is_for_uv(script))
-    lines = [*before, *placing, *_running_lines(script, project), ""]
+    lines = [*before, *placing, DEFINE_EXEC, *_running_lines(script, project), ""]
     (directory / "start").write_bytes(os.fsencode("\n".join(lines)))
 
 
@@ -64,6 +66,8 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
         named = next(filter(_PYTHON.search, interpreter), IMAGE_PYTHON)
         if project.interpreter == IMAGE_PYTHON and named != IMAGE_PYTHON:
             yield from _warning_of_other_python(named)
+        if project.interpreter:  # Any other Python has been chosen to suit the script.
+            yield from _warning_of_required_python(script, project.interpreter)
         yield from _warning_of_lost_words(interpreter, is_uv=is_for_uv(script))
         interpreter = [_python_of(project), *_flags_of_python(interpreter)]
     elif not interpreter:
@@ -71,7 +75,7 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
         prefers_bash = script.for_slurm and script.path is None and interpreter != ["bash"]
     if script.slurm and script.slurm.nodes > 1:
         functions = [*MPIRUN_FUNCTIONS, *functions]
-    start = ["exec", "env", *functions] if functions else ["exec"]
+    start = [EXEC, "env", *functions] if functions else [EXEC]
     if prefers_bash:  # An image may have only sh.
         yield f'command -v bash >/dev/null && {shlex.join(start)} bash "$_d_script" "$@"'
     yield f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
@@ -90,6 +94,27 @@ def _warning_of_other_python(named: str) -> Iterator[str]:
     is_same = '[ "$_d_named" -ef "$_d_python" ] && [ "${_d_named%/*}" -ef "${_d_python%/*}" ]'
     warning = f"the script runs with the image's {IMAGE_PYTHON}, not the {named} of its first line; --python chooses"
     yield f"{is_same} || echo depalma: warning: {shlex.quote(warning)} >&2"
+
+
+def _warning_of_required_python(script: Script, python: str) -> Iterator[str]:
+    """Yields the shell lines that warn unless `python` satisfies the `requires-python` of the script's metadata."""
+    try:
+        metadata = parse_toml(script_metadata(script.text) or "", "its metadata")
+        if not (requires := str(metadata.get("requires-python", ""))):
+            return
+        from depalma.client.project.python_version import fitting_patterns
+
+        patterns = fitting_patterns(requires)
+    except ProjectError as error:
+        warning = f"the script's requires-python is not checked: {error}"
+        yield f"echo depalma: warning: {shlex.quote(warning)} >&2"
+        return
+    asking = shlex.join([python, "-S", "-c", 'import sys; print("%d.%d.%d" % sys.version_info[:3])'])
+    warning = shlex.quote(f"the script requires Python {requires}, but runs with")
+    # A Python that does not start gives no version, and its error follows.
+    yield f"_d_version=$({asking} 2>/dev/null) || _d_version="
+    yield f"case $_d_version in {'|'.join([shlex.quote(''), *patterns])}) ;;"
+    yield f'*) echo depalma: warning: {warning} "$_d_version; --python chooses" >&2 ;; esac'
 
 
 def _warning_of_lost_words(words: Sequence[str], *, is_uv: bool) -> Iterator[str]:

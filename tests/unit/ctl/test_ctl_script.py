@@ -7,6 +7,7 @@ import os
 import random
 import shutil
 import subprocess
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -326,6 +327,29 @@ def test_a_script_says_what_a_projects_python_leaves_out_of_its_first_line(tmp_p
     variables = {"PATH": os.environ["PATH"], "DEPALMA_SCRATCH": str(tmp_path)}
     said = subprocess.run(SCRIPT_START, env=variables, capture_output=True, text=True, check=True).stderr
     assert said.partition("first line: ")[2].strip() == left_out
+
+
+@pytest.mark.parametrize(
+    ("requires", "warning"),
+    [
+        (">=3.8", ""),
+        ("=={0}.{1}.*", ""),
+        ("=={0}.{1}.{2}", ""),
+        (">{0}.{1}.{2}", "the script requires Python >{0}.{1}.{2}, but runs with {0}.{1}.{2}"),
+        (">=3.8, <3.10", "the script requires Python >=3.8, <3.10, but runs with {0}.{1}.{2}"),
+        (">=4", "the script requires Python >=4, but runs with {0}.{1}.{2}"),
+        ("it's new", "the script's requires-python is not checked"),
+    ],
+)
+def test_a_script_says_that_a_given_python_is_not_the_one_it_requires(tmp_path, requires, warning) -> None:
+    requires, warning = (text.format(*sys.version_info) for text in (requires, warning))
+    (tmp_path / ".depalma").mkdir()
+    script = Script(f'# /// script\n# requires-python = "{requires}"\n# ///\nprint(input())\n', name="fit.py")
+    write_files(tmp_path / ".depalma", script, project=Project(interpreter=sys.executable))
+    variables = {"PATH": os.environ["PATH"], "DEPALMA_SCRATCH": str(tmp_path)}
+    done = subprocess.run(SCRIPT_START, env=variables, input="ran", capture_output=True, text=True, check=True)
+    assert done.stdout == "ran\n"
+    assert warning in done.stderr if warning else not done.stderr
 
 
 def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path) -> None:
