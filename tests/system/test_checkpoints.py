@@ -171,6 +171,7 @@ def test_a_function_that_ends_well_after_the_warning_goes_on_elsewhere(client, e
     [
         ("raise OSError('the disk is full')", "OSError: the disk is full"),
         ("sys.exit('no room')", "the function exited with 1"),
+        ("try:\n    raise OSError\nfinally:\n    sys.exit(0)", "while it handled an exception"),
         ("os._exit(3)", "exited with 3"),
         ("os.kill(os.getpid(), 9)", "died of signal 9"),
     ],
@@ -344,8 +345,9 @@ def test_an_exit_from_an_event_loop_costs_no_good_version(client, evict, handlin
     assert "event loop" in str(job.tasks()[0].warnings)
 
 
-def test_a_function_that_deletes_its_argument_is_no_handler(client, evict):
-    end = "def train(settings, data):\n    del data\n    sys.exit(0)\ntrain(1, 2)"
+@pytest.mark.parametrize(("last", "line"), [("data=2", "del seed, data"), ("max_frames=None", "pass")])
+def test_an_ordinary_function_is_not_taken_for_a_handler(client, evict, last, line):
+    end = f"def train(seed, {last}):\n    {line}\n    sys.exit(0)\ntrain(1)"
     job = client.map(partial(saves_when_warned, "TERM"), [end], checkpoint="ckpt", grace_s=100)
     evict(job)
     assert list(job.results()) == ["resumed"]
@@ -1103,10 +1105,13 @@ def test_the_early_end_of_any_script_around_a_save_is_warned_of(client, evict, t
     assert "a script has ended early" in str(job.tasks()[0].warnings)
 
 
-@pytest.mark.parametrize("target", ["", "all:"])
-def test_a_script_that_goes_on_after_its_time_to_save_is_warned_of(client, evict, target):
+@pytest.mark.parametrize(
+    ("target", "helper"),
+    [("", ""), ("all:", ""), ("", f"{sys.executable} -c 'from signal import *; signal(15, lambda *_: 0); pause()' &")],
+)
+def test_a_script_that_goes_on_after_its_time_to_save_is_warned_of(client, evict, target, helper):
     line = (
-        "[ -e ckpt/a ] && exec cat ckpt/a; exec 3>&1; trap : USR1; trap 'rm -f new' EXIT TERM; "
+        f"[ -e ckpt/a ] && exec cat ckpt/a; exec 3>&1; {helper} trap : USR1; trap 'rm -f new' EXIT TERM; "
         "train >new; cp new ckpt/a; sleep 100; cp new ckpt/b; true"
     )
     job = python_in_script(client, PRINTS_ITS_STATE.replace("TERM", "USR1"), line, signal=f"{target}USR1@3")
@@ -1114,30 +1119,60 @@ def test_a_script_that_goes_on_after_its_time_to_save_is_warned_of(client, evict
     assert "still ran when SIGTERM followed its warning" in str(job.tasks()[0].warnings)
 
 
-HANGS_IN_ITS_SAVE = """
-import signal
-signal.signal(signal.SIGUSR1, lambda *_: print("half", file=open("ckpt/a", "w"), flush=True))
+HANGS_WHEN_WARNED = """
+import pathlib, signal
+files = []
+signal.signal(signal.SIGUSR1, lambda *_: {})
+__import__("depalma").checkpoint()  # The host looks for programs then.
 print("ready", file=open(3, "w"), flush=True)
 while True:
     signal.pause()
 """
+IN_A_FILE, BETWEEN_FILES = 'files.append(open("ckpt/a", "w"))', 'pathlib.Path("ckpt/a").write_text("half")'
 
 
 @needs_exit_codes
 @pytest.mark.parametrize(
-    ("target", "line"),
+    ("target", "save", "line", "found"),
     [
-        ("", "trap : EXIT TERM; train | cat; true"),
-        ("", "set -e; trap 'exit 0' TERM; train; true"),
-        ("main:", "trap : TERM; trap 'kill -USR1 $!' USR1; train & wait $! || wait $!; true"),
+        ("", BETWEEN_FILES, "trap : EXIT TERM; train | cat; true", "good"),
+        ("", BETWEEN_FILES, "set -e; trap 'exit 0' TERM; train; true", "good"),
+        ("main:", IN_A_FILE, "trap : TERM; trap 'kill -USR1 $!' USR1; train & wait $! || wait $!; true", "good"),
+        ("", "None", "trap 'echo new >ckpt/a; exit 0' TERM; train; true", "new"),
+        ("", "None", "trap 'echo new >ckpt/a; exit 0' TERM; train & wait", "new"),
     ],
 )
-def test_a_trap_does_not_hide_that_a_warned_program_was_ended_in_its_save(client, evict, target, line):
-    line = f"[ -e ckpt/a ] && exec cat ckpt/a; echo good >ckpt/a; depalmactl checkpoint >&2; exec 3>&1; {line}"
-    job = python_in_script(client, HANGS_IN_ITS_SAVE, line, signal=f"{target}USR1@3")
+def test_a_trap_makes_up_for_a_warned_program_only_if_that_was_not_saving(client, evict, target, save, line, found):
+    line = f"[ -e ckpt/a ] && exec cat ckpt/a; echo good >ckpt/a; exec 3>&1; {line}"
+    job = python_in_script(client, HANGS_WHEN_WARNED.format(save), line, signal=f"{target}USR1@3")
+    evict(job)
+    assert job.logs() == f"{found}\n"
+    assert found == "new" or "was dropped" in str(job.tasks()[0].warnings)
+
+
+CRASHES_BELOW_A_RUNNER = """
+import os, pathlib, signal, time, depalma
+signals = []
+signal.signal(signal.SIGUSR1, lambda *_: signals.append(True))
+depalma.should_stop()
+print("ready", flush=True)
+while not (signals if os.environ["WAY"] == "signal" else depalma.should_stop()):
+    time.sleep(0.02)
+pathlib.Path("ckpt/a").write_text("half")
+os._exit(1)
+"""
+
+
+@needs_exit_codes
+@pytest.mark.parametrize("way", ["signal", "poll"])
+def test_a_program_that_only_runs_commands_does_not_answer_for_their_saves(client, evict, way):
+    line = (
+        '[ -e ckpt/a ] && exec cat ckpt/a; echo good >ckpt/a; depalmactl checkpoint >&2; echo "$0" >save.py; '
+        f"echo save.py | WAY={way} xargs sh -c '{sys.executable} $0 | cat'"
+    )
+    job = python_in_script(client, CRASHES_BELOW_A_RUNNER, line, signal="USR1@100" if way == "signal" else None)
     evict(job)
     assert job.logs() == "good\n"
-    assert "died of signal 15" in str(job.tasks()[0].warnings)
 
 
 @pytest.mark.parametrize("trap", ["", "trap : EXIT;"])

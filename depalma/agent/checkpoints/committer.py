@@ -64,8 +64,8 @@ _EMPTY = "the directory {!r} is empty; write to $DEPALMA_CHECKPOINT"
 #: A handler runs between any two statements. Looking for open files just before the signal would miss a save that
 #: begins a moment later, or that is between two files.
 _INTERRUPTED = (
-    "the function was ended by a signal handler, within an event loop or by os._exit, perhaps in the middle of a save; "
-    "let a handler only set a flag and the function return, or call depalma.checkpoint() before the exit"
+    "the function has exited in a signal handler or an event loop, while it handled an exception, or by os._exit, "
+    "perhaps in the middle of a save; let it return instead, or call depalma.checkpoint() before the exit"
 )
 
 
@@ -163,6 +163,7 @@ class Committer(AttemptListener):
         changed |= await asyncio.to_thread(self._staging.changed_contents, attempt.ref, directory, present - changed)
         if present < committed and not changed:  # The crash may be harmless, so it must cost nothing that was written.
             self._crashes.check_removal(attempt.ref, min(committed - present))
+        self._crashes.check_in_time(attempt)
         self._crashes.check(attempt.ref, changed)
 
     async def _warn_of_own_requeue(self, attempt: LocalAttempt, directory: CheckpointDirectory) -> None:

@@ -73,7 +73,7 @@ class CrashWatch:
                 self.script = shells[-1]
             if followed := known.get(program.process):
                 followed.holds_files, followed.own_files = program.holds_files, program.own_files
-                followed.overwritten_files = program.overwritten_files
+                followed.overwritten_files, followed.is_warned = program.overwritten_files, program.is_warned
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
             elif self._has_room_for(program):
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
@@ -193,6 +193,16 @@ class CrashWatch:
         suspects = [one for one in suspects if not self._has_outlived_script(one)]
         programs = [*self._ended, *(one for one in self._by_pidfd.values() if not one.is_child)]
         return [suspect for suspect in suspects if not any(other.excuses(suspect) for other in programs)]
+
+    def overdue_writer(self) -> Program | None:
+        """Returns a warned program that has died of SIGTERM, if nothing has changed the directory since it did.
+
+        One in the background is left out, since a trap may save while that is still dying.
+        """
+        killed = (one for one in self.suspects() if one.is_warned and one.exit_code == -signal.SIGTERM)
+        in_foreground = (one for one in killed if not (one.is_in_background or one.is_child))
+        writers = (one for one in in_foreground if self._accepted_change < one.last_change == self._last_change)
+        return next(writers, None)
 
     def has_spared_state(self, crash: Program, committed: Set[str], present: Set[str]) -> bool:
         """Returns whether a complete saved state exists besides the files that `crash` may have left half written.

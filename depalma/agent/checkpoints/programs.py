@@ -34,6 +34,7 @@ class Program:
         self.process = process
         self.is_child = is_child
         self.is_filter = _is_among(process, _FILTERS)
+        self.is_warned = False  #: It handles the job's warning signal, or asks `should_stop()`.
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
         self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
         self.overwritten_files: set[str] = set()  #: those of its own that it does not merely append to

@@ -14,6 +14,7 @@ from depalma.agent.checkpoints.directory import CheckpointDirectory
 from depalma.agent.checkpoints.programs import ADVICE_ON_FAILURE, Program, programs_among
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LocalAttempt, WarnUser
+from depalma.agent.core.warnings import has_died_of_own_requeue
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_roles, process_tree
 from depalma.agent.runner import Runner
@@ -69,6 +70,14 @@ class ScriptCrashes(AttemptListener):
             if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
                 raise CrashedSave(crash.problem())
         self.warn_of_suspects(ref)
+
+    def check_in_time(self, attempt: LocalAttempt) -> None:
+        """Raises CrashedSave if the end of its time to save has killed a program, and a trap has hidden that."""
+        watch, has_heard_notice = self._watches.get(attempt.ref), attempt.notice is not None and attempt.notice.heard
+        if watch is None or not has_heard_notice or has_died_of_own_requeue(attempt):
+            return
+        if (writer := watch.overdue_writer()) is not None:
+            raise CrashedSave(f"{writer.failure()}; let it exit when it has saved, or commit its save itself")
 
     def check_removal(self, ref: AttemptRef, name: str) -> None:
         """Raises CrashedSave if a program may have crashed before it could replace a file: `rm ckpt/state; save`."""
@@ -181,6 +190,8 @@ class ScriptCrashes(AttemptListener):
             scratch = self._runner.scratch_of(attempt)
             if not (programs and scratch and (watch := self._watch_of(attempt, main_pid=pids[0]))):
                 return
+            for program in programs:
+                program.is_warned = self._has_heard_warning(attempt, program.process.pid)
             watch.add(programs)
             if watch.directories.has_new_directories:
                 directory = CheckpointDirectory(scratch, attempt.job.spec.checkpoint)

@@ -69,17 +69,12 @@ class CheckpointWriters:
             parts.append(_SCRIPT_WAS_LATE)
         return "; ".join(parts)
 
-    def note_sigterm(
-        self, processes: Sequence[TaskProcess], recipients: Iterable[TaskProcess], *, was_warned: bool
-    ) -> None:
+    def note_sigterm(self, processes: Sequence[TaskProcess], recipients: Iterable[TaskProcess]) -> None:
         """Notes the writers that a SIGTERM is about to end. A file that one has inherited is taken for a common log.
 
         The first of `processes` is the main one. It stands in for the parent of an orphan.
         """
         self._has_got_sigterm = True
-        # After `trap cleanup TERM`, a script goes on behind the step that the signal has killed, and may exit with 0.
-        trapping = [one for one in processes if one.role is Role.SAVER and one.is_shell and one.handles_signal]
-        self._has_late_script = was_warned and bool(trapping)
         spared = [one for one in processes if one.is_compressor and one.role is Role.READER]
         shells = [above for one in spared for above in one.ancestors() if above.is_shell]
         scripts = [one for one in processes if one.role is Role.SCRIPT]
@@ -94,6 +89,25 @@ class CheckpointWriters:
             is_inherited = files.items() <= self._files_of(process.parent or processes[0]).items()
             if process.dies_of_sigterm or not (process.handles_signal or is_inherited):
                 self._doubtful.add(process.name)
+
+    def note_end_of_time(self, recipients: Sequence[TaskProcess], warned: Collection[TaskProcess]) -> None:
+        """Notes what a SIGTERM does to a command whose processes `warned` have handled an earlier signal.
+
+        After `trap cleanup TERM`, a script goes on behind the step that the signal has killed, and may exit with 0.
+        """
+        killed = [one for one in recipients if one.role is Role.OTHER and not _ignores_sigterm(one)]
+        trapping = [one for one in recipients if one.is_shell and one.handles_signal]
+        self._has_late_script = any(killed or one.role is Role.SAVER for one in trapping)
+        for program in killed:
+            has_saving_parent = any(above.role is Role.SAVER and not above.is_shell for above in program.ancestors())
+            if program in warned and not has_saving_parent and self._overwrites_own_file(program):
+                self.deciding_exits += ((program.name, -int(signal.SIGTERM)),)
+
+    def _overwrites_own_file(self, process: TaskProcess) -> bool:
+        """Returns whether a process writes a file that is no log: it has not inherited it, and does not append."""
+        inherited = self._files_of(process.parent) if process.parent is not None else {}
+        own = (fd for fd, path in self._files_of(process).items() if inherited.get(fd) != path)
+        return any(not process_tree.is_appending(process.pid, fd) for fd in own)
 
     def are_finishing(self, pids: Collection[int], orphans: Collection[int], waited_s: float) -> bool:
         """Returns whether to wait for filters. Their time begins anew when a saving compressor has ended.
@@ -117,7 +131,7 @@ class CheckpointWriters:
         """Notes the unfinished filters among the processes of an ended command, before they are killed."""
         processes = process_roles.look_at(pids)
         draining = _with_ended_input(processes)
-        self.deciding_exits = tuple((one.name, -int(signal.SIGKILL)) for one in self._saving(draining))
+        self.deciding_exits += tuple((one.name, -int(signal.SIGKILL)) for one in self._saving(draining))
         compressors = [one for one in processes if one.is_compressor]
         unfinished = *draining, *process_roles.readers_of(draining, processes), *compressors
         self._doubtful.update(one.name for one in unfinished if self._files_of(one))

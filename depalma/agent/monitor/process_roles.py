@@ -10,7 +10,7 @@ import enum
 import os
 import re
 import signal
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import takewhile
 
 from depalma.agent.monitor import process_tree, shell_traps
@@ -24,6 +24,10 @@ _LAUNCHERS = frozenset(
         "torchrun", "torch.distributed.run", "torch.distributed.launch", "accelerate", "tini", "dumb-init",
     ]
 )  # fmt: skip
+#: These run commands as a script does. Unlike a launcher, they go on with the next one, and so must get SIGTERM.
+_RUNNERS = frozenset(["make", "gmake", "xargs"])
+#: These catch USR1 or USR2 to print statistics, to run more commands at once, or to talk among themselves.
+_OWN_USE_OF_USER_SIGNALS = _RUNNERS | {"dd", "rsync"}
 #: These end soon after their input, and what they write is unreadable before that.
 _COMPRESSORS = frozenset(["gzip", "pigz", "bgzip", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4"])
 #: The name that PyTorch gives the workers of a DataLoader. If one of them dies, an exception is raised in the training
@@ -56,6 +60,7 @@ class TaskProcess:
         self.dies_of_sigterm = self.is_compressor or self.name == "sort"  #: It catches SIGTERM only to clean up.
         self.catches_signal = False
         self.handles_signal = False  #: it catches the signal and, if it is a shell, has a trap for it
+        self.has_own_use = False  #: it catches the signal, but not as a warning
         self.is_trap_guessed = False
         self.parent: TaskProcess | None = None
         self.role = Role.OTHER
@@ -143,6 +148,8 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
     processes = look_at(pids)
     for process in processes:
         process.handles_signal = process.catches_signal = process_tree.handles(process.pid, number)
+        if number in (signal.SIGUSR1, signal.SIGUSR2) and process.executable in _OWN_USE_OF_USER_SIGNALS:
+            process.handles_signal, process.has_own_use = False, process.catches_signal
         if process.is_shell and process.catches_signal:
             process.handles_signal, process.is_trap_guessed = shell_traps.find(process.pid, process.executable, number)
     reacting = {one for one in processes if one.handles_signal or (ends_scripts and _may_run_exit_trap(one, number))}
@@ -174,13 +181,14 @@ def survey_poller(pids: Iterable[int], inner_pid: int) -> list[TaskProcess]:
     processes = look_at(pids)
     for poller in processes:
         if process_tree.namespace_pids(poller.pid)[-1:] == [inner_pid]:
-            _mark_savers_and_wrappers(processes, set(filter(is_run_by_script, (poller, *poller.ancestors()))))
+            programs = (one for one in (poller, *poller.ancestors()) if one.executable not in _RUNNERS)
+            _mark_savers_and_wrappers(processes, {one for one in programs if is_run_by_script(one, _RUNNERS)})
     return [process for process in processes if process.role is not Role.OTHER]
 
 
-def is_run_by_script(process: TaskProcess) -> bool:
-    """Returns whether a process is a program below a script, and has no other program above it but launchers."""
-    above = list(process.ancestors())
+def is_run_by_script(process: TaskProcess, skipped: Container[str] = ()) -> bool:
+    """Returns whether a process is a program below a script, with no program above it but launchers and `skipped`."""
+    above = [one for one in process.ancestors() if one.executable not in skipped]
     has_script = not process.is_shell and any(one.is_shell for one in above)
     return has_script and all(one.is_shell or is_launcher(one) for one in above)
 

@@ -34,7 +34,6 @@ class SaveWatch:
         self._processes: dict[int, TaskProcess] = {}
         self._awaited: list[TaskProcess] = []
         self._requeuers: dict[TaskProcess, bool] = {}  #: those that have asked for the signal; True if they write
-        self._overdue: set[TaskProcess] = set()
         self._signals: set[int] = set()
         self._pidfds: dict[int, int] = {}
         #: These serve only a warning: a script may pass over the failure of an inner one, and still have a good save.
@@ -42,15 +41,6 @@ class SaveWatch:
         self._reaped: dict[int, int] = {}  #: wait statuses of the main process, and of those that outlived their parent
         self._seen_dead: dict[int, int] = {}  #: wait statuses of the children of paused scripts
         self.pauses = ScriptPauses()
-
-    def saving_programs(self) -> set[TaskProcess]:
-        """Returns the processes that have handled the signals so far, without shells."""
-        return {one for one in self._processes.values() if one.role is Role.SAVER and not one.is_shell}
-
-    def note_overdue(self, programs: list[TaskProcess]) -> None:
-        """Notes warned programs that SIGTERM is about to kill, perhaps in the middle of their saves."""
-        self._overdue.update(programs)
-        _open_pidfds(programs, self._pidfds)
 
     def add(self, processes: list[TaskProcess], number: int, awaited: list[TaskProcess]) -> None:
         """Notes the processes that live when a signal is sent. The command lasts until the `awaited` have ended."""
@@ -64,6 +54,10 @@ class SaveWatch:
         inner_scripts = [one for one in processes if one.role is Role.SCRIPT and one.pid != self._main_pid]
         _open_pidfds(savers + readers, self._pidfds)
         _open_pidfds(inner_scripts, self._script_pidfds)
+
+    def savers(self) -> set[TaskProcess]:
+        """Returns the processes that have handled the latest signal."""
+        return {one for one in self._processes.values() if one.role is Role.SAVER}
 
     def has_role(self, process: TaskProcess) -> bool:
         """Returns whether an earlier signal found a process involved in saving, as the saver or its script is."""
@@ -127,8 +121,6 @@ class SaveWatch:
         if process.role is Role.READER:
             # After a mere signal of its user, it has been given no time to finish.
             return self.is_of_ending_command and not self._is_end_accepted(process)
-        if process in self._overdue and not self._requeuers:  # A job that asks for SIGTERM had to save before.
-            return not any(above.role is Role.SAVER and not above.is_shell for above in process.ancestors())
         if process.role is Role.LAUNCHER or self._is_answered_for(process):
             return False
         if self._had_to_save_first(process):

@@ -25,20 +25,20 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     task.kill_at = now + grace_s
     if task.status is not None:
         return
-    was_warned = task.save_watch is not None  # Here, a warning to `main:` looks like any signal of the user.
-    warned_programs = task.save_watch.saving_programs() if task.save_watch is not None else set()
+    # Here, a warning to `main:` looks like any signal of the user.
+    warned = task.save_watch.savers() if task.save_watch is not None else None
     processes = process_roles.survey(task.pids(), signal.SIGTERM, ends_scripts=True)
     _watch(task, processes, signal.SIGTERM, awaited=processes)
     spared = [process for process in processes if process.role in _SPARED]
-    pauses = None
-    if task.save_watch is not None:
-        task.save_watch.note_overdue([one for one in processes if one in warned_programs and one.role is Role.OTHER])
-        pauses = task.save_watch.pauses
+    pauses = task.save_watch.pauses if task.save_watch is not None else None
+    if pauses is not None:
         spared += pauses.delay_sigterm(processes, task.kill_at - min(grace_s * _CLEANUP_PART, _MOST_CLEANUP_S))
     recipients = [process for process in processes if process not in spared]
     # Without a saver, nothing is committed anyway.
     if task.checkpoint_writers is not None and any(process.role is Role.SAVER for process in processes):
-        task.checkpoint_writers.note_sigterm(processes, recipients, was_warned=was_warned)
+        task.checkpoint_writers.note_sigterm(processes, recipients)
+        if warned is not None:
+            task.checkpoint_writers.note_end_of_time(recipients, warned)
     if spared:
         # Scripts get it too, or they would go on with their next line as if the program had finished its work.
         _send_each(recipients, signal.SIGTERM)
@@ -121,7 +121,8 @@ def _recipients(task: SpawnedProcess, processes: list[TaskProcess], target: str)
     if target == "all":
         return processes
     # Most signals kill a process that does not handle them, such as the shell around a program that does.
-    return [process for process in processes if process.handles_signal and process.role not in _SPARED] or processes
+    handlers = [process for process in processes if process.handles_signal and process.role not in _SPARED]
+    return handlers or [process for process in processes if process.has_own_use] or processes
 
 
 def _send_each(processes: list[TaskProcess], number: int) -> None:

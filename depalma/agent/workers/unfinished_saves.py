@@ -13,7 +13,7 @@ import signal
 import traceback
 from collections.abc import Callable, Container
 from time import monotonic  # by name: a task may patch the module
-from types import FrameType
+from types import FrameType, NoneType
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers import background_work, finalizers
@@ -24,6 +24,7 @@ _WAIT_S = 60.0
 _QUIET_S = 2.0
 _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _MOST_NAMES = 3
+_NAMES_OF_FRAME = ("frame", "_frame", "unused_frame")
 _EVENT_LOOPS = ("asyncio", "uvloop", "trio", "gevent", "eventlet", "twisted")
 
 
@@ -47,24 +48,19 @@ def finish(directory: str, free_objects: Callable[[], list[str]]) -> str:
     )
 
 
-def may_have_interrupted_save(problem: BaseException) -> bool:
-    """Returns whether an exception, or one that it has replaced, was raised in a signal handler or an event loop.
+def may_have_interrupted_save(exit_request: BaseException) -> bool:
+    """Returns whether a SystemExit has replaced another exception, or was raised in a signal handler or an event loop.
 
     A handler is known by its code if it is still installed, and otherwise by its argument: the interrupted frame. An
     event loop calls handlers later, and any of its tasks can end it while another one is saving.
     """
+    if exit_request.__context__ is not None:
+        return True
     handlers = map(signal.getsignal, signal.valid_signals())
     installed = [getattr(handler, "__code__", None) for handler in handlers]
-    chain: list[BaseException] = [problem]
-    while (earlier := chain[-1].__context__) is not None and all(earlier is not each for each in chain):
-        chain.append(earlier)
-    if any(isinstance(each, KeyboardInterrupt) for each in chain):  # Python's own handler has no frame.
-        return True
-    frames = [frame for each in chain for frame, _ in traceback.walk_tb(each.__traceback__)]
     # The first frame has caught the exception. A copy of its variables would keep the call's objects alive.
-    return any(
-        one.f_code in installed or _is_of_event_loop(one) or _has_arguments_of_handler(one) for one in frames[1:]
-    )
+    _, *frames = (frame for frame, _ in traceback.walk_tb(exit_request.__traceback__))
+    return any(one.f_code in installed or _is_of_event_loop(one) or _has_arguments_of_handler(one) for one in frames)
 
 
 def _is_of_event_loop(frame: FrameType) -> bool:
@@ -73,13 +69,10 @@ def _is_of_event_loop(frame: FrameType) -> bool:
 
 def _has_arguments_of_handler(frame: FrameType) -> bool:
     code, variables = frame.f_code, frame.f_locals
-    if code.co_argcount > 1:
-        # A handler may delete both arguments because it ignores them, or use the last one to walk up the stack.
-        number, last = code.co_varnames[code.co_argcount - 2 : code.co_argcount]
-        if number not in variables and last not in variables:
-            return True
-        if type(variables.get(last)) is FrameType or (variables.get(last) is None and "frame" in last):
-            return True
+    # A handler may delete its last argument because it ignores it, or use it to walk up the stack.
+    last = code.co_varnames[code.co_argcount - 1] if code.co_argcount > 1 else ""
+    if last in _NAMES_OF_FRAME and type(variables.get(last)) in (FrameType, NoneType):
+        return True
     values = list(variables.values())
     values += [value[-1] for value in values if type(value) is tuple and value]  # as in `lambda *_: sys.exit(0)`
     return frame.f_back is not None and any(value is frame.f_back for value in values)
