@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from depalma import JobHandle, LocalCluster
+from depalma.model.images import IMAGE_COMMAND
 from tests.support.gpus import Device, Nvml
 from tests.support.images import Layout, Member, member, missing_programs, run, symlink, tar_of
 from tests.support.vendor_wheels import wheel
@@ -255,7 +256,8 @@ def test_a_job_says_which_files_and_programs_of_its_image_are_covered(client, tm
 
 def test_a_job_says_which_modules_its_own_path_puts_before_the_added_packages(client, tmp_path):
     files = [member("plain-2-py3-none-any.whl", wheel("plain", "2")), member("opt/p/plain.py", b"VERSION = 1")]
-    settings = member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]\npip.target = "/opt/t"')
+    files.append(member("opt/p/main.py", b"import plain; print(plain.VERSION)"))
+    settings = member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]')
     layout = Layout(tmp_path / "layout")
     layout.add("hiding", tar_of(settings, *files, *python_and_loaders()))
     command = ["python3", "-c", "import plain; print(plain.VERSION)"]
@@ -266,3 +268,9 @@ def test_a_job_says_which_modules_its_own_path_puts_before_the_added_packages(cl
         job = client.command(command, **options, **choice)
         assert output_of(job) == "1"
         assert "the image's /opt/p/plain.py in place of" in " ".join(job.view().warnings)
+
+    layout = Layout(tmp_path / "application")
+    layer = tar_of(settings, *files, *python_and_loaders())
+    layout.add("application", layer, config=("workingdir=/opt/p", "cmd=python3", "cmd=-m", "cmd=main"))
+    job = client.command([IMAGE_COMMAND], image=layout.path, packages=["plain"], outputs=["*.txt"])
+    assert "the image's /opt/p/plain.py in place of" in " ".join(job.wait(60).view().warnings)

@@ -81,15 +81,27 @@ def _modules(distribution: metadata.Distribution, name: str) -> dict[str, str]:
     unknown_hash = f"unknown in {name}"  # It equals no other package's.
     record = distribution.read_text("RECORD")
     modules: dict[str, str] = {}
-    for row in sorted(csv.reader((record or "").splitlines())):
+    rows = sorted(filter(None, csv.reader((record or "").splitlines())))
+    on_path = [each for row in rows if row[0].endswith(".pth") for each in _directories_in(distribution, row[0])]
+    for row in rows:
         if len(row) > 1 and row[0].endswith(_MODULE_ENDINGS) and "__pycache__/" not in row[0]:
-            module = _module_of(row[0])
+            directory = next((each for each in on_path if row[0].startswith(each)), "")
+            module = _module_of(row[0].removeprefix(directory))
             modules[module] = modules.get(module, "") + (row[1] or unknown_hash)
     # Debian's packages have no list of their files, and that of an editable package leaves out its modules.
     if record is None or _is_editable(distribution):
         tops = (distribution.read_text("top_level.txt") or name.replace("-", "_")).split()
         modules |= dict.fromkeys(tops, unknown_hash)
     return modules
+
+
+def _directories_in(distribution: metadata.Distribution, pth_file: str) -> list[str]:
+    """Returns the lines of a `.pth` file as directories with a final slash. Those with code match no file's path."""
+    try:
+        text = distribution.locate_file(pth_file).read_text()
+    except (OSError, ValueError):
+        return []
+    return [f"{os.path.normpath(line.strip())}/" for line in text.splitlines()]
 
 
 def _is_editable(distribution: metadata.Distribution) -> bool:

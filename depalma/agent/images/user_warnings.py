@@ -15,7 +15,7 @@ from depalma.agent.images.runtime import entry_point_of, for_this_host, variable
 from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.model.driver_requirements import compatibility_warning
 from depalma.model.environments import image_key, user_of
-from depalma.model.images import Image, packages_layer_name
+from depalma.model.images import IMAGE_COMMAND, Image, packages_layer_name
 from depalma.model.jobs import JobSpec, has_staged_files
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 
@@ -71,16 +71,19 @@ class ImageWarnings(AttemptListener):
 
 
 def _start_in_image(spec: JobSpec, image: Image) -> str:
-    """Returns the directory of its image in which a command may start; empty if it starts outside, or is a function."""
+    """Returns the directory of its image whose files a command may find where it starts; empty if there is none."""
     if spec.kind == "function":
         return ""
-    if spec.cwd or has_staged_files(spec) or spec.outputs or SUBMIT_DIR_ID in spec.env:
+    if spec.cwd:
         return spec.cwd
     try:
         directory = for_this_host(image).working_directory
+        # A job that starts elsewhere gets links to the files of the image's own command.
+        may_get_links = spec.argv == (IMAGE_COMMAND,) or bool(entry_point_of(spec, image))
     except OSError:  # The image is for another processor, so the attempt fails anyway.
         return ""
-    return directory and os.path.join("/", directory)
+    starts_elsewhere = has_staged_files(spec) or spec.outputs or SUBMIT_DIR_ID in spec.env
+    return os.path.join("/", directory) if directory and (may_get_links or not starts_elsewhere) else ""
 
 
 def _entry_point_warning(spec: JobSpec, image: Image) -> str:

@@ -324,3 +324,10 @@ def test_a_part_of_a_namespace_package_that_a_regular_package_hides_is_named(ima
     (image.index / "plugin-1-py3-none-any.whl").write_bytes(wheel("plugin", "1", module="space/part"))
     hiding = getattr(image, where) / "space/__init__.py"
     assert image.add("plugin") == [f"the image's {hiding} may hide the modules of plugin 1 in space"]
+
+
+@pytest.mark.parametrize("where", ["site", "later"])
+def test_a_module_that_a_pth_file_adds_is_compared_too(image, where):
+    image.has("viewer", "1", where=where)
+    image.offer("sdk", "2", data={"purelib/sdk.pth": "inner\n", "purelib/inner/viewer.py": "VERSION = 2"})
+    assert image.add("sdk") == ["sdk 2 replaces modules of the image's viewer 1"]
