@@ -17,14 +17,20 @@ _WRAPPERS = (*SHELLS, "tini", "dumb-init", "catatonit", "micromamba", "pixi", "u
 #: Variables that describe one process. So do those of Depalma.
 _OF_A_PROCESS = ("PWD", "OLDPWD", "SHLVL", "_", "TERM")
 _PAUSE_S = 0.02
+#: Linux reads no more of a line that begins with `#!`.
+_FIRST_LINE_BYTES = 256
 
 
-def activated(variables: dict[str, str], first_pid: int, deadline_s: float) -> dict[str, str]:
+def activated(variables: dict[str, str], first_pid: int, command_file: str, deadline_s: float) -> dict[str, str]:
     """Returns the variables for a process that joins a task. It waits for an entry point that is still at work."""
     while os.path.exists(STARTER) and not read(STARTED) and time.monotonic() < deadline_s:
         time.sleep(_PAUSE_S)
     started = read(STARTED).strip()
-    for pid in reversed([int(started)] if started.isdigit() else _processes_to_command(first_pid)):
+    if started.isdigit():
+        processes = [int(started)]
+    else:
+        processes = _processes_to_command(first_pid, _strings_in(command_file)) or _youngest_wrapped(first_pid)
+    for pid in reversed(processes):
         of_task = _variables_of(pid)
         # A process that has ended has none, and one that has set its title has overwritten them.
         if "DEPALMA_JOB_ID" in of_task:
@@ -33,8 +39,43 @@ def activated(variables: dict[str, str], first_pid: int, deadline_s: float) -> d
     return variables
 
 
-def _processes_to_command(pid: int) -> list[int]:
-    """Returns the first process and, as long as one only wraps a command, its youngest child."""
+def _processes_to_command(first_pid: int, command: list[str]) -> list[int]:
+    """Returns the processes from the first one down to the nearest that runs the command; none if there is none."""
+    lines = [[first_pid]] if command else []
+    for line in lines:
+        if _runs(line[-1], command):
+            return line
+        lines += ([*line, child] for child in children(line[-1]))
+    return []
+
+
+def _runs(pid: int, command: list[str]) -> bool:
+    """Returns whether a process is the command, or the interpreter of its script. An entry point may append words."""
+    words = _strings(pid, "cmdline")
+    for position, word in enumerate(words):
+        has_arguments = words[position + 1 : position + len(command)] == command[1:]
+        if has_arguments and os.path.basename(word) == os.path.basename(command[0]):
+            return position == 0 or _interprets(words[:position], os.path.join(f"/proc/{pid}/cwd", word))
+    return False
+
+
+def _interprets(words: list[str], script: str) -> bool:
+    """Returns whether words are a lone shell, or end as the script's first line does. Others wrap the script."""
+    last = os.path.basename(words[-1])
+    if len(words) == 1 and last in SHELLS:
+        return True
+    if not (os.path.isfile(script) and os.access(script, os.R_OK)):
+        return False
+    with open(script, "rb") as file:
+        first_line = os.fsdecode(file.readline(_FIRST_LINE_BYTES)).rstrip()
+    return first_line.startswith("#!") and first_line.endswith((f"/{last}", f" {last}"))
+
+
+def _youngest_wrapped(pid: int) -> list[int]:
+    """Returns the first process and, as long as one only wraps a command, its youngest child.
+
+    This is the guess for a command that has become another program, or that the entry point has rewritten.
+    """
     found = [pid]
     while (below := children(found[-1])) and _is_wrapper(found[-1], below[-1]):
         found.append(below[-1])
@@ -58,7 +99,11 @@ def _variables_of(pid: int) -> dict[str, str]:
 
 
 def _strings(pid: int, name: str) -> list[str]:
-    return os.fsdecode(read(f"/proc/{pid}/{name}")).split("\0")[:-1]
+    return _strings_in(f"/proc/{pid}/{name}")
+
+
+def _strings_in(path: str) -> list[str]:
+    return os.fsdecode(read(path)).split("\0")[:-1]
 
 
 def _is_of_a_process(name: str) -> bool:

@@ -7,6 +7,7 @@ import re
 import shlex
 
 from depalma.agent.monitor.image_roots import STARTED, STARTER
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 SHELLS = ("sh", "bash", "dash", "ash", "ksh", "zsh")
 #: How clients begin the command of a shell line or a script. These have no options that another shell would lack.
@@ -97,4 +98,4 @@ def _write_starter(line: str) -> None:
     No rule can tell whether an entry point runs its arguments, so the monitor looks for the mark.
     """
     with open(STARTER, "wb") as starter:
-        starter.write(os.fsencode(f"echo $$ >{STARTED}\nexec {line}\n"))
+        starter.write(os.fsencode(f"echo $$ >{STARTED}\n{DEFINE_EXEC}\n{EXEC} {line}\n"))

@@ -40,6 +40,7 @@ from depalma.agent.monitor.image_roots import (
     WORKDIR_NOTE,
 )
 from depalma.agent.monitor.namespaces import READ, SHARED
+from depalma.model.shell_variables import is_dropped_by_dash
 
 #: What Depalma mounts in an image: its programs (tools.py), the host's files that these need, and the GPU driver.
 TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_DIRECTORY}/driver"
@@ -47,6 +48,10 @@ TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_
 _UNCOVERED = f"{OWN_DIRECTORY}/application"
 #: ctl/slurm/on_host/job.sh copies this file into the job's log.
 _WARNINGS = f"{OWN_DIRECTORY}/warnings"
+#: In the directory of the changes: the job's command, by which processes that join find its process.
+_COMMAND_NOTE = "command"
+#: The end of the shell line that starts a sent script. Importing `SCRIPT_START` would delay every start.
+_STARTS_SCRIPT = '/.depalma/start"'
 #: The exit codes of `docker run`.
 CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
@@ -221,7 +226,15 @@ def _join(launch: Launch) -> dict[str, str]:
         time.sleep(_JOIN_PAUSE_S)
     pid = int(os.readlink(link))
     namespaces.join_mounts(pid)
-    return activated(_variables(launch), pid, deadline_s) if launch.entry_point else _variables(launch)
+    if not launch.entry_point:
+        return _variables(launch)
+    return activated(_variables(launch), pid, f"{launch.changes}/{_COMMAND_NOTE}", deadline_s)
+
+
+def _note_command(launch: Launch, command: list[str]) -> None:
+    """Writes the words of the job's command as /proc has those of a process. A link could not hold them."""
+    with open(f"{launch.changes}/{_COMMAND_NOTE}", "wb") as note:
+        note.write(os.fsencode("".join(f"{word}\0" for word in command)))
 
 
 def _with_entry_point(launch: Launch, command: list[str], variables: dict[str, str]) -> list[str]:
@@ -295,6 +308,17 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
         _warn(warning)
 
 
+def _warn_of_dropped_variables(command: list[str], variables: dict[str, str]) -> None:
+    """Warns a shell line that dash or BusyBox will run, if there are variables that these may not pass on."""
+    is_line = command[:2] == ["/bin/sh", "-c"] and not "".join(command[2:3]).endswith(_STARTS_SCRIPT)
+    names = sorted(filter(is_dropped_by_dash, variables)) if is_line else []
+    if names and os.path.basename(os.path.realpath("/bin/sh")) in ("dash", "busybox"):
+        _warn(
+            f"the image's /bin/sh runs this line, and may drop variables with names such as {names[0]}; to keep them, "
+            "send a script for Bash or Python, or start the program without a shell"
+        )
+
+
 def _application_directory(launch: Launch) -> str:
     """Returns the path of the image's working directory, which is another one if a host directory covers it."""
     return _UNCOVERED if os.path.isdir(_UNCOVERED) else os.path.realpath(launch.working_directory)
@@ -358,6 +382,10 @@ def main(command: list[str]) -> NoReturn:
                     )
             if launch.is_command and launch.project_snapshot:
                 _warn_of_rival_modules(launch, command, variables)
+            if launch.is_command:
+                _warn_of_dropped_variables(command, variables)
+            if launch.entry_point:
+                _note_command(launch, command)
             command = _with_entry_point(launch, command, variables)
             _note(launch, WORKDIR_NOTE, os.path.realpath(launch.working_directory))
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))

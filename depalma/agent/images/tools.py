@@ -1,7 +1,8 @@
 """Makes `depalmactl`, the SSH server, `srun` and uv work in any image, even in one without a shell or a C library.
 
 The host's Python and libraries are mounted below `HOST`. The scripts that are written here start them through the
-host's dynamic loader, so they use nothing of the image, but see its files as the task does.
+host's dynamic loader, so they need nothing of the image, but see its files as the task does. If the image has `tr`
+and `env`, they use these to keep the variables that the shell drops.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import depalma
 from depalma.agent.images.launcher import HOST, TOOLS
 from depalma.agent.projects.runtime import lent_packages, replace_link
 from depalma.files.package_files import uv_program
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 #: The agent's Python with its packages, and uv, as they are called inside.
 PYTHON, UV = f"{TOOLS}/python", f"{TOOLS}/uv"
@@ -41,7 +43,7 @@ def write_tools(directory: Path) -> dict[str, str]:
         "uv": f"{run} {shlex.quote(HOST + uv)}",
         "bin/depalmactl": f"{PYTHON} -I -m depalma.ctl",
     }.items():
-        _write(directory / name, f'#!{TOOLS}/libc:/loader {HOST}{shell}\nexec {command} "$@"\n')
+        _write(directory / name, f'#!{TOOLS}/libc:/loader {HOST}{shell}\n{DEFINE_EXEC}\n{EXEC} {command} "$@"\n')
 
     packages = _write_virtual_environment(directory / "venv", python)
     for name, path in lent_packages().items():

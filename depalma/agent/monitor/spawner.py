@@ -433,7 +433,9 @@ class Spawner:
                 opened.append(stdin)
                 process.extend_lifeline(until_s)
                 streams = (stdin, fd, streams[2])
-            limited = partial(self._under_limits, process, TaskLimits(*request.limits)) if request.limits else None
+            limited = None
+            if request.limits:
+                limited = partial(self._under_limits, process, TaskLimits(*request.limits), environment)
             program = ProgramRequest(request.argv, environment, cwd or scratch, bool(cwd), streams, "", limited)
             self._begin(process, program, opened, pipes=not request.has_descriptor)
             if len(process.pipes) == 2 and all(process.output_paths):  # Both streams go to the slot's spools.
@@ -536,11 +538,16 @@ class Spawner:
             return program
 
     def _under_limits(
-        self, process: SpawnedProcess, limits: TaskLimits, argv: list[bytes], files: list[int]
+        self,
+        process: SpawnedProcess,
+        limits: TaskLimits,
+        variables: dict[bytes, bytes],
+        argv: list[bytes],
+        files: list[int],
     ) -> list[bytes]:
         """Returns the command line that runs `argv` under limits, and watches them; `files`: where it writes."""
         watch = process.limit_watch = self._watch_limits(process, limits, files)
-        return shim(watch.limits, watch.group, argv)
+        return shim(watch.limits, watch.group, argv, variables)
 
     def _watch_limits(self, process: SpawnedProcess, limits: TaskLimits, files: list[int]) -> LimitWatch:
         """Makes the control groups and the watch for a task's limits. Only new output in `files` counts."""

@@ -12,13 +12,14 @@ import os
 import resource
 import signal
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from depalma.agent.monitor import mounts, process_tree
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
 from depalma.model.amounts import size_text
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC, is_dropped_by_dash
 
 #: Time between two checks of a task.
 LOOK_S = 0.1
@@ -31,8 +32,10 @@ _SHELL = b"/bin/sh"
 #: Joins control groups, lowers limits, and becomes the command. `0` means the process that writes it.
 _SHIM = (
     b'n=$1; shift; while [ "$n" -gt 0 ]; do echo 0 >"$1" || exit 126; shift; n=$((n-1)); done; '
-    b'eval "$1" || exit 126; shift; exec "$@"'
+    b'eval "$1" || exit 126; shift; '
 )
+#: The two ends of the shim. The one that keeps any variable starts further programs, so only who needs it gets it.
+_EXEC, _EXEC_WITH_ALL = b'exec "$@"', f'{DEFINE_EXEC}; {EXEC} "$@"'.encode()
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
@@ -80,12 +83,17 @@ def rlimits(limits: TaskLimits, group: TaskGroup) -> list[tuple[int, tuple[int, 
     return found
 
 
-def shim(limits: TaskLimits, group: TaskGroup, argv: list[bytes]) -> list[bytes]:
-    """Returns the command line that runs `argv` (the program by its path) in the group and with the rlimits."""
-    return inside(group, rlimits(limits, group), argv)
+def shim(limits: TaskLimits, group: TaskGroup, argv: list[bytes], names: Iterable[bytes]) -> list[bytes]:
+    """Returns the command line that runs `argv` (the program by its path) in the group and with the rlimits.
+
+    `names` are those of its variables.
+    """
+    return inside(group, rlimits(limits, group), argv, names)
 
 
-def inside(group: TaskGroup, pairs: list[tuple[int, tuple[int, int]]], argv: list[bytes]) -> list[bytes]:
+def inside(
+    group: TaskGroup, pairs: list[tuple[int, tuple[int, int]]], argv: list[bytes], names: Iterable[bytes]
+) -> list[bytes]:
     """Returns the command line that runs `argv` in the group, with the given rlimits as (number, (soft, hard))."""
     letters = {resource.RLIMIT_NOFILE: ("n", 1), resource.RLIMIT_CPU: ("t", 1), resource.RLIMIT_DATA: ("d", 1024)}
     orders = []
@@ -94,7 +102,8 @@ def inside(group: TaskGroup, pairs: list[tuple[int, tuple[int, int]]], argv: lis
         orders += [f"ulimit -S -{letter} {soft // unit}", f"ulimit -H -{letter} {hard // unit}"]
     procs = [os.fsencode(path) for path in group.procs]
     text = " && ".join(orders) or ":"
-    return [_SHELL, b"-c", _SHIM, b"depalma-limits", b"%d" % len(procs), *procs, text.encode(), *argv]
+    end = _EXEC_WITH_ALL if any(is_dropped_by_dash(os.fsdecode(name)) for name in names) else _EXEC
+    return [_SHELL, b"-c", _SHIM + end, b"depalma-limits", b"%d" % len(procs), *procs, text.encode(), *argv]
 
 
 class LimitWatch:

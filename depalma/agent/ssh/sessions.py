@@ -15,6 +15,7 @@ import asyncssh
 
 from depalma.agent.ssh.background import is_any_alive
 from depalma.agent.ssh.terminal_modes import set_modes
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 CHUNK_BYTES = 256 * 1024
 _CANNOT_START = 126
@@ -24,7 +25,7 @@ _LEFT_BEHIND = "processes in the background end with this connection; use `depal
 _CLOSED_OUTPUT_S = 10.0
 _CLOSED_OUTPUT = "the command has closed its output, but whoever reads that sees its end only when the command exits"
 #: The leader of a new session opens the terminal, so that it becomes the controlling one.
-_ON_TERMINAL = ("/bin/sh", "-c", 'exec "$@" <>"$0" >&0 2>&0')
+_ON_TERMINAL = ("/bin/sh", "-c", f'exec <>"$0" >&0 2>&0; {DEFINE_EXEC}; {EXEC} "$@"')
 _SIGNAL_NAMES = {each.value: each.name.removeprefix("SIG") for each in signal.Signals}
 
 Session = asyncssh.SSHServerProcess[bytes]

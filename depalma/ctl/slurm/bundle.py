@@ -5,6 +5,8 @@ from __future__ import annotations
 import zipfile
 from pathlib import Path
 
+from depalma.model.shell_variables import DEFINE_EXEC
+
 _HERE = Path(__file__).parent
 ON_HOST = _HERE / "on_host"
 _PACKAGES = ("depalma", "depalma/ctl", "depalma/ctl/slurm")
@@ -19,6 +21,7 @@ def write_bundle(directory: Path) -> None:
         copy.parent.mkdir(parents=True, exist_ok=True)
         copy.write_bytes(program.read_bytes())
         copy.chmod(0o755)
+    (directory / "exec.sh").write_bytes(f"{DEFINE_EXEC}\n".encode())
     files = {f"{package}/__init__.py": b"" for package in _PACKAGES}
     for path in [*(_HERE / name for name in _SHARED), *sorted(_HERE.glob("steps/*.py"))]:
         name = path.name if path.name == "__main__.py" else f"{_PACKAGES[-1]}/{path.relative_to(_HERE).as_posix()}"

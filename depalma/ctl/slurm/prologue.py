@@ -38,6 +38,8 @@ MPIRUN_FUNCTIONS = tuple(
     for name in ("mpirun", "mpiexec")
 )
 LOAD_FUNCTIONS = '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'
+#: Defines `EXEC` of model/shell_variables.py.
+LOAD_EXEC = '. "$DEPALMA_SCRATCH/.depalma/slurm/exec.sh"'
 _OF_THE_JOB = ("partition", "account", "qos", "reservation", "dependency", "licenses")
 _AS_GIVEN = (
     "gpus", "gpus-per-node", "gpus-per-task", "gpus-per-socket", "cpus-per-gpu", "ntasks-per-gpu", "ntasks-per-core",

@@ -15,12 +15,13 @@ from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN, STREAM_OPTIONS, is_file_of_srun, streams_of_srun
 from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, mount_variables, start_of, stream_word
-from depalma.ctl.slurm.prologue import LOAD_FUNCTIONS
+from depalma.ctl.slurm.prologue import LOAD_EXEC, LOAD_FUNCTIONS
 from depalma.ctl.slurm.sbatch import job_of
 from depalma.ctl.spec.job_options import stored
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.script import Script
 from depalma.files import whole_files
+from depalma.model.shell_variables import EXEC
 
 OPTIONS = SRUN
 _OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit", "unbuffered")
@@ -79,11 +80,11 @@ def _step_line(options: dict[str, str]) -> str:
     start = options.get("chdir") or IN_SUBMIT_DIRECTORY
     for name in streams:
         words[name] = f"--{name}={stream_word(name, options[name], options, start)}"
-    srun = "exec srun"
+    srun = f"{EXEC} srun"
     if "chdir" in options and streams_of_srun(options, os.getcwd()):
         warning = f"[ -d {shlex.quote(os.getcwd())} ] || echo {shlex.quote(_DIRECTORY_MISSING)} >&2"
-        srun = f'{warning}; cd "$SLURM_SUBMIT_DIR" && exec srun --chdir="$OLDPWD"'
-    line = f'{srun} --export=ALL {" ".join(words.values())} -- "$@"'
+        srun = f'{warning}; cd "$SLURM_SUBMIT_DIR" && {EXEC} srun --chdir="$OLDPWD"'
+    line = f'{LOAD_EXEC}; {srun} --export=ALL {" ".join(words.values())} -- "$@"'
     return f"{LOAD_FUNCTIONS}; {line}" if streams else line
 
 

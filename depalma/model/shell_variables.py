@@ -1,0 +1,32 @@
+"""Carries variables past Depalma's own shells. [pure]
+
+Dash, the /bin/sh of Debian and Ubuntu, drops every variable whose name is no identifier, such as `solver.mode`, or
+`BASH_FUNC_module%%` for an exported function. Some releases of BusyBox do so too. But /proc still has what the shell
+was started with.
+"""
+
+from __future__ import annotations
+
+#: A shell function that is like `exec PROGRAM ARGUMENT...`, and also passes on the dropped variables.
+EXEC = "_d_exec"
+#: Defines `EXEC`. Bash and zsh drop nothing. `env` would take a program with `=` in its path for a variable.
+DEFINE_EXEC = r"""_d_exec() {
+    [ -z "${BASH_VERSION-}${ZSH_VERSION-}" ] || exec "$@"
+    _d_all='' _d_has_dropped='' _d_tools=/usr/bin:/bin:${PATH-}
+    { _d_all=$(PATH=$_d_tools; exec tr '\000\037' '\037\036'); } 2>/dev/null </proc/self/environ || :
+    IFS='SEPARATOR'
+    set -f
+    for _d_entry in $_d_all; do
+        case ${_d_entry%%=*} in "$_d_entry") continue ;; [0-9]* | *[!A-Za-z0-9_]*) ;; *) continue ;; esac
+        [ -n "$_d_has_dropped" ] || case $1 in *=*) set -- "$(PATH=$_d_tools; command -v nice)" -n 0 "$@" ;; esac
+        _d_has_dropped=yes
+        set -- "$_d_entry" "$@"
+    done
+    [ -z "$_d_has_dropped" ] || set -- "$(PATH=$_d_tools; command -v env || echo env)" -- "$@"
+    exec "$@"
+}""".replace("SEPARATOR", "\x1f")
+
+
+def is_dropped_by_dash(name: str) -> bool:
+    """Returns whether the name of a variable is no identifier of the shell."""
+    return not (name.isascii() and name.isidentifier())

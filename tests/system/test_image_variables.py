@@ -1,0 +1,86 @@
+"""Variables reach a job's program through Depalma's own shells, and reach sessions from the job's command."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support.images import Layout, member, missing_programs, run
+from tests.system.one_master import small_cluster  # noqa: F401
+
+pytestmark = [
+    pytest.mark.skipif(bool(missing_programs()), reason=f"not installed: {missing_programs()}"),
+    pytest.mark.skipif(not shutil.which("dash"), reason="dash is not installed"),
+    pytest.mark.timeout(120),
+]
+
+SCRIPTS = {
+    "lmod": '#!/bin/bash\nmodule() { echo "loaded $2"; }; export -f module; exec "$@"',
+    "activate": '#!/bin/bash\nexport ACTIVE=yes; exec "$@"',
+    "supervise": '#!/bin/bash\nmkfifo /up; (export ACTIVE=yes; "$@") & p=$!; sh -c ": >/up; sleep 99" & wait $p',
+    "beside": "#!/bin/sh\ncat /up; echo ready; sleep 99; true",
+    "private": "#!/bin/sh\nACTIVE=private sh -c 'echo ready; sleep 99'; true",
+}
+
+
+@pytest.fixture
+def image(tmp_path, monkeypatch):
+    """`image(SHELLS, SETTING...)` returns the path of an image that has these shells of the host; `sh` is dash."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+    def make(shells: list[str], *settings: str) -> str:
+        programs = {f"bin/{name}": shutil.which("dash" if name == "sh" else name) for name in shells}
+        libraries = {path[1:]: path for one in programs.values() for path in re.findall(r"/\S+", run("ldd", one))}
+        files = {name: Path(path).read_bytes() for name, path in (programs | libraries).items()}
+        files |= {f"bin/{name}": f"{text}\n".encode() for name, text in SCRIPTS.items()}
+        layout = Layout(tmp_path / "image")
+        layout.add_busybox("only", *(member(name, data, mode=0o755) for name, data in files.items()))
+        run("umoci", "config", "--image", f"{layout.path}:only", *(f"--config.{one}" for one in settings))
+        return str(layout.path)
+
+    return make
+
+
+def test_a_script_gets_the_functions_of_the_entry_point(ctl, image, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/bash\nmodule load new; env | grep ^a.b=\n")
+    lmod = image(["sh", "bash"], "entrypoint=lmod", "env=a.b=c")
+    assert ctl("run", "--image", lmod, "job.sh").stdout == "loaded new\na.b=c\n"
+
+
+@pytest.mark.parametrize("shells", [["sh"], ["sh", "bash"]], ids=" ".join)
+def test_srun_passes_on_any_name(ctl, image, shells):
+    done = ctl("srun", f"--container-image={image(shells, 'env=a.b=c')}", "env", env={"my-option": "1"})
+    assert {"a.b=c", "my-option=1"} <= set(done.stdout.splitlines())
+
+
+def test_a_line_for_a_shell_that_drops_names_is_warned(client, image):
+    job = client.command(["/bin/sh", "-c", "true"], image=image([], "env=a.b=c"))
+    assert "such as a.b" in job.wait(100).logs(stream="stderr")
+
+
+def test_any_name_reaches_a_slurm_script_without_an_image(ctl, tmp_path):
+    (tmp_path / "job.py").write_text("#!/usr/bin/env python3\nimport os; print(os.environ.get('a.b'))\n")
+    value = "it's * $HOME\n  größe="
+    ctl("sbatch", "--wait", "--output=out", "job.py", env={"a.b": value})
+    assert (tmp_path / "out").read_text() == f"{value}\n"
+
+
+def test_a_command_with_limits_gets_its_functions(ctl, tmp_path):
+    (tmp_path / "lr=1").symlink_to(shutil.which("bash"))
+    function = {"BASH_FUNC_greet%%": "() { echo hello; }"}
+    assert ctl("run", "--cwd=.", "--memory=1G", "--", "./lr=1", "-c", "greet", env=function).stdout == "hello\n"
+
+
+@pytest.mark.parametrize(("entry_point", "command"), [("supervise", "beside"), ("activate", "private")])
+def test_sessions_get_the_variables_of_the_command(ctl, client, image, wait_until, entry_point, command):
+    job = client.command([command], image=image(["bash"], f"entrypoint={entry_point}", "env=a.b=c"))
+    try:
+        wait_until(job.logs)
+        for words in (["exec", str(job.id), "--"], ["ssh", str(job.id), "-F", os.devnull]):
+            assert {"ACTIVE=yes", "a.b=c"} <= set(ctl(*words, "env").stdout.splitlines())
+    finally:
+        job.cancel()
