@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded
 from depalma.client.http.transport import JSON, Request
-from depalma.client.project.request import ProjectRequest, parse_toml
+from depalma.client.image_packages import packages_of
+from depalma.client.project.request import ProjectRequest
 from depalma.client.routes import blobs as blob_routes
 from depalma.errors import Rejected
 from depalma.images.document_cache import DocumentCache
@@ -173,17 +174,3 @@ def _check(question: ImageQuestion) -> ApiCall[ImageAnswer]:
     """Asks the leader for the hosts' architectures, and has hosts try the image that the question names."""
     answer = yield Request("POST", "/v1/images/check", msgspec.json.encode(question), JSON, wait_s=_ANSWER_S)
     return msgspec.json.decode(answer.body, type=ImageAnswer)
-
-
-def packages_of(request: ProjectRequest) -> tuple[str, ...]:
-    """Returns the requirements that are to be installed on top of the image. Errors: ConfigError."""
-    of_script = parse_toml(request.script_metadata or "", "the script's metadata").get("dependencies", [])
-    if not isinstance(of_script, list):
-        raise ImageError("the script's dependencies must be a list of packages")
-    packages = (*map(str, of_script), *request.packages)
-    for package in packages:
-        if os.path.isabs(package):
-            raise ImageError(f"{package} is on this machine, but an image gets only packages that hosts can download")
-        if "@" in package.partition("://")[2].partition("/")[0]:
-            raise ImageError("the address of a package for an image must not contain a login, as the job would show it")
-    return packages

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from depalma.client import functions
 from depalma.client.api_call import ApiCall
 from depalma.client.image_directory import host_cwd_variables
+from depalma.client.image_packages import with_more_packages
 from depalma.client.named_jobs import spare_sources
 from depalma.client.project.request import (
     ProjectRequest,
@@ -22,6 +23,8 @@ from depalma.client.project.request import (
     inherited_project,
     layered,
     paths_from_top,
+    project_in_image,
+    request_in_image,
     request_of,
 )
 from depalma.client.specs import PreparedJob
@@ -62,7 +65,8 @@ class ClientProjects:
         self._called_s = 0.0  #: when a job last got its project, by the monotonic clock
         self._credit_s = _ADVANCE_S  #: the time that a loop may still spend on checking for edits
         self._inherited = None if self._options else inherited_project()
-        self._inherited_image = None if self._options else inherited_image()
+        self._task_image = None if "image" in self._options else inherited_image()  #: Jobs keep it, or name another.
+        self._inherited_image = None if self._options else self._task_image
         self._images: dict[ProjectRequest, tuple[Image, float]] = {}  #: with when, by the wall clock
         if self._options:  # They are evaluated now, so that mistakes show at once and `chdir` has no effect.
             self._default = self._request_for({})
@@ -86,6 +90,8 @@ class ClientProjects:
         """Returns the project that a job asks for: its options on top of the client's, and those on top of
         `[tool.depalma]`.
         """
+        if self._task_image and "image" not in of_job:
+            return request_in_image(self._task_image, default_options(), self._options, of_job)
         return request_of(**layered(default_options(), self._options, of_job))
 
     def has_project(self, prepared: PreparedJob) -> bool:
@@ -125,7 +131,7 @@ class ClientProjects:
         """Uploads the job's `hf://` data, image and project, and returns the job with references to them.
 
         In a loop, a recent upload is reused. Inside a task, a job without project options inherits the task's project
-        and image, which the cluster has already.
+        and image, which the cluster has already. In an image, its options apply on top of these.
         """
         if prepared.spec.data and _needs_hub(prepared):
             from depalma.client.hub.sending import pinned
@@ -136,12 +142,16 @@ class ClientProjects:
             return _with_project(prepared, self._inherited) if self._inherited else prepared
         if request is None:
             return prepared
-        if request.image:
+        if self._task_image and "image" not in prepared.project_options:
+            prepared = _with_image(prepared, with_more_packages(self._task_image, request))
+            if kept := project_in_image(request, self._options | prepared.project_options):
+                return _with_project(prepared, kept)
+        elif request.image:
             prepared = _with_image(prepared, self._image_for(request, run, in_loop=in_loop))
             if prepared.spec.kind == "command" and prepared.spec.entrypoint is None:
                 prepared = replace(prepared, spec=replace(prepared.spec, entrypoint=self._default_entrypoint))
-            if not request.root:
-                return prepared
+        if request.image and not request.root:
+            return prepared
         sent, sent_at = self._sent.get(request, (None, 0.0))
         if sent is None or not (in_loop and 0 <= time.time() - sent_at < _REFRESH_S and self._seems_current(sent)):
             from depalma.client.project.sending import Cluster, SentProject

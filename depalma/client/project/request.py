@@ -296,6 +296,29 @@ def inherited_image() -> Image | None:
     return msgspec.json.decode(described, type=Image) if described else None
 
 
+def request_in_image(image: Image, defaults: Mapping[str, Any], *given: Mapping[str, Any]) -> ProjectRequest:
+    """Returns what a job asks for on top of the image of the task that submits it.
+
+    `defaults` are the options of `[tool.depalma]`, over which the task's image, Python and packages win.
+    Errors: ProjectError.
+    """
+    new = [package for package in _requirements(defaults.get("packages", ())) if package not in image.packages]
+    options = layered({**defaults, "packages": new}, *given)
+    request = request_of(options.get("project"), options["packages"]) or ProjectRequest(here=os.getcwd())
+    if request.packages_from:
+        raise ProjectError(
+            "a job keeps the image of the task that submits it, and an image has its own packages: "
+            "give a directory as the project, or give an empty image to run without one"
+        )
+    return _with_image(request, image.reference, layered(*given).get("python") or image.interpreter)
+
+
+def project_in_image(request: ProjectRequest, given: Mapping[str, Any]) -> Project | None:
+    """Returns the task's project for a job that keeps the task's image, unless the job is given another or none."""
+    project = None if "project" in given else inherited_project()
+    return project and msgspec.structs.replace(project, interpreter=request.interpreter)
+
+
 def paths_from_top(start: str, outputs: Sequence[str], checkpoint: str) -> dict[str, Any]:
     """Returns `outputs` and `checkpoint` with the prefix `start`, the subdirectory of the project in which tasks start.
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec.structs import replace
 
+from depalma.client.image_packages import with_more_packages
 from depalma.client.project.request import (
     INSTALLED,
     ProjectRequest,
@@ -18,6 +19,8 @@ from depalma.client.project.request import (
     inherited_image,
     inherited_project,
     layered,
+    project_in_image,
+    request_in_image,
     request_of,
     script_metadata,
 )
@@ -25,7 +28,7 @@ from depalma.ctl.failures import USAGE, Failure
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.earlier_job import earlier_job
 from depalma.errors import ConfigError, Rejected
-from depalma.model.images import Image, packages_without
+from depalma.model.images import Image
 from depalma.model.jobs import Project
 
 if TYPE_CHECKING:
@@ -60,7 +63,14 @@ def project_of(
         inherited = inherited_project() if defaults and not given and metadata is None else None
         if inherited is not None:
             return inherited
-        asked = request = request_of(**layered(default_options() if defaults else {}, given))
+        request: ProjectRequest | None
+        if image := _image_of_task(given, defaults=defaults):
+            request = request_in_image(image, default_options(), given)
+            if kept := project_in_image(request, given):
+                return kept
+        else:
+            request = request_of(**layered(default_options() if defaults else {}, given))
+        asked = request
         if script and script.path:
             from depalma.client.project.fetched_code import check_is_sent, fetched_around
 
@@ -109,16 +119,19 @@ def image_of(
     given = given_options(options)
     with project_errors():
         metadata = script_metadata(script.text) if script and not options.get("no_project") else None
-        if defaults and not given and metadata is None:
-            if inherited := inherited_image():
-                return replace(inherited, python="")
-            if inherited_project():
-                return None
+        is_plain = defaults and not given and metadata is None
+        if inherited := _image_of_task(given, defaults=defaults):
+            if not is_plain:
+                added = request_in_image(inherited, default_options(), given)
+                inherited = with_more_packages(inherited, added._replace(script_metadata=metadata))
+            return replace(inherited, python="")
+        if is_plain and inherited_project():
+            return None
         request = request_of(**layered(default_options() if defaults else {}, given))
         if request is None or not request.image:
             return None
         if options.get("image") is None and (earlier := earlier_job(options).image):
-            return _with_more_packages(earlier, request._replace(script_metadata=metadata))
+            return with_more_packages(earlier, request._replace(script_metadata=metadata))
         if not upload:
             return Image(request.image)
         from depalma.client.images import ImageSender
@@ -127,12 +140,9 @@ def image_of(
         return session.upload(lambda: sender.send(request._replace(script_metadata=metadata)))
 
 
-def _with_more_packages(image: Image, request: ProjectRequest) -> Image:
-    """Returns the image of a copied job with the requested packages, which replace earlier ones of the same name."""
-    from depalma.client.images import packages_of
-
-    added = packages_of(request)
-    return replace(image, packages=(*packages_without(image, added), *added), interpreter=request.interpreter)
+def _image_of_task(given: Mapping[str, Any], *, defaults: bool) -> Image | None:
+    """Returns the image of the task that submits a job, if the job keeps it."""
+    return inherited_image() if defaults and "image" not in given else None
 
 
 @contextmanager

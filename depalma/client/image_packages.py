@@ -1,0 +1,34 @@
+"""The packages that a job adds to its image. A task's own Python imports this, so it needs no registry client."""
+
+from __future__ import annotations
+
+import os
+
+from msgspec.structs import replace
+
+from depalma.client.project.request import ProjectRequest, parse_toml
+from depalma.images.errors import ImageError
+from depalma.model.images import Image, packages_without
+
+
+def packages_of(request: ProjectRequest) -> tuple[str, ...]:
+    """Returns the requirements that are to be installed on top of the image. Errors: ConfigError."""
+    of_script = parse_toml(request.script_metadata or "", "the script's metadata").get("dependencies", [])
+    if not isinstance(of_script, list):
+        raise ImageError("the script's dependencies must be a list of packages")
+    packages = (*map(str, of_script), *request.packages)
+    for package in packages:
+        if os.path.isabs(package):
+            raise ImageError(f"{package} is on this machine, but an image gets only packages that hosts can download")
+        if "@" in package.partition("://")[2].partition("/")[0]:
+            raise ImageError("the address of a package for an image must not contain a login, as the job would show it")
+    return packages
+
+
+def with_more_packages(image: Image, request: ProjectRequest) -> Image:
+    """Returns another job's image with the requested Python and packages, which replace those of the same name.
+
+    Errors: ConfigError.
+    """
+    added = packages_of(request)
+    return replace(image, packages=(*packages_without(image, added), *added), interpreter=request.interpreter)
