@@ -113,7 +113,7 @@ MAY_IMPORT = {
     "__init__": "client integrations local shipping",
 }
 #: What runs beside the agent and must come up fast, and alone: nothing but the standard library and itself.
-ALONE = ("monitor.py", "agent/monitor/", "model/amounts.py")
+ALONE = ("monitor.py", "agent/monitor/", "model/amounts.py", "model/shell_variables.py")
 
 
 def name_of(path: Path) -> str:
@@ -254,7 +254,10 @@ def test_a_master_loads_nothing_of_the_client() -> None:
 
 
 def test_monitor_and_watchdog_load_the_standard_library_only() -> None:
-    allowed = ("depalma.agent.monitor.", "depalma.monitor", "depalma.model.amounts.", "depalma.security.trust.")
+    allowed = (
+        "depalma.agent.monitor.", "depalma.monitor", "depalma.model.amounts.", "depalma.model.shell_variables.",
+        "depalma.security.trust.",
+    )  # fmt: skip
     found = [
         f"depalma/{name_of(path)}:{line} imports {name}"
         for path in MODULES
