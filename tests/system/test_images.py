@@ -379,6 +379,52 @@ def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until
     assert output_of(ann.command(command, image=app, packages=packages, on_host="h2")) == "1.0"
 
 
+@pytest.mark.parametrize(
+    ("submission", "found"),
+    [
+        ('depalmactl run -q --with $MORE -- python3 -c "$SHOW"', "red extra more outer"),
+        ("depalmactl run -q inline.py", "red extra more outer"),
+        ('cd inner; depalmactl run -q --project . -- python3 -c "$SHOW"', "red extra within"),
+        ('depalmactl run -q --no-project -- python3 -c "$SHOW"', "red extra"),
+        ("depalmactl run -q --image '' -- sh -c 'echo ${COLOUR-host}'", "host"),
+        ("depalmactl run --project inline.py -- true 2>&1 | grep -o 'give an empty image'", "give an empty image"),
+        ("python3 submit.py 'dict(packages=[more]), {}'", "red extra more outer"),
+        ("python3 submit.py '{}, dict(packages=[more])'", "red extra more outer"),
+        ("cd inner; python3 ../submit.py 'dict(project=\".\"), {}'", "red extra within"),
+    ],
+)
+def test_a_job_of_a_task_keeps_the_image_whatever_it_adds(ann, app, tmp_path, submission, found):
+    if "submit.py" in submission and sys.version_info[:2] != (3, 11):
+        pytest.skip("only a Python of the agent's version can submit jobs")
+    show = (
+        "import importlib.util, os, sys; sys.path.append(os.getcwd()); "
+        "print(os.getenv('COLOUR'), *filter(importlib.util.find_spec, ['extra', 'more', 'outer', 'within']))"
+    )
+    with serving() as server:
+        server.wheel("extra")
+        server.wheel("more")
+        extra, more = (f"{server.url}/{name}-1.0-py3-none-any.whl" for name in ("extra", "more"))
+        (tmp_path / "inner").mkdir()
+        (tmp_path / "inner" / "within.py").touch()
+        (tmp_path / "outer.py").touch()
+        (tmp_path / "inline.py").write_text(f'# /// script\n# dependencies = ["more @ {more}"]\n# ///\n{show}\n')
+        (tmp_path / "submit.py").write_text(
+            f"import depalma, sys\nmore = {more!r}\nof_client, of_job = eval(sys.argv[1])\n"
+            "with depalma.Client(**of_client) as client:\n"
+            f"    print(client.command(['python3', '-c', {show!r}], **of_job).wait(60).logs())\n"
+        )
+        variables = {"MORE": more, "SHOW": show}
+        job = ann.command(shell(submission), image=app, packages=[extra], project=tmp_path, env=variables)
+        assert output_of(job) == found
+
+
+def test_a_quiet_run_says_why_its_packages_cannot_be_added(ctl, app):
+    with serving() as server:
+        done = ctl("run", "-q", "--image", app, "--with", f"{server.url}/gone-1.0-py3-none-any.whl", "true", code=None)
+    assert done.returncode != 0
+    assert "cannot be added" in done.stderr
+
+
 def test_the_hosts_driver_loads_inside(ann, app):
     code = "import ctypes, os; nvml = ctypes.CDLL('libnvidia-ml.so.1')\n"
     code += "print(nvml.nvmlInitWithFlags(0), os.environ['CUDA_VISIBLE_DEVICES'])"

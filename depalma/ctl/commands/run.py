@@ -221,5 +221,7 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
         why = clean(f"{failure['cause']} (on {failure['host']})") if failure else cause(view)
         if failure and not failure["host"]:  # It never ran, so the installer's output has not been shown.
             why = "\n  ".join(map(clean, [failure["cause"], *(failure["stderr"] or "").splitlines()]))
-        session.narrate(f"job {job} {view['state']}: {why}")
+            click.echo(f"job {job} {view['state']}: {why}", err=True)  # It is an error, which -q does not silence.
+        else:
+            session.narrate(f"job {job} {view['state']}: {why}")
     return exit_code(session, view)
