@@ -83,16 +83,16 @@ def rlimits(limits: TaskLimits, group: TaskGroup) -> list[tuple[int, tuple[int, 
     return found
 
 
-def shim(limits: TaskLimits, group: TaskGroup, argv: list[bytes], names: Iterable[bytes]) -> list[bytes]:
+def shim(limits: TaskLimits, group: TaskGroup, argv: list[bytes], names: Iterable[bytes] | None = None) -> list[bytes]:
     """Returns the command line that runs `argv` (the program by its path) in the group and with the rlimits.
 
-    `names` are those of its variables.
+    `names` are those of its variables, if they are known.
     """
     return inside(group, rlimits(limits, group), argv, names)
 
 
 def inside(
-    group: TaskGroup, pairs: list[tuple[int, tuple[int, int]]], argv: list[bytes], names: Iterable[bytes]
+    group: TaskGroup, pairs: list[tuple[int, tuple[int, int]]], argv: list[bytes], names: Iterable[bytes] | None = None
 ) -> list[bytes]:
     """Returns the command line that runs `argv` in the group, with the given rlimits as (number, (soft, hard))."""
     letters = {resource.RLIMIT_NOFILE: ("n", 1), resource.RLIMIT_CPU: ("t", 1), resource.RLIMIT_DATA: ("d", 1024)}
@@ -102,7 +102,8 @@ def inside(
         orders += [f"ulimit -S -{letter} {soft // unit}", f"ulimit -H -{letter} {hard // unit}"]
     procs = [os.fsencode(path) for path in group.procs]
     text = " && ".join(orders) or ":"
-    end = _EXEC_WITH_ALL if any(is_dropped_by_dash(os.fsdecode(name)) for name in names) else _EXEC
+    may_drop = names is None or any(is_dropped_by_dash(os.fsdecode(name)) for name in names)
+    end = _EXEC_WITH_ALL if may_drop else _EXEC
     return [_SHELL, b"-c", _SHIM + end, b"depalma-limits", b"%d" % len(procs), *procs, text.encode(), *argv]
 
 
