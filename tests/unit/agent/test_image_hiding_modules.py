@@ -39,7 +39,7 @@ def root_with(layer: Path, file: str) -> Path:
     [
         ("opt/p/alpha.py", {"PYTHONPATH": "/missing:/opt/p"}, "", True),
         ("app/src/beta.py", {"PYTHONPATH": "src"}, "/app", True),
-        (f"home/jo/.local/{OF_USER}/alpha.py", {"HOME": "/home/jo"}, "", True),
+        (f"srv/guest/.local/{OF_USER}/alpha.py", {"HOME": "/srv/guest"}, "", True),
         (f"opt/u/{OF_USER}/alpha.py", {"PYTHONUSERBASE": "/opt/u"}, "", True),
         ("app/alpha/__init__.py", {}, "/app", True),
         ("app/alpha.abi3.so", {}, "/app", True),
@@ -48,7 +48,7 @@ def root_with(layer: Path, file: str) -> Path:
         ("app/kept.py", {}, "/app", False),
         ("app/tests/__init__.py", {}, "/app", False),
         (f"{SITE}/alpha.py", {"PYTHONPATH": f"/{SITE}/"}, "", False),
-        ("home/jo/.local/lib/python3.9/site-packages/alpha.py", {"HOME": "/home/jo"}, "", False),
+        ("srv/guest/.local/lib/python3.9/site-packages/alpha.py", {"HOME": "/srv/guest"}, "", False),
     ],
 )
 def test_a_module_before_an_added_one_is_named(layer, file, of_job, start, is_named):
