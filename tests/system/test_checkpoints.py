@@ -319,6 +319,18 @@ def test_a_handler_that_exits_in_the_middle_of_a_save_costs_no_good_version(clie
     assert "signal handler" in warnings if found == "good" else not warnings
 
 
+@pytest.mark.parametrize("parameters", ["signum, stack", "sig, _", "*args"])
+def test_a_handler_that_has_gone_with_its_arguments_is_still_known(client, evict, parameters):
+    end = (
+        f"import signal\ndef handler({parameters}):\n    del {parameters.lstrip('*')}\n    sys.exit(0)\n"
+        "former = signal.signal(signal.SIGUSR2, handler)\n"
+        "try:\n    signal.raise_signal(signal.SIGUSR2)\nfinally:\n    signal.signal(signal.SIGUSR2, former)"
+    )
+    job = client.map(partial(saves_when_warned, "TERM"), [end], checkpoint="ckpt", grace_s=100)
+    evict(job)
+    assert list(job.results()) == ["afresh"]
+
+
 async def is_warned_while_a_save_awaits(handling):
     saved = Path("ckpt/a")
     if os.environ["DEPALMA_ATTEMPT"] != "1":

@@ -11,9 +11,9 @@ import io
 import os
 import signal
 import traceback
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from time import monotonic  # by name: a task may patch the module
-from types import FrameType, NoneType
+from types import CodeType, FrameType, NoneType
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers import background_work, finalizers
@@ -24,7 +24,8 @@ _WAIT_S = 60.0
 _QUIET_S = 2.0
 _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _MOST_NAMES = 3
-_NAMES_OF_FRAME = ("frame", "_frame", "unused_frame")
+_NAMES_OF_NUMBER = ("sig", "signo", "signum", "signal", "sig_num", "signal_num", "signal_number")
+_CO_VARARGS = 4  # = inspect.CO_VARARGS, which would cost an import
 _EVENT_LOOPS = ("asyncio", "uvloop", "trio", "gevent", "eventlet", "twisted")
 
 
@@ -69,13 +70,23 @@ def _is_of_event_loop(frame: FrameType) -> bool:
 
 def _has_arguments_of_handler(frame: FrameType) -> bool:
     code, variables = frame.f_code, frame.f_locals
-    # A handler may delete its last argument because it ignores it, or use it to walk up the stack.
-    last = code.co_varnames[code.co_argcount - 1] if code.co_argcount > 1 else ""
-    if last in _NAMES_OF_FRAME and type(variables.get(last)) in (FrameType, NoneType):
+    if _has_parameters_of_handler(code, variables):
         return True
     values = list(variables.values())
     values += [value[-1] for value in values if type(value) is tuple and value]  # as in `lambda *_: sys.exit(0)`
     return frame.f_back is not None and any(value is frame.f_back for value in values)
+
+
+def _has_parameters_of_handler(code: CodeType, variables: Mapping[str, object]) -> bool:
+    """Guesses by their names, since a handler may delete the arguments that it ignores, or reuse their variables."""
+    if code.co_flags & _CO_VARARGS:
+        return code.co_varnames[code.co_argcount + code.co_kwonlyargcount] not in variables
+    if code.co_argcount < 2:
+        return False
+    number, frame = code.co_varnames[code.co_argcount - 2 : code.co_argcount]
+    if number.removeprefix("unused").strip("_") in _NAMES_OF_NUMBER:
+        return type(variables.get(number)) in (int, NoneType)
+    return frame.removeprefix("unused").strip("_") == "frame" and type(variables.get(frame)) in (FrameType, NoneType)
 
 
 def _await_writing_threads(directory: str) -> list[str]:
