@@ -12,17 +12,19 @@ EXEC = "_d_exec"
 #: Defines `EXEC`. Bash and zsh drop nothing. `env` would take a program with `=` in its path for a variable.
 DEFINE_EXEC = r"""_d_exec() {
     [ -z "${BASH_VERSION-}${ZSH_VERSION-}" ] || exec "$@"
-    _d_all='' _d_has_dropped='' _d_tools=/usr/bin:/bin:${PATH-}
+    _d_all='' _d_env='' _d_tools=/usr/bin:/bin:${PATH-}
     { _d_all=$(PATH=$_d_tools; exec tr '\000\037' '\037\036'); } 2>/dev/null </proc/self/environ || :
     IFS='SEPARATOR'
     set -f
     for _d_entry in $_d_all; do
         case ${_d_entry%%=*} in "$_d_entry") continue ;; [0-9]* | *[!A-Za-z0-9_]*) ;; *) continue ;; esac
-        [ -n "$_d_has_dropped" ] || case $1 in *=*) set -- "$(PATH=$_d_tools; command -v nice)" -n 0 "$@" ;; esac
-        _d_has_dropped=yes
+        if [ -z "$_d_env" ]; then
+            _d_env=$(PATH=$_d_tools; command -v env) || break
+            case $1 in *=*) set -- "$(PATH=$_d_tools; command -v nice)" -n 0 "$@" ;; esac
+        fi
         set -- "$_d_entry" "$@"
     done
-    [ -z "$_d_has_dropped" ] || set -- "$(PATH=$_d_tools; command -v env || echo env)" -- "$@"
+    [ -z "$_d_env" ] || set -- "$_d_env" -- "$@"
     exec "$@"
 }""".replace("SEPARATOR", "\x1f")
 

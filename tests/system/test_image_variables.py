@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.images import Layout, member, missing_programs, run
+from tests.support.images import Layout, member, missing_programs, run, tar_of
 from tests.system.one_master import small_cluster  # noqa: F401
 
 pytestmark = [
@@ -22,6 +22,7 @@ SCRIPTS = {
     "lmod": '#!/bin/bash\nmodule() { echo "loaded $2"; }; export -f module; exec "$@"',
     "activate": '#!/bin/bash\nexport ACTIVE=yes; exec "$@"',
     "supervise": '#!/bin/bash\nmkfifo /up; (export ACTIVE=yes; "$@") & p=$!; sh -c ": >/up; sleep 99" & wait $p',
+    "stay": '#!/bin/bash\nexport ACTIVE=yes; "$@" <<<"echo ready; sleep 99; true"; true',
     "beside": "#!/bin/sh\ncat /up; echo ready; sleep 99; true",
     "private": "#!/bin/sh\nACTIVE=private sh -c 'echo ready; sleep 99'; true",
 }
@@ -75,7 +76,17 @@ def test_a_command_with_limits_gets_its_functions(ctl, tmp_path):
     assert ctl("run", "--cwd=.", "--memory=1G", "--", "./lr=1", "-c", "greet", env=function).stdout == "hello\n"
 
 
-@pytest.mark.parametrize(("entry_point", "command"), [("supervise", "beside"), ("activate", "private")])
+def test_an_image_without_env_still_runs_a_script(ctl, image, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/bash\necho started\n")
+    path = image(["sh", "bash"], "env=a.b=c")
+    (tmp_path / "layer").write_bytes(tar_of(member("bin/.wh.env", b"")))
+    run("umoci", "raw", "add-layer", "--image", f"{path}:only", tmp_path / "layer")
+    assert ctl("run", "--image", path, "job.sh").stdout == "started\n"
+
+
+@pytest.mark.parametrize(
+    ("entry_point", "command"), [("supervise", "beside"), ("activate", "private"), ("stay", "bash")]
+)
 def test_sessions_get_the_variables_of_the_command(ctl, client, image, wait_until, entry_point, command):
     job = client.command([command], image=image(["bash"], f"entrypoint={entry_point}", "env=a.b=c"))
     try:

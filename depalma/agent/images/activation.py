@@ -52,7 +52,7 @@ def _processes_to_command(first_pid: int, command: list[str]) -> list[int]:
 def _runs(pid: int, command: list[str]) -> bool:
     """Returns whether a process is the command, or the interpreter of its script. An entry point may append words."""
     words = _strings(pid, "cmdline")
-    for position, word in enumerate(words):
+    for position, word in reversed(list(enumerate(words))):  # `bash entry.sh bash` only wraps the command `bash`.
         has_arguments = words[position + 1 : position + len(command)] == command[1:]
         if has_arguments and os.path.basename(word) == os.path.basename(command[0]):
             return position == 0 or _interprets(words[:position], os.path.join(f"/proc/{pid}/cwd", word))
