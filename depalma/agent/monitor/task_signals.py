@@ -122,6 +122,8 @@ def _recipients(task: SpawnedProcess, processes: list[TaskProcess], target: str)
         return processes
     # Most signals kill a process that does not handle them, such as the shell around a program that does.
     handlers = [process for process in processes if process.handles_signal and process.role not in _SPARED]
+    if target == SAVERS:  # `rsync` exits with 0 on USR2, as if its copy were complete.
+        return handlers or [process for process in processes if not process.has_own_use]
     return handlers or [process for process in processes if process.has_own_use] or processes
 
 

@@ -1,5 +1,6 @@
 """Behind scripts, pipes and launchers, a program gets each signal once and has time to save, and its exit is seen."""
 
+import os
 import signal
 import sys
 
@@ -163,6 +164,23 @@ def test_a_clean_exit_does_not_speak_for_a_neighbour_that_the_signal_has_killed(
     interrupt(monitor, TERMINATE)
     (monitor.root / "go").touch()
     assert unclean_exits(monitor) == [("sleep", -signal.SIGTERM)]
+
+
+@pytest.mark.parametrize(("message", "status"), [(WARN, signal.SIGUSR1), (("signal_task", 1, "USR1"), 0)])
+def test_a_tool_with_its_own_use_for_the_signal_takes_no_warning_from_its_script(monitor, message, status):
+    """`rsync` would exit with 0 on USR2, and its script go on as if the copy were complete."""
+    os.mkfifo(monitor.root / "input")
+    monitor.lease()
+    monitor.spawn(1, "bash", "-c", "trap : EXIT; dd <>input count=1 2>log; true", cwd=str(monitor.root))
+    monitor.listen(
+        lambda: any(process_tree.handles(one.pid, signal.SIGUSR1) for one in named(monitor.below(), "dd")), "dd"
+    )
+    monitor.say(message)
+    if not status:
+        monitor.listen((monitor.root / "log").read_text, "statistics")
+        (monitor.root / "input").write_text("x")
+    monitor.exit(1)
+    assert monitor.exits[1].status == status
 
 
 def test_a_save_that_outlasts_the_grace_time_is_killed(monitor):
