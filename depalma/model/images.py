@@ -115,11 +115,11 @@ def variables_left_to(image: Image) -> set[str]:
 
 def packages_without(image: Image, others: Iterable[str]) -> list[str]:
     """Returns those requirements on top of an image whose package none of the `others` names."""
-    named = set(map(_package_name, others))
-    return [package for package in image.packages if _package_name(package) not in named]
+    named = set(map(package_name, others))
+    return [package for package in image.packages if package_name(package) not in named]
 
 
-def _package_name(requirement: str) -> str:
+def package_name(requirement: str) -> str:
     """Returns the normalised name of a requirement's package, without its version, extras and markers."""
     return re.sub(r"[-_.]+", "-", re.split(r"[\s<>=!~\[;@]", requirement)[0]).lower()
 

@@ -12,7 +12,7 @@ EXEC = "_d_exec"
 #: Defines `EXEC`. Bash and zsh drop nothing. `env` would take a program with `=` in its path for a variable.
 DEFINE_EXEC = r"""_d_exec() {
     [ -z "${BASH_VERSION-}${ZSH_VERSION-}" ] || exec "$@"
-    _d_all='' _d_env='' _d_tools=/usr/bin:/bin:${PATH-}
+    _d_all='' _d_env='' _d_separators=$IFS _d_tools=/usr/bin:/bin:${PATH-}
     { _d_all=$(PATH=$_d_tools; exec tr '\000\037' '\037\036'); } 2>/dev/null </proc/self/environ || :
     IFS='SEPARATOR'
     set -f
@@ -24,6 +24,7 @@ DEFINE_EXEC = r"""_d_exec() {
         fi
         set -- "$_d_entry" "$@"
     done
+    IFS=$_d_separators
     [ -z "$_d_env" ] || set -- "$_d_env" -- "$@"
     exec "$@"
 }""".replace("SEPARATOR", "\x1f")

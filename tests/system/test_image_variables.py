@@ -95,3 +95,8 @@ def test_sessions_get_the_variables_of_the_command(ctl, client, image, wait_unti
             assert {"ACTIVE=yes", "a.b=c"} <= set(ctl(*words, "env").stdout.splitlines())
     finally:
         job.cancel()
+
+
+def test_a_script_does_not_get_the_separator_of_the_shell_before_it(ctl, image, tmp_path):
+    (tmp_path / "job").write_text('#!/bin/awk -f\nBEGIN { print index(ENVIRON["IFS"], "\\037") }\n')
+    assert ctl("run", "--image", image(["sh"], "env=IFS=x"), "job").stdout == "0\n"

@@ -16,7 +16,7 @@ import msgspec
 
 from depalma.errors import ConfigError
 from depalma.model import saved_text
-from depalma.model.images import IMAGE_PYTHON, Image
+from depalma.model.images import IMAGE_PYTHON, Image, package_name
 from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_IMAGE, JOB_PROJECT
 
@@ -302,7 +302,8 @@ def request_in_image(image: Image, defaults: Mapping[str, Any], *given: Mapping[
     `defaults` are the options of `[tool.depalma]`, over which the task's image, Python and packages win.
     Errors: ProjectError.
     """
-    new = [package for package in _requirements(defaults.get("packages", ())) if package not in image.packages]
+    of_task = set(map(package_name, image.packages))
+    new = [package for package in _requirements(defaults.get("packages", ())) if package_name(package) not in of_task]
     options = layered({**defaults, "packages": new}, *given)
     request = request_of(options.get("project"), options["packages"]) or ProjectRequest(here=os.getcwd())
     if request.packages_from:
