@@ -100,3 +100,8 @@ def test_sessions_get_the_variables_of_the_command(ctl, client, image, wait_unti
 def test_a_script_does_not_get_the_separator_of_the_shell_before_it(ctl, image, tmp_path):
     (tmp_path / "job").write_text('#!/bin/awk -f\nBEGIN { print index(ENVIRON["IFS"], "\\037") }\n')
     assert ctl("run", "--image", image(["sh"], "env=IFS=x"), "job").stdout == "0\n"
+
+
+def test_keeping_a_function_takes_no_process_of_a_limit(ctl):
+    function = {"BASH_FUNC_greet%%": "() { echo hello; }"}
+    assert ctl("run", "--max-processes=1", "--", "bash", "-c", "greet", env=function).stdout == "hello\n"

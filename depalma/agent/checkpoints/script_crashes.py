@@ -111,7 +111,8 @@ class ScriptCrashes(AttemptListener):
             self._runner.emit(WarnUser(ref, topic, text))
         if ref in self._watches and (late := self._watches[ref].late_failures()):
             ends = ", ".join(dict.fromkeys(map(Program.end, late)))
-            self._runner.emit(WarnUser(ref, LATE_FAILURE, f"a save may be missing from the checkpoint: {ends}"))
+            text = f"a save may be missing from the checkpoint, or incomplete: {ends}"
+            self._runner.emit(WarnUser(ref, LATE_FAILURE, text))
 
     def accept_changes(self, ref: AttemptRef, *, is_requested: bool) -> None:
         """Notes that an attempt's directory is committed as it is now."""

@@ -43,7 +43,14 @@ from depalma.agent.monitor.output_pipes import OutputPipe
 from depalma.agent.monitor.process_tree import MARKER
 from depalma.agent.monitor.program_resolver import ProgramRequest, ProgramResolver
 from depalma.agent.monitor.save_watch import SaveWatch
-from depalma.agent.monitor.task_limits import LimitExceeded, LimitWatch, TaskLimits, shim, watched
+from depalma.agent.monitor.task_limits import (
+    LimitExceeded,
+    LimitWatch,
+    TaskLimits,
+    shim,
+    watched,
+    with_dropped_variables,
+)
 
 #: In place of a slot: the process is a fork server, neither a task nor a worker.
 FORK_SERVER = -2
@@ -450,8 +457,8 @@ class Spawner:
     ) -> None:
         """Starts what a user runs inside a task, on its terminal, or with three descriptors as standard input, output
         and error. `limited` puts a command line under the limits of the task. Errors: SpawnError."""
-        under_limits = None if limited is None else lambda argv, _: limited(argv)
         argv, environment, cwd, terminal = request.argv, self._environment(request), request.cwd, request.terminal
+        under_limits = None if limited is None else lambda argv, _: limited(with_dropped_variables(argv, environment))
         opened: list[int] = []
         with told(), closed(opened):
             program = ProgramRequest(argv, environment, cwd, True, tuple(fds), terminal, under_limits)
@@ -547,7 +554,7 @@ class Spawner:
     ) -> list[bytes]:
         """Returns the command line that runs `argv` under limits, and watches them; `files`: where it writes."""
         watch = process.limit_watch = self._watch_limits(process, limits, files)
-        return shim(watch.limits, watch.group, argv, variables)
+        return shim(watch.limits, watch.group, with_dropped_variables(argv, variables))
 
     def _watch_limits(self, process: SpawnedProcess, limits: TaskLimits, files: list[int]) -> LimitWatch:
         """Makes the control groups and the watch for a task's limits. Only new output in `files` counts."""

@@ -12,14 +12,14 @@ import os
 import resource
 import signal
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from depalma.agent.monitor import mounts, process_tree
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
 from depalma.model.amounts import size_text
-from depalma.model.shell_variables import DEFINE_EXEC, EXEC, is_dropped_by_dash
+from depalma.model.shell_variables import is_dropped_by_dash
 
 #: Time between two checks of a task.
 LOOK_S = 0.1
@@ -28,14 +28,12 @@ LOOK_S = 0.1
 _ENTRIES = 500
 #: A process that grows faster than the checks notice gets no memory beyond this.
 _HEADROOM_BYTES = 256 * 1024 * 1024
-_SHELL = b"/bin/sh"
+_SHELL, _ENV, _NICE = b"/bin/sh", b"/usr/bin/env", b"/usr/bin/nice"
 #: Joins control groups, lowers limits, and becomes the command. `0` means the process that writes it.
 _SHIM = (
     b'n=$1; shift; while [ "$n" -gt 0 ]; do echo 0 >"$1" || exit 126; shift; n=$((n-1)); done; '
-    b'eval "$1" || exit 126; shift; '
+    b'eval "$1" || exit 126; shift; exec "$@"'
 )
-#: The two ends of the shim. The one that keeps any variable starts further programs, so only who needs it gets it.
-_EXEC, _EXEC_WITH_ALL = b'exec "$@"', f'{DEFINE_EXEC}; {EXEC} "$@"'.encode()
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
@@ -83,17 +81,12 @@ def rlimits(limits: TaskLimits, group: TaskGroup) -> list[tuple[int, tuple[int, 
     return found
 
 
-def shim(limits: TaskLimits, group: TaskGroup, argv: list[bytes], names: Iterable[bytes] | None = None) -> list[bytes]:
-    """Returns the command line that runs `argv` (the program by its path) in the group and with the rlimits.
-
-    `names` are those of its variables, if they are known.
-    """
-    return inside(group, rlimits(limits, group), argv, names)
+def shim(limits: TaskLimits, group: TaskGroup, argv: list[bytes]) -> list[bytes]:
+    """Returns the command line that runs `argv` (the program by its path) in the group and with the rlimits."""
+    return inside(group, rlimits(limits, group), argv)
 
 
-def inside(
-    group: TaskGroup, pairs: list[tuple[int, tuple[int, int]]], argv: list[bytes], names: Iterable[bytes] | None = None
-) -> list[bytes]:
+def inside(group: TaskGroup, pairs: list[tuple[int, tuple[int, int]]], argv: list[bytes]) -> list[bytes]:
     """Returns the command line that runs `argv` in the group, with the given rlimits as (number, (soft, hard))."""
     letters = {resource.RLIMIT_NOFILE: ("n", 1), resource.RLIMIT_CPU: ("t", 1), resource.RLIMIT_DATA: ("d", 1024)}
     orders = []
@@ -102,9 +95,16 @@ def inside(
         orders += [f"ulimit -S -{letter} {soft // unit}", f"ulimit -H -{letter} {hard // unit}"]
     procs = [os.fsencode(path) for path in group.procs]
     text = " && ".join(orders) or ":"
-    may_drop = names is None or any(is_dropped_by_dash(os.fsdecode(name)) for name in names)
-    end = _EXEC_WITH_ALL if may_drop else _EXEC
-    return [_SHELL, b"-c", _SHIM + end, b"depalma-limits", b"%d" % len(procs), *procs, text.encode(), *argv]
+    return [_SHELL, b"-c", _SHIM, b"depalma-limits", b"%d" % len(procs), *procs, text.encode(), *argv]
+
+
+def with_dropped_variables(argv: list[bytes], variables: dict[bytes, bytes]) -> list[bytes]:
+    """Returns a command line that gets back the variables which the shim's shell may drop. It needs no fork."""
+    dropped = [b"%s=%s" % (name, value) for name, value in variables.items() if is_dropped_by_dash(os.fsdecode(name))]
+    if not dropped:
+        return argv
+    # `env` would take a program with `=` in its path for a variable.
+    return [_ENV, b"--", *dropped, *([_NICE, b"-n", b"0"] if b"=" in argv[0] else []), *argv]
 
 
 class LimitWatch:
