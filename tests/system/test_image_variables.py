@@ -105,3 +105,8 @@ def test_a_script_does_not_get_the_separator_of_the_shell_before_it(ctl, image, 
 def test_keeping_a_function_takes_no_process_of_a_limit(ctl):
     function = {"BASH_FUNC_greet%%": "() { echo hello; }"}
     assert ctl("run", "--max-processes=1", "--", "bash", "-c", "greet", env=function).stdout == "hello\n"
+
+
+def test_an_ordinary_script_starts_under_a_limit_of_one_process(ctl, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/bash\necho started\n")
+    assert ctl("run", "--max-processes=1", "job.sh").stdout == "started\n"

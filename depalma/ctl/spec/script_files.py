@@ -53,7 +53,7 @@ def write_files(
     if python and project:
         python = _python_of(project)
     placing = placing_lines(script, name, project, cwd, python=python, is_for_uv=is_for_uv(script))
-    lines = [*before, *placing, DEFINE_EXEC, *_running_lines(script, project), ""]
+    lines = [*before, *placing, *_running_lines(script, project), ""]
     (directory / "start").write_bytes(os.fsencode("\n".join(lines)))
 
 
@@ -75,7 +75,13 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
         prefers_bash = script.for_slurm and script.path is None and interpreter != ["bash"]
     if script.slurm and script.slurm.nodes > 1:
         functions = [*MPIRUN_FUNCTIONS, *functions]
-    start = [EXEC, "env", *functions] if functions else [EXEC]
+    start = ["exec"]
+    # An image or Slurm's export may bring unusual names. Looking for them takes a process, which others are spared.
+    if script.slurm or (project and project.interpreter):
+        yield DEFINE_EXEC
+        start = [EXEC]
+    if functions:
+        start += ["env", *functions]
     if prefers_bash:  # An image may have only sh.
         yield f'command -v bash >/dev/null && {shlex.join(start)} bash "$_d_script" "$@"'
     yield f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
