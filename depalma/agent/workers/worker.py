@@ -311,7 +311,8 @@ class Worker:
         left_files = self._renew_scratch(task.keep_scratch)
         if self._prepared:
             left_files |= self._prepared.share_with_first_call(task.keep_scratch)
-        self._leave(task.keep_scratch)
+        if left_files and task.keep_scratch:  # Resolving the paths would slow down all short calls.
+            self._leave(task.keep_scratch)
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
     def _warn_of_stopped_work(self, task: WorkerTask, outcome: Outcome, names: list[str]) -> None:
@@ -607,8 +608,6 @@ class Worker:
 
     def _leave(self, kept: str) -> None:
         """Leaves the files of an ended call, so that exit handlers cannot change them while they are packed."""
-        if not kept:
-            return
         with suppress(OSError):  # The function has removed its working directory.
             if f"{os.getcwd()}/".startswith(f"{os.path.realpath(kept)}/"):
                 os.chdir(self.scratch)
