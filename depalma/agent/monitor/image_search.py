@@ -59,10 +59,18 @@ class ImageSearch:
         # `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
         directories = [*self._tops, OUTSIDE, *filter(os.path.isdir, temporary)]
         start = self._changes.kept_directory()
-        return self._first_results([*directories, *self._passing_for_own(start)], start)
+        own = self._passing_for_own(start)
+        found = self._first_results([*directories, *own], start)
+        linked_files = {path for path in own if self._is_written_file(path)}
+        return [*sorted(linked_files.difference(found)), *found]
+
+    def _is_written_file(self, path: str) -> bool:
+        written = self._upper + path
+        is_file = os.path.isfile(written) and not os.path.islink(written)
+        return is_file and self._changes.is_plain_directory(os.path.dirname(written))
 
     def _passing_for_own(self, start: str) -> list[str]:
-        """Returns the system's directories that a command takes for its own, as it reaches them by relative paths."""
+        """Returns the system's paths that a command takes for its own, as it reaches them by relative paths."""
         if start == "/":
             return [] if self._changes.image_has("/run") else ["/run"]
         targets = self._changes.link_targets(start) if start else ()

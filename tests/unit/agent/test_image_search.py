@@ -129,3 +129,15 @@ def test_files_behind_a_link_in_the_start_directory_are_named(search, write, tmp
     for name, leads_to in {"logs": target, "tmp": "/var/tmp", "settings": "/etc"}.items():
         (top / LOWER / "app" / name).symlink_to(leads_to)
     assert search.lost_files() == ["/var/log/train.log"]
+
+
+def test_a_file_that_a_link_in_the_start_directory_names_is_named_once(search, write, tmp_path):
+    written = ["/var/log/train.log", "/var/www/page"]
+    for name in (*written, "/var/log/apt"):
+        write(name)
+    top = tmp_path / f"w1{ROOT_SUFFIX}"
+    (top / KEPT_NOTE).symlink_to("/app")
+    (top / LOWER / "app").mkdir(parents=True)
+    for target in (*written, "/var/log/untouched.log"):
+        (top / LOWER / "app" / os.path.basename(target)).symlink_to(target)
+    assert search.lost_files() == written
