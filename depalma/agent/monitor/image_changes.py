@@ -7,6 +7,7 @@ which it does its other work.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import stat
 from collections.abc import Callable, Generator, Iterator
@@ -31,6 +32,7 @@ _BYTECODE = "/__pycache__"
 #: In the scratch directory: the files whose names were taken there.
 _REST = "image-files"
 _NEW_LINK = ".depalma-link"
+_MOST_LINKS = 40  #: in one path, as in Linux
 
 
 class ImageChanges:
@@ -62,11 +64,27 @@ class ImageChanges:
         return os.path.lexists(self._lower + path)
 
     def link_targets(self, directory: str) -> Iterator[str]:
-        """Yields the absolute paths that the image's visible links in a directory name."""
+        """Yields the absolute paths to which the image's visible links in a directory lead in the end."""
         for entry in islice(entries_of(self._lower + directory), MAX_ENTRIES):
             with contextlib.suppress(OSError):
                 if entry.is_symlink() and not entry.name.startswith("."):
-                    yield os.path.normpath(os.path.join(directory, os.readlink(entry.path)))
+                    yield self._real_path(os.path.join(directory, entry.name))
+
+    def _real_path(self, path: str) -> str:
+        """Is like `os.path.realpath` with the image as the root. Errors: OSError, also for a loop of links."""
+        real, names, links = "/", path.split("/"), 0
+        while names:
+            step = os.path.normpath(os.path.join(real, names.pop(0)))
+            if not os.path.islink(self._lower + step):
+                real = step
+                continue
+            links += 1
+            if links > _MOST_LINKS:
+                raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
+            target = os.readlink(self._lower + step)
+            real = "/" if os.path.isabs(target) else real
+            names = [*target.split("/"), *names]
+        return real
 
     def keep(self) -> Iterator[None]:
         """Moves what an ended command has written where it started into its scratch directory, one entry a step."""

@@ -141,3 +141,20 @@ def test_a_file_that_a_link_in_the_start_directory_names_is_named_once(search, w
     for target in (*written, "/var/log/untouched.log"):
         (top / LOWER / "app" / os.path.basename(target)).symlink_to(target)
     assert search.lost_files() == written
+
+
+def test_links_are_followed_as_the_task_has_followed_them(search, write, tmp_path):
+    written = ["/run/pid.log", "/var/lib/runs/1/loss"]
+    for name in written:
+        write(name)
+    top = tmp_path / f"w1{ROOT_SUFFIX}"
+    (top / KEPT_NOTE).symlink_to("/app")
+    links = {
+        "app/log": "/var/run/pid.log", "var/run": "../run",
+        "app/run": "/opt/latest", "opt/latest": "/var/lib/runs/1",
+        "app/loop": "loop",
+    }  # fmt: skip
+    for name, target in links.items():
+        (top / LOWER / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / LOWER / name).symlink_to(target)
+    assert search.lost_files() == written
