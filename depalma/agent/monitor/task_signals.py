@@ -122,9 +122,11 @@ def _recipients(task: SpawnedProcess, processes: list[TaskProcess], target: str)
         return processes
     # Most signals kill a process that does not handle them, such as the shell around a program that does.
     handlers = [process for process in processes if process.handles_signal and process.role not in _SPARED]
-    if target == SAVERS:  # `rsync` exits with 0 on USR2, as if its copy were complete.
+    if target == SAVERS:
         return handlers or [process for process in processes if not process.has_own_use]
-    return handlers or [process for process in processes if process.has_own_use] or processes
+    # `rsync` exits with 0 on USR2. Its script must get the signal too, or would go on as if the copy were complete.
+    tools = [process for process in processes if process.has_own_use and process.executable != "rsync"]
+    return handlers or tools or processes
 
 
 def _send_each(processes: list[TaskProcess], number: int) -> None:

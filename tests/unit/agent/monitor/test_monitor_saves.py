@@ -1,6 +1,7 @@
 """Behind scripts, pipes and launchers, a program gets each signal once and has time to save, and its exit is seen."""
 
 import os
+import shutil
 import signal
 import sys
 
@@ -168,7 +169,6 @@ def test_a_clean_exit_does_not_speak_for_a_neighbour_that_the_signal_has_killed(
 
 @pytest.mark.parametrize(("message", "status"), [(WARN, signal.SIGUSR1), (("signal_task", 1, "USR1"), 0)])
 def test_a_tool_with_its_own_use_for_the_signal_takes_no_warning_from_its_script(monitor, message, status):
-    """`rsync` would exit with 0 on USR2, and its script go on as if the copy were complete."""
     os.mkfifo(monitor.root / "input")
     monitor.lease()
     monitor.spawn(1, "bash", "-c", "trap : EXIT; dd <>input count=1 2>log; true", cwd=str(monitor.root))
@@ -181,6 +181,18 @@ def test_a_tool_with_its_own_use_for_the_signal_takes_no_warning_from_its_script
         (monitor.root / "input").write_text("x")
     monitor.exit(1)
     assert monitor.exits[1].status == status
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("rsync"), reason="rsync is not installed")
+def test_a_signal_does_not_cut_a_copy_short_behind_the_back_of_its_script(monitor):
+    (monitor.root / "large").write_bytes(bytes(10**6))
+    monitor.lease()
+    monitor.spawn(1, "bash", "-c", "rsync --bwlimit=1 --inplace large copy; true", cwd=str(monitor.root))
+    monitor.listen(lambda: len(named(monitor.below(), "rsync")) == 3, "the sender, the generator and the receiver")
+    monitor.say(("signal_task", 1, "USR2"))
+    monitor.exit(1)
+    assert monitor.exits[1].status == signal.SIGUSR2
 
 
 def test_a_save_that_outlasts_the_grace_time_is_killed(monitor):
