@@ -319,10 +319,19 @@ def test_a_handler_that_exits_in_the_middle_of_a_save_costs_no_good_version(clie
     assert "signal handler" in warnings if found == "good" else not warnings
 
 
-@pytest.mark.parametrize("parameters", ["signum, stack", "sig, _", "*args"])
-def test_a_handler_that_has_gone_with_its_arguments_is_still_known(client, evict, parameters):
+@pytest.mark.parametrize(
+    ("parameters", "line"),
+    [
+        ("signum, stack", "del signum, stack"),
+        ("sig, _", "del sig, _"),
+        ("*args", "del args"),
+        ("signum, frame", "signum, frame = signal.Signals(signum).name, frame.f_back"),
+        ("signum, frame, *args", "del frame"),
+    ],
+)
+def test_a_handler_that_has_gone_with_its_arguments_is_still_known(client, evict, parameters, line):
     end = (
-        f"import signal\ndef handler({parameters}):\n    del {parameters.lstrip('*')}\n    sys.exit(0)\n"
+        f"import signal\ndef handler({parameters}):\n    {line}\n    sys.exit(0)\n"
         "former = signal.signal(signal.SIGUSR2, handler)\n"
         "try:\n    signal.raise_signal(signal.SIGUSR2)\nfinally:\n    signal.signal(signal.SIGUSR2, former)"
     )
@@ -1046,6 +1055,40 @@ def test_a_hidden_failure_is_only_warned_of_if_no_version_can_be_replaced(client
     with pytest.warns(UserWarning, match="half written"):
         assert (first.checkpoint(tmp_path / "got") / "log").read_text() == "a\nb\n"
     assert "exited with 3" in str(first.tasks()[0])
+
+
+#: It saves when it is warned, and then ends.
+SAVES_WHEN_WARNED = """
+import pathlib, signal, sys, depalma
+signal.signal(signal.SIGUSR1, lambda *_: sys.exit(pathlib.Path("ckpt/a").write_text("whole") * 0))
+depalma.checkpoint()
+print("ready")
+signal.pause()
+"""
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(("written", "resumed"), [("score", "whole"), ("a", "old")])
+def test_a_failure_behind_a_warned_save_costs_that_save_only_if_it_has_touched_it(client, evict, written, resumed):
+    show = 'if [ "$DEPALMA_ATTEMPT" != 1 ]; then cat ckpt/a; exit; fi'
+    evaluation = shlex.join([sys.executable, "-c", FAILS_WHEN_SEEN.replace("score", written)])
+    line = f"{show}; printf old >ckpt/a; train; {evaluation} || true"
+    job = python_in_script(client, SAVES_WHEN_WARNED, line, signal="USR1@100")
+    evict(job)
+    assert job.logs() == resumed
+    assert "exited with 3" in str(job.tasks()[0])
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(
+    ("output", "state"), [(">>ckpt/log", "succeeded"), ("| tee -a ckpt/log", "succeeded"), (">ckpt/log", "failed")]
+)
+def test_a_failed_step_that_has_only_appended_to_a_log_costs_no_final_checkpoint(client, output, state):
+    plot = "import depalma; depalma.checkpoint(); print('no display'); exit(3)"
+    line = f"echo 1 >ckpt/a; echo began >ckpt/log; train {output} || true"
+    job = python_in_script(client, plot, line).wait(60)
+    assert job.state == state
+    assert "exited with 3" in str(job.tasks()[0])
 
 
 SAVES_TWO_FILES = "echo a >ckpt/a; echo b >ckpt/b; depalmactl checkpoint"

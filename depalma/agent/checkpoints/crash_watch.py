@@ -54,6 +54,7 @@ class CrashWatch:
         self._ended_children: deque[Program] = deque(maxlen=_MOST_ENDED)  #: only suspects
         self.script: TaskProcess | None = None  #: the outermost one
         self._changes = DirectoryChanges()
+        self._logs: set[str] = set()  #: the absolute paths to which any program's output was appended
         self._events = 0
         self._last_change = self._accepted_change = self._main_ended_at = 0  #: numbers of events
         self._requested_at = 0  #: when the task last asked for a commit
@@ -68,6 +69,7 @@ class CrashWatch:
         self.take_events()  # Earlier changes are not theirs.
         known = {program.process: program for program in self._by_pidfd.values()}
         for program in programs:
+            self._logs |= program.logs
             shells = [above for above in program.process.ancestors() if above.is_shell]
             if shells and not program.is_child:
                 self.script = shells[-1]
@@ -216,7 +218,8 @@ class CrashWatch:
             for one in earlier
             if not one.has_failed() and one.process.name != "rm"
         ]
-        return self._changes.has_whole_state(committed, present, saves, crash.first_change)
+        logs = {name for name in present if any(path.endswith(f"/{name}") for path in self._logs)}
+        return self._changes.has_whole_state(committed, present, saves, crash.first_change, logs)
 
     def _is_suspect(self, program: Program) -> bool:
         """Returns whether a program ended early, and the checkpoint directory changed during or after its run.

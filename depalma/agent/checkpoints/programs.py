@@ -15,6 +15,7 @@ ADVICE_ON_FAILURE = "if that failure is expected, run `depalmactl checkpoint` af
 _MOST_CHILDREN = 32
 #: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
+_OUTPUTS = (1, 2)  #: stdout and stderr
 _SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
 #: These wait or watch. Their exit codes say nothing about a save.
@@ -35,6 +36,8 @@ class Program:
         self.is_child = is_child
         self.is_filter = _is_among(process, _FILTERS)
         self.is_warned = False  #: It handles the job's warning signal, or asks `should_stop()`.
+        self.follows_warning = False  #: It was first seen after the task had been warned.
+        self.logs: set[str] = set()  #: the files of the checkpoint to which its output is appended
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
         self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
         self.overwritten_files: set[str] = set()  #: those of its own that it does not merely append to
@@ -139,19 +142,30 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
     does for its last command.
     """
     programs, children = [], []
+    directory_name = os.path.basename(os.path.normpath(checkpoint))
     for one in process_roles.look_at(pids):
         if one.is_shell or _is_among(one, _BYSTANDERS):
             continue
         if not _is_among(one, _FILTERS) and (process_roles.is_run_by_script(one) or one == script):
-            programs.append(Program(one))
+            programs.append(_program(one, directory_name))
         elif one.pid != pids[0] and one.name != process_roles.DATA_WORKER_NAME:
             children.append(one)
     newest = sorted(children, key=lambda one: one.stat.start, reverse=True)[:_MOST_CHILDREN]
-    return programs + [_child(one, pids[0], os.path.basename(os.path.normpath(checkpoint))) for one in newest]
+    return programs + [_child(one, pids[0], directory_name) for one in newest]
 
 
 def _is_among(process: TaskProcess, names: frozenset[str]) -> bool:
     return process.name in names or process.executable in names
+
+
+def _program(process: TaskProcess, directory_name: str) -> Program:
+    """Returns a program of a script with its logs in the checkpoint, as in `program >>ckpt/log`."""
+    program = Program(process)
+    for fd in _OUTPUTS:
+        path = process_tree.link(process.pid, f"fd/{fd}")
+        if f"/{directory_name}/" in path and process_tree.is_appending(process.pid, fd):
+            program.logs.add(path)
+    return program
 
 
 def _child(process: TaskProcess, main_pid: int, directory_name: str) -> Program:
@@ -166,4 +180,6 @@ def _child(process: TaskProcess, main_pid: int, directory_name: str) -> Program:
             own = {fd: path for fd, path in files.items() if inherited.get(fd) != path}
             child.own_files = set(own.values())
             child.overwritten_files = {own[fd] for fd in own if not process_tree.is_appending(process.pid, fd)}
+    if process.name == "tee":
+        child.logs = child.own_files - child.overwritten_files
     return child

@@ -60,12 +60,20 @@ class ScriptCrashes(AttemptListener):
         has_late_failure = any(one.has_failed() or not attempt.is_being_ended for one in watch.late_failures())
         return has_late_failure or watch.has_accepted_suspect()
 
-    def check(self, ref: AttemptRef, changed: Set[str]) -> None:
+    def check(self, ref: AttemptRef, changed: Set[str], present: Set[str]) -> None:
         """Raises CrashedSave if a crash may have left an attempt's directory half written; else warns of suspects.
 
-        `changed` has the files that were written since its last version.
+        `changed` has the files that were written since its last version, and `present` all that it has now.
         """
-        for crash in self._watches[ref].crashes() if ref in self._watches else ():
+        watch = self._watches.get(ref)
+        if watch is None:
+            return
+        for crash in watch.crashes():
+            # After the warned program's save a script goes on, often to an evaluation that fails for lack of a model.
+            is_later_step = crash.follows_warning and not (crash.is_warned or crash.is_child)
+            # With no committed files, only the new save can count as the state.
+            if is_later_step and watch.has_spared_state(crash, committed=set(), present=present):
+                continue
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
             if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
                 raise CrashedSave(crash.problem())
@@ -73,8 +81,8 @@ class ScriptCrashes(AttemptListener):
 
     def check_in_time(self, attempt: LocalAttempt) -> None:
         """Raises CrashedSave if the end of its time to save has killed a program, and a trap has hidden that."""
-        watch, has_heard_notice = self._watches.get(attempt.ref), attempt.notice is not None and attempt.notice.heard
-        if watch is None or not has_heard_notice or has_died_of_own_requeue(attempt):
+        watch = self._watches.get(attempt.ref)
+        if watch is None or not _has_heard_notice(attempt) or has_died_of_own_requeue(attempt):
             return
         if (writer := watch.overdue_writer()) is not None:
             raise CrashedSave(f"{writer.failure()}; let it exit when it has saved, or commit its save itself")
@@ -136,7 +144,7 @@ class ScriptCrashes(AttemptListener):
         main = pids.own[0]
         if process_tree.stat(main) is not None and process_tree.is_stuck(main):
             return True
-        if attempt.job.is_function or attempt.notice is None or not attempt.notice.heard:
+        if attempt.job.is_function or not _has_heard_notice(attempt):
             return False
         if not self._has_heard_warning(attempt, main):  # It may be the last command of a script, which has become it.
             return True
@@ -193,6 +201,7 @@ class ScriptCrashes(AttemptListener):
                 return
             for program in programs:
                 program.is_warned = self._has_heard_warning(attempt, program.process.pid)
+                program.follows_warning = _has_heard_notice(attempt)
             watch.add(programs)
             if watch.directories.has_new_directories:
                 directory = CheckpointDirectory(scratch, attempt.job.spec.checkpoint)
@@ -216,3 +225,7 @@ class ScriptCrashes(AttemptListener):
 def _is_followed(attempt: LocalAttempt) -> bool:
     """Returns whether an attempt is watched for crashed saves: it runs a command, and its checkpoints are kept."""
     return attempt.keeps_checkpoints and not attempt.job.is_function
+
+
+def _has_heard_notice(attempt: LocalAttempt) -> bool:
+    return attempt.notice is not None and attempt.notice.heard

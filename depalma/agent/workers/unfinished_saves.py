@@ -79,14 +79,19 @@ def _has_arguments_of_handler(frame: FrameType) -> bool:
 
 def _has_parameters_of_handler(code: CodeType, variables: Mapping[str, object]) -> bool:
     """Guesses by their names, since a handler may delete the arguments that it ignores, or reuse their variables."""
-    if code.co_flags & _CO_VARARGS:
-        return code.co_varnames[code.co_argcount + code.co_kwonlyargcount] not in variables
+    if code.co_flags & _CO_VARARGS and code.co_varnames[code.co_argcount + code.co_kwonlyargcount] not in variables:
+        return True
     if code.co_argcount < 2:
         return False
     number, frame = code.co_varnames[code.co_argcount - 2 : code.co_argcount]
-    if number.removeprefix("unused").strip("_") in _NAMES_OF_NUMBER:
-        return type(variables.get(number)) in (int, NoneType)
-    return frame.removeprefix("unused").strip("_") == "frame" and type(variables.get(frame)) in (FrameType, NoneType)
+    has_number = _plain(number) in _NAMES_OF_NUMBER and type(variables.get(number)) in (int, signal.Signals, NoneType)
+    has_frame = _plain(frame) == "frame" and type(variables.get(frame)) in (FrameType, NoneType)
+    return has_number or has_frame
+
+
+def _plain(parameter: str) -> str:
+    """Returns a parameter's name without the marks that say it is not used."""
+    return parameter.removeprefix("unused").strip("_")
 
 
 def _await_writing_threads(directory: str) -> list[str]:
