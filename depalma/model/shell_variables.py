@@ -7,11 +7,14 @@ was started with.
 
 from __future__ import annotations
 
+#: Is set for tasks whose limit of processes is at most `MOST_OF_FEW`. Depalma's own shells then start no further
+#: process, such as the one that reads /proc, since that alone might break the limit.
+FEW_PROCESSES, MOST_OF_FEW = "DEPALMA_FEW_PROCESSES", 4
 #: A shell function that is like `exec PROGRAM ARGUMENT...`, and also passes on the dropped variables.
 EXEC = "_d_exec"
 #: Defines `EXEC`. Bash and zsh drop nothing. `env` would take a program with `=` in its path for a variable.
 DEFINE_EXEC = r"""_d_exec() {
-    [ -z "${BASH_VERSION-}${ZSH_VERSION-}" ] || exec "$@"
+    [ -z "${BASH_VERSION-}${ZSH_VERSION-}${DEPALMA_FEW_PROCESSES-}" ] || exec "$@"
     _d_all='' _d_env='' _d_separators=$IFS _d_tools=/usr/bin:/bin:${PATH-}
     { _d_all=$(PATH=$_d_tools; exec tr '\000\037' '\037\036'); } 2>/dev/null </proc/self/environ || :
     IFS='SEPARATOR'

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ SCRIPTS = {
     "activate": '#!/bin/bash\nexport ACTIVE=yes; exec "$@"',
     "supervise": '#!/bin/bash\nmkfifo /up; (export ACTIVE=yes; "$@") & p=$!; sh -c ": >/up; sleep 99" & wait $p',
     "stay": '#!/bin/bash\nexport ACTIVE=yes; "$@" <<<"echo ready; sleep 99; true"; true',
+    "wait": '#!/bin/bash\n"$@"; exit',
     "beside": "#!/bin/sh\ncat /up; echo ready; sleep 99; true",
     "private": "#!/bin/sh\nACTIVE=private sh -c 'echo ready; sleep 99'; true",
 }
@@ -110,3 +112,34 @@ def test_keeping_a_function_takes_no_process_of_a_limit(ctl):
 def test_an_ordinary_script_starts_under_a_limit_of_one_process(ctl, tmp_path):
     (tmp_path / "job.sh").write_text("#!/bin/bash\necho started\n")
     assert ctl("run", "--max-processes=1", "job.sh").stdout == "started\n"
+
+
+@pytest.mark.parametrize(
+    ("settings", "limit", "command"),
+    [
+        ([], 1, ["job.sh"]),
+        ([], 1, ["--", "depalmactl", "--version"]),
+        (["entrypoint=wait", "env=a.b=c"], 2, ["echo started"]),
+    ],
+)
+def test_the_start_in_an_image_takes_no_process_of_a_small_limit(ctl, image, tmp_path, settings, limit, command):
+    (tmp_path / "job.sh").write_text("#!/bin/bash\necho started\n")
+    done = ctl("run", "--image", image(["sh", "bash"], *settings), f"--max-processes={limit}", *command)
+    assert done.stdout
+
+
+def test_a_python_script_starts_under_a_limit_of_one_process(ctl, tmp_path):
+    (tmp_path / "job.py").write_text('# /// script\n# requires-python = ">=3"\n# ///\nprint("started")\n')
+    assert ctl("run", "--max-processes=1", f"--python={sys.executable}", "job.py").stdout == "started\n"
+
+
+def test_a_script_that_is_copied_into_an_image_gets_its_variables(ctl, client, image, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/bash\nenv\n")
+    first = ctl("submit", "-q", "job.sh").stdout.strip()
+    copy = ctl("submit", "-q", "--like", first, "--image", image(["sh", "bash"], "env=a.b=c")).stdout
+    assert "a.b=c" in client.job(int(copy)).wait(100).logs().splitlines()
+
+
+def test_a_small_limit_of_processes_is_said_to_cost_variables(ctl, image, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/bash\ntrue\n")
+    assert "such as a.b" in ctl("run", "--image", image(["bash"], "env=a.b=c"), "--max-processes=4", "job.sh").stderr

@@ -40,7 +40,7 @@ from depalma.agent.monitor.image_roots import (
     WORKDIR_NOTE,
 )
 from depalma.agent.monitor.namespaces import READ, SHARED
-from depalma.model.shell_variables import is_dropped_by_dash
+from depalma.model.shell_variables import FEW_PROCESSES, MOST_OF_FEW, is_dropped_by_dash
 
 #: What Depalma mounts in an image: its programs (tools.py), the host's files that these need, and the GPU driver.
 TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_DIRECTORY}/driver"
@@ -309,14 +309,16 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
 
 
 def _warn_of_dropped_variables(command: list[str], variables: dict[str, str]) -> None:
-    """Warns a shell line that dash or BusyBox will run, if there are variables that these may not pass on."""
-    is_line = command[:2] == ["/bin/sh", "-c"] and not "".join(command[2:3]).endswith(_STARTS_SCRIPT)
-    names = sorted(filter(is_dropped_by_dash, variables)) if is_line else []
-    if names and os.path.basename(os.path.realpath("/bin/sh")) in ("dash", "busybox"):
-        _warn(
-            f"the image's /bin/sh runs this line, and may drop variables with names such as {names[0]}; to keep them, "
-            "send a script for Bash or Python, or start the program without a shell"
-        )
+    """Warns a command that dash or BusyBox will start, if there are variables that these may not pass on."""
+    names = sorted(filter(is_dropped_by_dash, variables)) if command[:2] == ["/bin/sh", "-c"] else []
+    if not names or os.path.basename(os.path.realpath("/bin/sh")) not in ("dash", "busybox"):
+        return
+    problem = f"may drop variables with names such as {names[0]}; to keep them,"
+    if not "".join(command[2:3]).endswith(_STARTS_SCRIPT):
+        remedy = "send a script for Bash or Python, or start the program without a shell"
+        _warn(f"the image's /bin/sh runs this line, and {problem} {remedy}")
+    elif FEW_PROCESSES in variables:
+        _warn(f"the image's /bin/sh starts this script, and {problem} allow more than {MOST_OF_FEW} processes")
 
 
 def _application_directory(launch: Launch) -> str:

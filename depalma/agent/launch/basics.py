@@ -15,6 +15,7 @@ from depalma.agent.monitor.process_tree import OWNER
 from depalma.model.in_task import REPORT_DIRECTORY
 from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER, TASK_ID
+from depalma.model.shell_variables import FEW_PROCESSES, MOST_OF_FEW
 from depalma.model.slurm_scripts import SCRIPT_PATH
 
 #: Names the agent's Python, with which scontrol and scancel run inside a Slurm script.
@@ -39,7 +40,7 @@ class Basics(Feature):
         variables.set(Source.DEFAULT, thread_variables(spec.cpus, spec.env))
         variables.set(Source.JOB, own_variables(spec))
         variables.withhold(MAIL_TYPE, MAIL_USER)  # Jobs that a task submits with its variables must not send mail.
-        variables.withhold(TASK_ID)  # It would name the task that has submitted this job.
+        variables.withhold(TASK_ID, FEW_PROCESSES)  # They would be those of the task that has submitted this job.
         facts = {
             **self._of_agent,
             "DEPALMA_JOB_ID": str(plan.job.id),
@@ -50,6 +51,8 @@ class Basics(Feature):
         }
         if plan.job.alternative or spec.alternatives:
             facts["DEPALMA_ALTERNATIVE"] = str(plan.job.alternative)
+        if 0 < spec.max_processes <= MOST_OF_FEW:
+            facts[FEW_PROCESSES] = "1"
         variables.set(Source.TASK, facts)
         if SCRIPT_PATH in spec.env:
             plan.attempt_variables.append((Source.TASK, _of_slurm_script))

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from pathlib import Path
 
@@ -27,7 +27,7 @@ from depalma.ctl.spec.script_place import placing_lines
 from depalma.model.images import IMAGE_PYTHON
 from depalma.model.jobs import Project
 from depalma.model.shell_lines import shell_for
-from depalma.model.shell_variables import DEFINE_EXEC, EXEC
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC, FEW_PROCESSES
 
 #: A word after `#!` that names Python, and is no assignment for `env`.
 _PYTHON = re.compile(r"^(?!\w+=)(.*/)?(python|pypy)[0-9.]*$")
@@ -53,7 +53,7 @@ def write_files(
     if python and project:
         python = _python_of(project)
     placing = placing_lines(script, name, project, cwd, python=python, is_for_uv=is_for_uv(script))
-    lines = [*before, *placing, *_running_lines(script, project), ""]
+    lines = [*before, *placing, DEFINE_EXEC, *_running_lines(script, project), ""]
     (directory / "start").write_bytes(os.fsencode("\n".join(lines)))
 
 
@@ -65,9 +65,9 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
     if project and (is_python(script) or is_for_uv(script)):  # The project's Python replaces the one after #!.
         named = next(filter(_PYTHON.search, interpreter), IMAGE_PYTHON)
         if project.interpreter == IMAGE_PYTHON and named != IMAGE_PYTHON:
-            yield from _warning_of_other_python(named)
+            yield from _with_room_for_a_process(_warning_of_other_python(named))
         if project.interpreter:  # Any other Python has been chosen to suit the script.
-            yield from _warning_of_required_python(script, project.interpreter)
+            yield from _with_room_for_a_process(_warning_of_required_python(script, project.interpreter))
         yield from _warning_of_lost_words(interpreter, is_uv=is_for_uv(script))
         interpreter = [_python_of(project), *_flags_of_python(interpreter)]
     elif not interpreter:
@@ -75,16 +75,16 @@ def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
         prefers_bash = script.for_slurm and script.path is None and interpreter != ["bash"]
     if script.slurm and script.slurm.nodes > 1:
         functions = [*MPIRUN_FUNCTIONS, *functions]
-    start = ["exec"]
-    # An image or Slurm's export may bring unusual names. Looking for them takes a process, which others are spared.
-    if script.slurm or (project and project.interpreter):
-        yield DEFINE_EXEC
-        start = [EXEC]
-    if functions:
-        start += ["env", *functions]
+    start = [EXEC, "env", *functions] if functions else [EXEC]
     if prefers_bash:  # An image may have only sh.
         yield f'command -v bash >/dev/null && {shlex.join(start)} bash "$_d_script" "$@"'
     yield f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
+
+
+def _with_room_for_a_process(lines: Iterable[str]) -> list[str]:
+    """Returns shell lines that leave out a check which might break a task's small limit of processes."""
+    check = list(lines)
+    return [f'if [ -z "${{{FEW_PROCESSES}-}}" ]; then', *check, "fi"] if check else []
 
 
 def _python_of(project: Project) -> str:
