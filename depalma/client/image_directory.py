@@ -28,3 +28,15 @@ def host_cwd_variables(cwd: str, *, was_relative: bool) -> dict[str, str]:
         own_directories = [os.getcwd(), os.path.expanduser("~")]
     is_own = any(top != "/" and Path(cwd).resolve().is_relative_to(Path(top).resolve()) for top in own_directories)
     return {HOST_CWD: cwd + ending} if is_own and os.path.isdir(cwd) else {}
+
+
+def image_cwd_warning(cwd: str, *, was_relative: bool) -> str:
+    """Returns a warning if a task gives a job its own directory, although that is a part of its image."""
+    if not (was_relative and JOB_IMAGE in os.environ and os.path.isdir(cwd)):
+        return ""
+    if os.stat(cwd).st_dev != os.stat("/").st_dev:  # The host's directories are mounted into the image.
+        return ""
+    return (
+        f"{cwd} is a directory of this task's image, so the job starts in a fresh copy of it, and neither sees the "
+        "other's files; send them as inputs, or work in a shared folder"
+    )

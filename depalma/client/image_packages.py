@@ -26,9 +26,16 @@ def packages_of(request: ProjectRequest) -> tuple[str, ...]:
 
 
 def with_more_packages(image: Image, request: ProjectRequest) -> Image:
-    """Returns another job's image with the requested Python and packages, which replace those of the same name.
+    """Returns another job's image with the requested Python and packages.
 
-    Errors: ConfigError.
+    An exact version or an address replaces the image's requirement for that package. Any other holds besides it, so
+    that a script's `numpy>=1` does not undo a pin. Errors: ConfigError.
     """
     added = packages_of(request)
-    return replace(image, packages=(*packages_without(image, added), *added), interpreter=request.interpreter)
+    kept = packages_without(image, filter(_is_exact, added))
+    return replace(image, packages=tuple(dict.fromkeys((*kept, *added))), interpreter=request.interpreter)
+
+
+def _is_exact(requirement: str) -> bool:
+    without_markers = requirement.partition(";")[0]
+    return "==" in without_markers or "@" in without_markers

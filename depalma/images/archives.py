@@ -26,7 +26,7 @@ from depalma.images.manifests import (
     pieces_of,
     whole,
 )
-from depalma.model.images import Layer, PlatformImage
+from depalma.model.images import FOREIGN_IMAGE_ENDINGS, Layer, PlatformImage
 
 _OCI_INDEX, _DOCKER_INDEX = "index.json", "manifest.json"
 
@@ -40,6 +40,8 @@ class _SavedImage(Struct, rename="pascal"):
 def open_archive(path: Path) -> Iterator[ImageOrigin]:
     """Opens a tar file, which may be compressed, or a directory. Errors: ImageError, OSError."""
     not_an_image = f"{path} is neither a complete archive of `docker save` or `podman save` nor an OCI layout"
+    if path.suffix in FOREIGN_IMAGE_ENDINGS:
+        not_an_image += "; the images of Apptainer and Enroot cannot be used, so name the one that it was made from"
     try:
         with ExitStack() as stack:
             files = _Files(path, None if path.is_dir() else stack.enter_context(tarfile.open(path)))

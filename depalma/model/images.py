@@ -25,6 +25,8 @@ REQUIRED_CWD = "/."
 OUTSIDE_DIRECTORIES = "DEPALMA_OUTSIDE_DIRECTORIES"
 #: Set together with OUTSIDE_DIRECTORIES: the id of the submit directory (submit_directory.py), a space, and its path.
 OUTSIDE_SUBMIT_DIR = "DEPALMA_OUTSIDE_SUBMIT_DIR"
+#: The files of Apptainer and Enroot, which are recognised only to say that they cannot be used.
+FOREIGN_IMAGE_ENDINGS = (".sif", ".sqsh")
 #: The Python of an image, unless the user names another one.
 IMAGE_PYTHON = "python3"
 #: As the only word of a command, this stands for the image's own command.

@@ -380,6 +380,23 @@ def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until
 
 
 @pytest.mark.parametrize(
+    "submission",
+    [
+        "depalmactl run -q --cwd . -- true",
+        'python3 -c \'import depalma; depalma.Client().command(["true"], cwd=".").wait(60)\'',
+    ],
+)
+def test_a_task_is_told_that_its_jobs_do_not_share_a_directory_of_its_image(ann, app, submission):
+    if submission.startswith("python3") and sys.version_info[:2] != (3, 11):
+        pytest.skip("only a Python of the agent's version can submit jobs")
+    # This small image lacks the directory in /usr/local through which Debian's Python would get these.
+    lent = {"PYTHONPATH": "/.depalma/tools/python3.11/site-packages"}
+    job = ann.command(shell(f"cd /etc; {submission}"), image=app, env=lent)
+    output_of(job)
+    assert "/etc is a directory of this task's image" in job.logs(stream="stderr")
+
+
+@pytest.mark.parametrize(
     ("submission", "found"),
     [
         ('depalmactl run -q --with $MORE -- python3 -c "$SHOW"', "red extra more outer"),

@@ -11,11 +11,13 @@ import threading
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from itertools import permutations
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import trustme
 
+from depalma.client.project.request import request_of
 from depalma.images.archives import open_archive
 from depalma.images.document_cache import DocumentCache
 from depalma.images.errors import ImageError
@@ -276,3 +278,10 @@ def test_signatures_and_attestations_in_an_archive_are_not_images(tmp_path, arch
     (tmp_path / "image.tar").write_bytes(tar_of(index, *blobs))
     with open_archive(tmp_path / "image.tar") as archive:
         assert len(archive.describe(archive.pin(), []).platforms) == len(architectures)
+
+
+def test_a_file_of_apptainer_is_not_looked_for_in_a_registry(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("tool.sif").write_bytes(b"#!/usr/bin/env run-singularity\n")
+    with pytest.raises(ImageError, match="Apptainer"), open_archive(Path(request_of(image="tool.sif").image)):
+        pass

@@ -5,14 +5,15 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Mapping
-from functools import cached_property
+from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
 from depalma.client import functions
 from depalma.client.api_call import ApiCall
-from depalma.client.image_directory import host_cwd_variables
+from depalma.client.credentials import log_warning
+from depalma.client.image_directory import host_cwd_variables, image_cwd_warning
 from depalma.client.image_packages import with_more_packages
 from depalma.client.named_jobs import spare_sources
 from depalma.client.project.request import (
@@ -228,8 +229,16 @@ def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
     for platform in image.platforms if image.interpreter == IMAGE_PYTHON else ():
         if problem := python_problem(image, platform.env.get("PYTHON_VERSION", "")):
             raise HostMismatch(problem)
+    if warning := image_cwd_warning(prepared.spec.cwd, was_relative=prepared.was_cwd_relative):
+        _warn_once(warning)
     env = prepared.spec.env | host_cwd_variables(prepared.spec.cwd, was_relative=prepared.was_cwd_relative)
     return replace(prepared, spec=replace(prepared.spec, image=image, python="", env=env))
+
+
+@cache
+def _warn_once(text: str) -> None:
+    """Logs a warning only once, since an executor may make a job of each call."""
+    log_warning(text)
 
 
 def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:

@@ -16,7 +16,7 @@ import msgspec
 
 from depalma.errors import ConfigError
 from depalma.model import saved_text
-from depalma.model.images import IMAGE_PYTHON, Image, package_name
+from depalma.model.images import FOREIGN_IMAGE_ENDINGS, IMAGE_PYTHON, Image, package_name
 from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_IMAGE, JOB_PROJECT
 
@@ -220,7 +220,8 @@ def _image_name(image: str | os.PathLike[str], directory: Path) -> str:
     path = directory / os.path.expanduser(text)
     looks_like_a_path = text.startswith((".", "~", "/")) or text.endswith(_ARCHIVE_ENDINGS)
     is_path = not isinstance(image, str) or looks_like_a_path or os.path.isfile(path / "oci-layout")
-    return os.path.abspath(path) if is_path else text
+    is_refused_file = text.endswith(FOREIGN_IMAGE_ENDINGS) and os.path.isfile(path)
+    return os.path.abspath(path) if is_path or is_refused_file else text
 
 
 def nearest_project() -> Path:
@@ -299,12 +300,13 @@ def inherited_image() -> Image | None:
 def request_in_image(image: Image, defaults: Mapping[str, Any], *given: Mapping[str, Any]) -> ProjectRequest:
     """Returns what a job asks for on top of the image of the task that submits it.
 
-    `defaults` are the options of `[tool.depalma]`, over which the task's image, Python and packages win.
+    `defaults` are the options of `[tool.depalma]`, over which the task's image, Python, project and packages win.
     Errors: ProjectError.
     """
     of_task = set(map(package_name, image.packages))
     new = [package for package in _requirements(defaults.get("packages", ())) if package_name(package) not in of_task]
-    options = layered({**defaults, "packages": new}, *given)
+    project = None if inherited_project() else defaults.get("project")
+    options = layered({**defaults, "packages": new, "project": project}, *given)
     request = request_of(options.get("project"), options["packages"]) or ProjectRequest(here=os.getcwd())
     if request.packages_from:
         raise ProjectError(

@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from depalma.client import submit_directory
-from depalma.client.image_directory import host_cwd_variables
+from depalma.client.image_directory import host_cwd_variables, image_cwd_warning
 from depalma.client.job_fields import OptionError, new_job_fields
 from depalma.client.job_inputs import is_job_or_task, split_inputs
 from depalma.client.project.request import paths_from_top
@@ -112,8 +112,11 @@ def build_spec(
         spec["data"] = data
     if image is not None:
         spec["image"] = image
-        if "cwd" in spec and (of_cwd := host_cwd_variables(spec["cwd"], was_relative=options["cwd"][0] != "/")):
+        cwd, was_relative = spec.get("cwd", ""), "cwd" in spec and options["cwd"][0] != "/"
+        if of_cwd := host_cwd_variables(cwd, was_relative=was_relative):
             spec["env"] = spec.get("env", {}) | of_cwd
+        if warning := image_cwd_warning(cwd, was_relative=was_relative):
+            session.warn(warning)
     if project is not None:
         spec["project"] = project
         spec |= paths_from_top(project.directory, spec.get("outputs", ()), spec.get("checkpoint", ""))
