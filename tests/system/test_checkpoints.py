@@ -1068,11 +1068,21 @@ signal.pause()
 
 
 @needs_exit_codes
-@pytest.mark.parametrize(("written", "resumed"), [("score", "whole"), ("a", "old")])
-def test_a_failure_behind_a_warned_save_costs_that_save_only_if_it_has_touched_it(client, evict, written, resumed):
+@pytest.mark.parametrize(
+    ("writing", "resumed"),
+    [
+        ("/dev/null >ckpt/score", "whole"),
+        ("/dev/null >>ckpt/log", "whole"),
+        ("/dev/null >ckpt/a", "old"),
+        ("ckpt/b", "old"),
+    ],
+)
+def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_printed(client, evict, writing, resumed):
     show = 'if [ "$DEPALMA_ATTEMPT" != 1 ]; then cat ckpt/a; exit; fi'
-    evaluation = shlex.join([sys.executable, "-c", FAILS_WHEN_SEEN.replace("score", written)])
-    line = f"{show}; printf old >ckpt/a; train; {evaluation} || true"
+    evaluation = shlex.join(
+        [sys.executable, "-c", FAILS_WHEN_SEEN.replace('"ckpt/score"', '__import__("sys").argv[1]')]
+    )
+    line = f"{show}; printf old >ckpt/a; echo began >ckpt/log; train; {evaluation} {writing} || true"
     job = python_in_script(client, SAVES_WHEN_WARNED, line, signal="USR1@100")
     evict(job)
     assert job.logs() == resumed
@@ -1089,6 +1099,34 @@ def test_a_failed_step_that_has_only_appended_to_a_log_costs_no_final_checkpoint
     job = python_in_script(client, plot, line).wait(60)
     assert job.state == state
     assert "exited with 3" in str(job.tasks()[0])
+
+
+@needs_exit_codes
+def test_a_program_that_has_prepared_the_directory_does_not_excuse_the_crash_of_a_trap(client, evict):
+    prepare = "import depalma; depalma.checkpoint(); open('ckpt/settings', 'w').close()"
+    save = shlex.join([sys.executable, "-c", FAILS_WHEN_SEEN.replace("ckpt/score", "/dev/null")])
+    line = (
+        f"{SHOW_OR}echo good >ckpt/1; train; save() {{ {save} >ckpt/2; exit 0; }}; trap save USR1{WAITS_FOR_ITS_TRAP}"
+    )
+    job = python_in_script(client, prepare, line, signal="USR1@100")
+    evict(job)
+    assert job.logs() == "good\n"
+    assert "was dropped" in str(job.tasks()[0])
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(("written", "state"), [("rows", "failed"), ("plot", "succeeded")])
+def test_appended_results_are_a_state_like_any_other(client, written, state):
+    program = "import depalma, sys; depalma.checkpoint(); print(1)\nif sys.argv[1:]: open(sys.argv[1], 'w'); exit(3)"
+    job = python_in_script(client, program, f"train >>ckpt/rows; train ckpt/{written}; true").wait(60)
+    assert job.state == state
+
+
+@pytest.mark.parametrize("change", ["mkdir ckpt/done", "chmod +x ckpt/a"])
+def test_the_last_commit_has_a_new_directory_or_mode(client, tmp_path, change):
+    job = shell(client, f"echo 1 >ckpt/a; depalmactl checkpoint; {change}").wait(60)
+    got = job.checkpoint(tmp_path / "got")
+    assert (got / "done").is_dir() or (got / "a").stat().st_mode & 0o100
 
 
 SAVES_TWO_FILES = "echo a >ckpt/a; echo b >ckpt/b; depalmactl checkpoint"
@@ -1252,3 +1290,12 @@ def test_a_new_agent_protects_the_version_that_the_former_one_has_committed(clus
     (tmp_path / "go").write_text("")
     assert attempts(job.wait(60)) == ["failed"]
     assert (job.checkpoint(tmp_path / "got") / "log").read_text() == "old\n"
+
+
+@pytest.mark.skipif(not shutil.which("rsync"), reason="rsync is not installed")
+def test_a_copy_that_a_signal_has_cut_short_is_named(client, ctl, wait_until, tmp_path):
+    (tmp_path / "large").write_bytes(bytes(10**6))
+    job = client.command(["rsync", "--bwlimit=1", "--inplace", "large", "copy"], cwd=str(tmp_path))
+    wait_until((tmp_path / "copy").exists)
+    ctl("scancel", "--full", "--signal=USR2", str(job.id))
+    assert "its copy may be incomplete" in job.wait(60).logs(stream="stderr")

@@ -128,7 +128,7 @@ class Committer(AttemptListener):
             attempt = self._attempt(ref)
             directory = _directory_in(str(self._staging.ended(ref)), attempt)
             report = self._core.uploading[ref]
-            if report.outcome == "succeeded" and not await self._has_uncommitted_files(ref, directory):
+            if report.outcome == "succeeded" and not await self._needs_last_commit(ref, directory):
                 self._staging.note_verified(ref)
                 self._crashes.warn_of_suspects(ref)
                 return ""
@@ -206,6 +206,15 @@ class Committer(AttemptListener):
             "ranks resume from it; gather a sharded state on rank 0"
         )
         self._runner.emit(WarnUser(attempt.ref, UNKEPT_CHECKPOINT, text))
+
+    async def _needs_last_commit(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
+        """Returns whether an attempt that has succeeded has left new files, or a marker such as `mkdir ckpt/done`."""
+        if await self._has_uncommitted_files(ref, directory):
+            return True
+        with contextlib.suppress(CheckpointFailed):  # It has deleted its checkpoint.
+            has_files = bool(await asyncio.to_thread(directory.listing))
+            return has_files and await asyncio.to_thread(self._staging.has_new_modes, ref, directory)
+        return False
 
     async def _has_uncommitted_files(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
         """Returns whether there are uncommitted files. A finished program may have deleted its checkpoint."""
@@ -307,7 +316,8 @@ class Committer(AttemptListener):
             return False
         if time.monotonic() >= commits.compare_at_s:
             if not await asyncio.to_thread(self._staging.is_committed, attempt.ref, directory, files):
-                self._staging.note_committed(attempt.ref, directory.name, (), {})  # This spares further comparisons.
+                # This spares further comparisons.
+                self._staging.note_committed(attempt.ref, directory.name, (), {}, frozenset())
                 return False
             commits.compare_at_s = time.monotonic() + attempt.job.spec.checkpoint_every_s
         return True
@@ -349,7 +359,7 @@ class Committer(AttemptListener):
                 raise CheckpointFailed(_EMPTY.format(directory.name))
             try:
                 compact = attempt.job.template.compact_checkpoints
-                hashes, left_out = await asyncio.to_thread(
+                hashes, left_out, modes = await asyncio.to_thread(
                     directory.pack, files, archive, compact=compact, has_ended=at_exit
                 )
                 if not at_exit and not self._runs(attempt):  # the scratch directory may be the next task's by now
@@ -364,7 +374,7 @@ class Committer(AttemptListener):
             finally:
                 with contextlib.suppress(OSError):
                     archive.unlink()
-            self._staging.note_committed(attempt.ref, directory.name, files, hashes)
+            self._staging.note_committed(attempt.ref, directory.name, files, hashes, modes)
             commits.unrequested_at_s = -math.inf if expected is None else time.monotonic()
             for topic in (_NOT_COMMITTED, _CRASHED_SAVE):
                 self._warn(attempt, "", topic)

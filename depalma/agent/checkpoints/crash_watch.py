@@ -54,7 +54,6 @@ class CrashWatch:
         self._ended_children: deque[Program] = deque(maxlen=_MOST_ENDED)  #: only suspects
         self.script: TaskProcess | None = None  #: the outermost one
         self._changes = DirectoryChanges()
-        self._logs: set[str] = set()  #: the absolute paths to which any program's output was appended
         self._events = 0
         self._last_change = self._accepted_change = self._main_ended_at = 0  #: numbers of events
         self._requested_at = 0  #: when the task last asked for a commit
@@ -69,13 +68,13 @@ class CrashWatch:
         self.take_events()  # Earlier changes are not theirs.
         known = {program.process: program for program in self._by_pidfd.values()}
         for program in programs:
-            self._logs |= program.logs
             shells = [above for above in program.process.ancestors() if above.is_shell]
             if shells and not program.is_child:
                 self.script = shells[-1]
             if followed := known.get(program.process):
                 followed.holds_files, followed.own_files = program.holds_files, program.own_files
                 followed.overwritten_files, followed.is_warned = program.overwritten_files, program.is_warned
+                followed.was_ever_warned |= program.was_ever_warned
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
             elif self._has_room_for(program):
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
@@ -141,13 +140,16 @@ class CrashWatch:
 
     def _take_changes(self) -> None:
         """Records the pending inotify events, and attributes them to every program that is running."""
+        paths = set()
         for path, change in self.directories.read():
             self._changes.note(path, change, self._events)
+            paths.add(path)
         running = [program for program in self._by_pidfd.values() if not program.ended_at]
         self._last_change = self._events
         for program in running:
             program.first_change = program.first_change or self._events
             program.last_change = self._events
+            program.note_changes(paths)
 
     def accept_changes(self, *, is_requested: bool) -> None:
         """Notes that the checkpoint directory is committed as it is, so that earlier writes count as saved.
@@ -218,8 +220,22 @@ class CrashWatch:
             for one in earlier
             if not one.has_failed() and one.process.name != "rm"
         ]
-        logs = {name for name in present if any(path.endswith(f"/{name}") for path in self._logs)}
-        return self._changes.has_whole_state(committed, present, saves, crash.first_change, logs)
+        return self._changes.has_whole_state(committed, present, saves, crash.first_change)
+
+    def has_spared_warned_save(self, crash: Program, present: Set[str]) -> bool:
+        """Returns whether `crash` is a step behind the save of a warned program, and has only printed into files.
+
+        A script goes on after that save, often to an evaluation that fails for lack of a final model.
+        """
+        if not crash.follows_warning or crash.was_ever_warned:
+            return False
+        savers = (one for one in self._ended if one.was_ever_warned and one.exit_code == 0)
+        if not any(self._accepted_change < one.last_change < crash.first_change for one in savers):
+            return False
+        if crash.has_only_changed(crash.logs):
+            return True
+        # Without the committed files, only the new save can count as the state.
+        return crash.has_only_changed(crash.outputs) and self.has_spared_state(crash, committed=set(), present=present)
 
     def _is_suspect(self, program: Program) -> bool:
         """Returns whether a program ended early, and the checkpoint directory changed during or after its run.

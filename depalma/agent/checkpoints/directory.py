@@ -36,6 +36,8 @@ class FileState(NamedTuple):
 
 
 Listing = frozenset[FileState]
+#: The name of each file and directory, with whether its owner may write and execute it.
+Modes = frozenset[tuple[str, int]]
 
 
 class Packed(NamedTuple):
@@ -43,6 +45,7 @@ class Packed(NamedTuple):
 
     hashes: Hashes  #: empty if the task has ended, since its files cannot change any more
     left_out: dict[str, str]  #: the reasons, by name
+    modes: Modes
 
 
 class NotReady(CheckpointFailed):
@@ -60,6 +63,11 @@ class CheckpointDirectory(NamedTuple):
         """Returns the name, size, time and inode of each file in the checkpoint directory."""
         with self._opened() as path:
             return _listing(self._entries(path))
+
+    def modes(self) -> Modes:
+        """Returns what a listing lacks: the subdirectories, and the permissions."""
+        with self._opened() as path:
+            return modes_of(self._entries(path))
 
     def changed_contents(self, hashes: Hashes) -> set[str]:
         """Returns the hashed files that have changed or are gone. It reads all of them."""
@@ -92,6 +100,7 @@ class CheckpointDirectory(NamedTuple):
         as_the_task_sees_it = rf"/.*/scratch/\w+/{re.escape(self.name)}"
         with self._opened() as path:
             try:
+                modes = modes_of(self._entries(path))
                 files = task_files.Outputs(path, self._entries(path), as_the_task_sees_it)
                 files.add_all()
                 _check_room(files.members.values(), target.parent)
@@ -102,7 +111,7 @@ class CheckpointDirectory(NamedTuple):
                     )
                 if rewritten := content_hashes.changed(hashes, scratch_walk.readable(path)):
                     raise NotReady(f"{min(rewritten)!r} changed while it was read")
-                return Packed(hashes, files.left_out)
+                return Packed(hashes, files.left_out, modes)
             finally:
                 # This also replaces an error from above, whose real cause is then the file that changed meanwhile.
                 if changed := _listing(self._entries(path)) ^ expected:
@@ -136,6 +145,12 @@ def _listing(entries: Iterable[Found]) -> Listing:
         for entry in entries
         if not entry.is_directory and not entry.problem
     )
+
+
+def modes_of(entries: Iterable[Found]) -> Modes:
+    """Returns the modes of files and directories. Only the owner's count, since a host may change the others."""
+    plain = (entry for entry in entries if not (entry.link or entry.problem))
+    return frozenset((entry.name, entry.status.st_mode & (stat.S_IWUSR | stat.S_IXUSR)) for entry in plain)
 
 
 def _check_room(files: Iterable[Found], directory: Path) -> None:

@@ -57,15 +57,12 @@ class DirectoryChanges:
         """Returns whether a file from before the last commit has had its last change in this time."""
         return any(entry.filled_at == 0 and entry.changed_at in times for entry in self._entries.values())
 
-    def has_whole_state(
-        self, committed: Set[str], present: Set[str], saves: Collection[range], began: int, logs: Set[str] = frozenset()
-    ) -> bool:
+    def has_whole_state(self, committed: Set[str], present: Set[str], saves: Collection[range], began: int) -> bool:
         """Returns whether a complete saved state has survived a failed program, which `began` to write at that time.
 
         `committed` has the files of the last version, if they are known, and `present` those of now. `saves` are the
-        times in which earlier programs wrote that then succeeded. The `logs` are no part of any state.
+        times in which earlier programs wrote that then succeeded.
         """
-        committed, present = committed - logs, present - logs
         if any(self._changed_at(path) >= began for path in committed):
             return False
         if committed and committed <= present:
@@ -80,8 +77,7 @@ class DirectoryChanges:
         for path in committed - present:
             if not any(entry.removed_at and is_in_save(entry.removed_at) for entry in self._along(path)):
                 return False
-        saved_at = max(save[-1] for save in saves)
-        entries = [entry for path, entry in self._entries.items() if path not in logs]
+        saved_at, entries = max(save[-1] for save in saves), self._entries.values()
         older = [entry for entry in entries if not entry.is_newer_than(saved_at, knows_committed=bool(committed))]
         removals = [entry.removed_at for entry in older if entry.removed_at]
         return all(entry.changed_at < began for entry in older) and all(map(is_in_save, removals))

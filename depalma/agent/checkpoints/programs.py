@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from contextlib import suppress
 
 from depalma.agent.monitor import process_roles, process_tree
@@ -16,6 +16,7 @@ _MOST_CHILDREN = 32
 #: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
 _OUTPUTS = (1, 2)  #: stdout and stderr
+_MOST_OUTPUTS = 8
 _SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
 #: These wait or watch. Their exit codes say nothing about a save.
@@ -36,8 +37,12 @@ class Program:
         self.is_child = is_child
         self.is_filter = _is_among(process, _FILTERS)
         self.is_warned = False  #: It handles the job's warning signal, or asks `should_stop()`.
+        self.was_ever_warned = False  #: `is_warned` at any sample; a program that exits removes its handlers
         self.follows_warning = False  #: It was first seen after the task had been warned.
-        self.logs: set[str] = set()  #: the files of the checkpoint to which its output is appended
+        #: The files of the checkpoint that its output goes to, as by `>` or `tee`, and those that it is appended to.
+        self.outputs: set[str] = set()
+        self.logs: set[str] = set()
+        self.changed_paths: set[str] | None = set()  #: while it ran; None if they are more than it can have outputs
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
         self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
         self.overwritten_files: set[str] = set()  #: those of its own that it does not merely append to
@@ -94,6 +99,17 @@ class Program:
         is_stopped_helper = self.is_helper and self.fatal_signal in _STOP_SIGNALS
         return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
 
+    def note_changes(self, paths: Set[str]) -> None:
+        """Notes paths of the checkpoint directory that have changed while the program runs."""
+        if self.changed_paths is not None:
+            self.changed_paths |= paths
+            if len(self.changed_paths) > _MOST_OUTPUTS:
+                self.changed_paths = None
+
+    def has_only_changed(self, names: Set[str]) -> bool:
+        """Returns whether nothing but these files of the checkpoint has changed while the program ran."""
+        return self.changed_paths is not None and self.changed_paths <= names
+
     def was_overwriting(self, name: str) -> bool:
         """Returns whether one of `overwritten_files` has this name within the checkpoint directory."""
         return any(path.endswith(f"/{name}") for path in self.overwritten_files)
@@ -147,25 +163,35 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
         if one.is_shell or _is_among(one, _BYSTANDERS):
             continue
         if not _is_among(one, _FILTERS) and (process_roles.is_run_by_script(one) or one == script):
-            programs.append(_program(one, directory_name))
+            programs.append(Program(one))
         elif one.pid != pids[0] and one.name != process_roles.DATA_WORKER_NAME:
             children.append(one)
     newest = sorted(children, key=lambda one: one.stat.start, reverse=True)[:_MOST_CHILDREN]
+    tees = [one for one in newest if one.name == "tee"]
+    for program in programs:
+        _find_outputs(program, tees, directory_name)
     return programs + [_child(one, pids[0], directory_name) for one in newest]
+
+
+def _find_outputs(program: Program, tees: Sequence[TaskProcess], directory_name: str) -> None:
+    """Notes the files of the checkpoint that get a program's stdout or stderr, directly or through a `tee`."""
+    pid, directory = program.process.pid, f"/{directory_name}/"
+    paths = {(pid, fd): process_tree.link(pid, f"fd/{fd}") for fd in _OUTPUTS}
+    for tee in tees:
+        if tee.input_pipe() in filter(None, paths.values()):
+            with suppress(OSError):  # It has ended, or belongs to another account.
+                files = process_tree.files_written_in(tee.pid, directory_name)
+                paths |= {(tee.pid, fd): path for fd, path in files.items()}
+    for (holder, fd), path in paths.items():
+        if directory in path:
+            name = path.rpartition(directory)[2]
+            program.outputs.add(name)
+            if process_tree.is_appending(holder, fd):
+                program.logs.add(name)
 
 
 def _is_among(process: TaskProcess, names: frozenset[str]) -> bool:
     return process.name in names or process.executable in names
-
-
-def _program(process: TaskProcess, directory_name: str) -> Program:
-    """Returns a program of a script with its logs in the checkpoint, as in `program >>ckpt/log`."""
-    program = Program(process)
-    for fd in _OUTPUTS:
-        path = process_tree.link(process.pid, f"fd/{fd}")
-        if f"/{directory_name}/" in path and process_tree.is_appending(process.pid, fd):
-            program.logs.add(path)
-    return program
 
 
 def _child(process: TaskProcess, main_pid: int, directory_name: str) -> Program:
@@ -180,6 +206,4 @@ def _child(process: TaskProcess, main_pid: int, directory_name: str) -> Program:
             own = {fd: path for fd, path in files.items() if inherited.get(fd) != path}
             child.own_files = set(own.values())
             child.overwritten_files = {own[fd] for fd in own if not process_tree.is_appending(process.pid, fd)}
-    if process.name == "tee":
-        child.logs = child.own_files - child.overwritten_files
     return child

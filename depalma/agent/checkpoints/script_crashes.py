@@ -69,10 +69,7 @@ class ScriptCrashes(AttemptListener):
         if watch is None:
             return
         for crash in watch.crashes():
-            # After the warned program's save a script goes on, often to an evaluation that fails for lack of a model.
-            is_later_step = crash.follows_warning and not (crash.is_warned or crash.is_child)
-            # With no committed files, only the new save can count as the state.
-            if is_later_step and watch.has_spared_state(crash, committed=set(), present=present):
+            if watch.has_spared_warned_save(crash, present):
                 continue
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
             if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
@@ -103,6 +100,8 @@ class ScriptCrashes(AttemptListener):
         for crash in watch.crashes():
             if crash.is_child:
                 continue  # Its parent has succeeded, and may have saved a whole state by itself.
+            if crash.has_only_changed(crash.logs):
+                continue
             if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
                 raise CrashedSave(crash.problem())
         self.warn_of_suspects(attempt.ref)
@@ -200,7 +199,7 @@ class ScriptCrashes(AttemptListener):
             if not (programs and scratch and (watch := self._watch_of(attempt, main_pid=pids[0]))):
                 return
             for program in programs:
-                program.is_warned = self._has_heard_warning(attempt, program.process.pid)
+                program.is_warned = program.was_ever_warned = self._has_heard_warning(attempt, program.process.pid)
                 program.follows_warning = _has_heard_notice(attempt)
             watch.add(programs)
             if watch.directories.has_new_directories:

@@ -67,6 +67,8 @@ def send(task: SpawnedProcess, named: str) -> str:
     _watch(task, processes, number, awaited=saving if target == SAVERS else [])
     recipients = _recipients(task, processes, target)
     _send_each(recipients, number)
+    if number == signal.SIGUSR2 and any(process.executable == "rsync" for process in recipients):
+        return "SIGUSR2 has ended rsync, which then exits with 0 although its copy may be incomplete"
     if target == "steps":
         return _warning_of_wrapper(processes, recipients, name)
     if target == "main":

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState
+from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, Modes, modes_of
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.leftovers import leftover_files, live_files
 from depalma.agent.monitor import scratch_links
@@ -56,6 +56,7 @@ class _Committed(NamedTuple):
     directory: str
     versions: set[_Version]
     hashes: Hashes  #: of the files that the task may have written to since, by their names within `directory`
+    modes: Modes = frozenset()
 
 
 _NOTHING_COMMITTED = _Committed("", set(), {})
@@ -143,12 +144,15 @@ class StagingDirectory:
             task_files.unpack(archive, target)
             entries = walker.walk(str(target), prefix=f"{name}/")
             versions = {_version(found) for found in entries if not found.is_directory}
-            self._committed[ref] = _Committed(name, versions, content_hashes.of_files(walker.walk(str(target))))
+            hashes = content_hashes.of_files(walker.walk(str(target)))
+            self._committed[ref] = _Committed(name, versions, hashes, modes_of(walker.walk(str(target))))
             return restore_links(former, target)
 
-    def note_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState], hashes: Hashes) -> None:
+    def note_committed(
+        self, ref: AttemptRef, name: str, files: Iterable[FileState], hashes: Hashes, modes: Modes
+    ) -> None:
         """Notes the files of the last checkpoint, which need not be kept as leftover files. Does not block."""
-        self._committed[ref] = _Committed(name, _versions(name, files), hashes)
+        self._committed[ref] = _Committed(name, _versions(name, files), hashes, modes)
 
     def note_verified(self, ref: AttemptRef) -> None:
         """Notes that an ended attempt has no uncommitted files, so that they are not read again. Does not block."""
@@ -178,6 +182,11 @@ class StagingDirectory:
         """Returns whether the files equal the attempt's last checkpoint, in contents too. Errors: CheckpointFailed."""
         hashes = self._committed.get(ref, _NOTHING_COMMITTED).hashes
         return self.looks_committed(ref, directory.name, files) and not directory.changed_contents(hashes)
+
+    def has_new_modes(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
+        """Returns whether subdirectories or modes differ from the last checkpoint's. Errors: CheckpointFailed."""
+        committed = self._committed.get(ref, _NOTHING_COMMITTED)
+        return bool(committed.versions) and directory.modes() != committed.modes
 
     def ended(self, ref: AttemptRef) -> Path:
         """Returns the scratch directory of an attempt that has ended."""
