@@ -23,7 +23,7 @@ log = logging.getLogger(__name__)
 #: The packages that a worker imports. They run on every version of Python.
 _FOR_ANY_PYTHON = ("depalma", "cloudpickle")
 #: What a task needs besides, to submit jobs. They serve only projects with the agent's version of Python.
-_FOR_THIS_PYTHON = ("msgspec", "blake3", "pyfastcdc", "pathspec", "typing_extensions")
+_FOR_THIS_PYTHON = ("msgspec", "blake3", "pyfastcdc", "pathspec", "typing_extensions", "urllib3")
 
 
 class ProjectRuntime:
