@@ -143,3 +143,14 @@ def test_a_script_that_is_copied_into_an_image_gets_its_variables(ctl, client, i
 def test_a_small_limit_of_processes_is_said_to_cost_variables(ctl, image, tmp_path):
     (tmp_path / "job.sh").write_text("#!/bin/bash\ntrue\n")
     assert "such as a.b" in ctl("run", "--image", image(["bash"], "env=a.b=c"), "--max-processes=4", "job.sh").stderr
+
+
+@pytest.mark.parametrize(("newer", "runs_in_project"), [("", True), ("# newer\n", False)])
+def test_a_script_is_compared_with_its_original_without_a_process(client, ctl, tmp_path, newer, runs_in_project):
+    (tmp_path / "job.sh").write_text('#!/bin/bash\necho "${0%/*}"\n')
+    job = ctl("submit", "-q", "--hold", "--cwd=.", "--max-processes=1", "job.sh").stdout.strip()
+    with open(tmp_path / "job.sh", "a") as script:
+        script.write(newer)
+    ctl("release", job)
+    done = client.job(int(job)).wait(100)
+    assert (done.state, done.logs() == f"{tmp_path}\n") == ("succeeded", runs_in_project)

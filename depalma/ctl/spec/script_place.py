@@ -20,17 +20,19 @@ from depalma.model.jobs import Project
 
 _LOOKS_BESIDE_ITSELF = re.compile(r"dirname.*\$\{?(0|BASH_SOURCE)|\$\{(0|BASH_SOURCE\S*)%|__file__")
 _RUNS_APART = "in the task's directory the script is missing, edited or in Windows' format, so it runs from a copy"
-#: Small images lack `cmp`. The shell alone is slower, since it may read byte by byte.
+#: Small images lack `cmp`, and a small limit of processes has no room for it (model/shell_variables.py). The shell
+#: alone is slower, since it may read byte by byte.
 _TAKE_EQUAL_ORIGINAL = """\
-_d_equal() (
-    command -v cmp >/dev/null && exec cmp -s "$1" "$2"
-    exec 3<"$1" 4<"$2"
-    while IFS= read -r one <&3; do
-        IFS= read -r other <&4 && [ "$one" = "$other" ] || exit
-    done
-    ! IFS= read -r other <&4 && [ "$one" = "$other" ]
-)
-_d_equal "$_d_script" "$_d_original" 2>/dev/null && _d_script=$_d_original"""
+_d_equal() {
+    if [ -z "${DEPALMA_FEW_PROCESSES-}" ] && command -v cmp >/dev/null; then cmp -s "$1" "$2"; return; fi
+    {
+        while IFS= read -r _d_one <&3; do
+            IFS= read -r _d_other <&4 && [ "$_d_one" = "$_d_other" ] || return
+        done
+        ! IFS= read -r _d_other <&4 && [ "$_d_one" = "$_d_other" ]
+    } 3<"$1" 4<"$2"
+}
+[ -r "$_d_original" ] && _d_equal "$_d_script" "$_d_original" 2>/dev/null && _d_script=$_d_original"""
 
 
 def placing_lines(
