@@ -32,7 +32,9 @@ def host_cwd_variables(cwd: str, *, was_relative: bool) -> dict[str, str]:
 
 def image_cwd_warning(cwd: str, *, was_relative: bool) -> str:
     """Returns a warning if a task gives a job its own directory, although that is a part of its image."""
-    if not (was_relative and JOB_IMAGE in os.environ and os.path.isdir(cwd)):
+    if not (JOB_IMAGE in os.environ and os.path.isdir(cwd)):
+        return ""
+    if not (was_relative or os.path.samefile(cwd, os.curdir)):  # A shell has made an absolute path of `$PWD`.
         return ""
     if os.stat(cwd).st_dev != os.stat("/").st_dev:  # The host's directories are mounted into the image.
         return ""

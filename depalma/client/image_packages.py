@@ -32,8 +32,17 @@ def with_more_packages(image: Image, request: ProjectRequest) -> Image:
     that a script's `numpy>=1` does not undo a pin. Errors: ConfigError.
     """
     added = packages_of(request)
-    kept = packages_without(image, filter(_is_exact, added))
+    kept = packages_without(image, [one for one in added if _is_exact(one) and one not in image.packages])
     return replace(image, packages=tuple(dict.fromkeys((*kept, *added))), interpreter=request.interpreter)
+
+
+def with_new_packages(image: Image, request: ProjectRequest) -> Image:
+    """Returns the image of a job that is copied. Each requirement that it lacks replaces its own for that package.
+
+    Errors: ConfigError.
+    """
+    new = [package for package in packages_of(request) if package not in image.packages]
+    return with_more_packages(replace(image, packages=tuple(packages_without(image, new))), request)
 
 
 def _is_exact(requirement: str) -> bool:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec.structs import replace
 
-from depalma.client.image_packages import with_more_packages
+from depalma.client.image_packages import with_more_packages, with_new_packages
 from depalma.client.project.request import (
     INSTALLED,
     ProjectRequest,
@@ -28,7 +28,7 @@ from depalma.ctl.failures import USAGE, Failure
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.earlier_job import earlier_job
 from depalma.errors import ConfigError, Rejected
-from depalma.model.images import Image, packages_without
+from depalma.model.images import Image
 from depalma.model.jobs import Project
 
 if TYPE_CHECKING:
@@ -131,8 +131,7 @@ def image_of(
         if request is None or not request.image:
             return None
         if options.get("image") is None and (earlier := earlier_job(options).image):
-            earlier = replace(earlier, packages=tuple(packages_without(earlier, request.packages)))
-            return with_more_packages(earlier, request._replace(script_metadata=metadata))
+            return with_new_packages(earlier, request._replace(script_metadata=metadata))
         if not upload:
             return Image(request.image)
         from depalma.client.images import ImageSender

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from depalma.client.image_packages import with_more_packages
-from depalma.client.project.request import request_in_image
+from depalma.client.image_packages import with_more_packages, with_new_packages
+from depalma.client.project.request import ProjectRequest, request_in_image
 from depalma.model.images import Image
 from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_PROJECT
@@ -37,3 +37,10 @@ def test_a_default_list_of_packages_does_not_matter_to_a_job_that_keeps_the_task
     monkeypatch.setenv(JOB_PROJECT, msgspec.json.encode(Project()).decode())
     defaults = {"project": tmp_path / "requirements.txt"}
     assert request_in_image(Image("example"), defaults, {"packages": ["six"]}).packages == ("six",)
+
+
+@pytest.mark.parametrize(("wanted", "packages"), [("six<2", {"six<2", "six==1"}), ("six>=2", {"six>=2"})])
+def test_only_a_new_requirement_replaces_those_of_a_copied_job(wanted, packages):
+    earlier = Image("example", packages=("six<2", "six==1"))
+    request = ProjectRequest(here="/", script_metadata=f"dependencies = ['{wanted}']")
+    assert set(with_new_packages(earlier, request).packages) == packages
