@@ -383,6 +383,7 @@ def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until
     "submission",
     [
         "depalmactl run -q --cwd . -- true",
+        "depalmactl run -q --cwd $PWD -- true",
         'python3 -c \'import depalma; depalma.Client().command(["true"], cwd=".").wait(60)\'',
     ],
 )
@@ -446,6 +447,9 @@ def test_the_hosts_driver_loads_inside(ann, app):
     code = "import ctypes, os; nvml = ctypes.CDLL('libnvidia-ml.so.1')\n"
     code += "print(nvml.nvmlInitWithFlags(0), os.environ['CUDA_VISIBLE_DEVICES'])"
     assert output_of(ann.command(["python3", "-c", code], image=app, gpus=1)) == "0 0"
+    # Scripts and entry points often set the path without keeping what it had.
+    command = ["env", "LD_LIBRARY_PATH=/opt/lib", "python3", "-c", code]
+    assert output_of(ann.command(command, image=app, gpus=1)) == "0 0"
 
 
 def test_exec_ssh_and_ports_reach_the_tasks_own_root(ann, ctl, app, wait_until):

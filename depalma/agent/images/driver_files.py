@@ -7,6 +7,7 @@ nothing from the host but its devices. Standard library only.
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 import re
 import shutil
@@ -21,6 +22,8 @@ _LIBRARY = re.compile(
 _PROGRAMS = ("nvidia-smi", "nvidia-debugdump", "nvidia-cuda-mps-control", "nvidia-cuda-mps-server")
 #: The variable PATH is already that of the image.
 _HOST_PATH = "/usr/bin:/usr/local/bin:/usr/sbin:/sbin:/usr/lib/wsl/lib"
+#: Where glibc looks without a cache: on Debian and Ubuntu, and on Red Hat and SUSE.
+_LOADER_DIRECTORIES = ("/usr/lib", "/usr/lib64")
 #: So many bytes of an ELF file say whether it is for 32 or 64 bits.
 _ELF_CLASS_BYTES = 5
 
@@ -50,6 +53,20 @@ class HostDriver:
         """Makes `compat` a link to the image's own libcuda, if that is newer and works. Errors: OSError."""
         if self._cuda_name and (directory := compatibility_directory(self._cuda_name, python)):
             os.symlink(directory, f"{self._inside}/compat")
+
+    def link_for_loader(self) -> None:
+        """Links the libraries into the loader's own directories, for scripts that overwrite LD_LIBRARY_PATH.
+
+        The image must be the root. Its own libraries of the same names stay.
+        """
+        directories = f"{self._inside}/compat", f"{self._inside}/lib"
+        libraries = [path for each in directories for path in glob.glob(f"{each}/*.so*")]
+        for directory in _LOADER_DIRECTORIES:
+            with contextlib.suppress(OSError):  # The image lacks it, or it is read-only.
+                if os.stat(directory).st_dev == os.stat("/").st_dev:  # A shared folder must not get them.
+                    for library in libraries:
+                        with contextlib.suppress(FileExistsError):
+                            os.symlink(library, os.path.join(directory, os.path.basename(library)))
 
 
 def _driver_files() -> dict[str, str]:

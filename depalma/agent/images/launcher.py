@@ -158,6 +158,7 @@ def _create(launch: Launch) -> None:
     if driver:
         namespaces.drop_root_capabilities()  # The next step runs code of the image.
         driver.link_compatibility_libraries(f"{TOOLS}/python")
+        driver.link_for_loader()
 
 
 def _mount(source: int, path: str, access: str) -> None:

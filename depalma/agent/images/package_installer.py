@@ -34,7 +34,7 @@ from depalma.agent.images.installed_packages import (
     unlisted_modules,
 )
 from depalma.agent.images.other_pythons import other_pythons
-from depalma.agent.images.pip_constraints import constraint_lines
+from depalma.agent.images.pip_settings import constraint_lines, unused_index
 from depalma.agent.images.uv_settings import diverting_settings
 from depalma.model.images import IMAGE_PYTHON
 
@@ -76,7 +76,8 @@ class PackageInstaller:
         before, after = self._image_packages, self._installed()
         replaced = list(replacements(before, after, unlisted))
         of_files = covered_files(self._overlay, programs, before, after, replaced)
-        return [*diverting_settings(), *self._overridden(texts), *(each.clause for each in replaced), *of_files]
+        of_settings = [*diverting_settings(), *unused_index(self._python.prefix)]
+        return [*of_settings, *self._overridden(texts), *(each.clause for each in replaced), *of_files]
 
     def _overridden(self, texts: Sequence[str]) -> Iterator[str]:
         """Yields a clause for each named version in place of which uv has installed or kept another."""
@@ -102,6 +103,11 @@ class PackageInstaller:
         requirements = {text: _requirement(text) for text in texts if self._applies(text)}
         # These ask for a version that the image does not have, and overrule its pins and constraints.
         chosen = {text: each.name for text, each in requirements.items() if each and _asks_for_other(each, of_image)}
+        constraints = self._constraints(of_image, released=set())
+        # Where nothing is installed, `numpy>=1` need not overrule `numpy<2`.
+        for text in [text for text, name in chosen.items() if constraints and name not in of_image]:
+            if self._can_install(text, constraints):
+                del chosen[text]
         for address in (text for text, each in requirements.items() if each is None):
             earlier = self._versions()
             self._install([address], [], "--no-deps")  # Only this tells which package is behind a bare address.
@@ -117,6 +123,14 @@ class PackageInstaller:
             # Whoever names another torch also wants the triton that it needs.
             self._install(replacing, [])
             self._install(texts, self._constraints(of_image, released | self._changed_since(of_image)))
+
+    def _can_install(self, text: str, constraints: Sequence[str]) -> bool:
+        """Returns whether some version of a requirement's own package is within the constraints."""
+        try:
+            self._install([text], constraints, "--dry-run", "--no-deps")
+        except UvFailed:
+            return False
+        return True
 
     def _constraints(self, of_image: dict[str, str], released: set[str]) -> list[str]:
         """Returns the image's constraints and those that protect a vendor's builds, except on `released` packages."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import configparser
 import io
 import os
 import shutil
@@ -331,3 +332,29 @@ def test_a_module_that_a_pth_file_adds_is_compared_too(image, where):
     image.has("viewer", "1", where=where)
     image.offer("sdk", "2", data={"purelib/sdk.pth": "inner\n", "purelib/inner/viewer.py": "VERSION = 2"})
     assert image.add("sdk") == ["sdk 2 replaces modules of the image's viewer 1"]
+
+
+@pytest.mark.parametrize(("named", "chosen"), [("plots>=1", "1"), ("plots==2", "2")])
+def test_a_constraint_on_a_missing_package_gives_way_only_to_a_version_that_it_excludes(
+    image, monkeypatch, named, chosen
+):
+    image.offer("plots", "1")
+    image.offer("plots", "2")
+    monkeypatch.setenv("PIP_CONSTRAINT", str(image.write("pins", "plots<2")))
+    image.add(named)
+    assert image.imports("plots") == chosen
+
+
+@pytest.mark.parametrize("source", ["PIP_INDEX_URL", "pip.conf"])
+def test_an_index_that_only_pip_knows_is_warned_of_without_its_login(image, monkeypatch, source):
+    index = "https://ann:secret@lab.example/simple"
+    if source == "pip.conf":
+        settings = configparser.RawConfigParser()
+        settings["global"] = {"index-url": index}
+        with open(image.top / source, "w") as file:
+            settings.write(file)
+    else:
+        monkeypatch.setenv(source, index)
+    (warning,) = image.add("torch")
+    assert "index for pip" in warning
+    assert "secret" not in warning

@@ -1,4 +1,4 @@
-"""Reads the constraints that an image gives pip, such as NGC's `/etc/pip/constraint.txt`. uv would ignore them."""
+"""Reads the settings that an image gives pip, such as NGC's `/etc/pip/constraint.txt`. uv would ignore them."""
 
 from __future__ import annotations
 
@@ -15,14 +15,22 @@ _COMMENT_OR_HASHES = re.compile(r"(^|\s)(#|--hash).*")
 
 def constraint_lines(prefix: str) -> Iterator[str]:
     """Yields the lines of all constraint files that apply to the Python with this `sys.prefix`. Errors: OSError."""
-    of_pip = os.environ.get("PIP_CONSTRAINT") or _configured_files(prefix)
+    of_pip = os.environ.get("PIP_CONSTRAINT") or _configured(prefix, "constraint")
     seen: set[Path] = set()
     for name in (*of_pip.split(), *os.environ.get("UV_CONSTRAINT", "").split()):
         yield from _lines(name, Path(), seen)
 
 
-def _configured_files(prefix: str) -> str:
-    """Returns the setting `constraint` of pip's configuration, in which later files win."""
+def unused_index(prefix: str) -> Iterator[str]:
+    """Yields a clause if pip has an index of its own. It does not quote the address, which may hold a login."""
+    of_pip = os.environ.get("PIP_INDEX_URL") or _configured(prefix, "index-url")
+    of_uv = os.environ.get("UV_DEFAULT_INDEX") or os.environ.get("UV_INDEX_URL", "")
+    if of_pip and of_pip.rstrip("/") != of_uv.rstrip("/"):
+        yield "the image's index for pip is not used, so a package may be another one of the same name"
+
+
+def _configured(prefix: str, name: str) -> str:
+    """Returns a setting of pip's configuration, in which later files win."""
     named = os.environ.get("PIP_CONFIG_FILE", "")
     if named == os.devnull:
         return ""
@@ -31,7 +39,7 @@ def _configured_files(prefix: str) -> str:
     for path in ("/etc/xdg/pip/pip.conf", "/etc/pip.conf", *of_user, f"{prefix}/pip.conf", named):
         with contextlib.suppress(configparser.Error, UnicodeError):  # pip could not use such a file either.
             parser.read(os.path.expanduser(path))
-    return parser.get("install", "constraint", fallback=parser.get("global", "constraint", fallback=""))
+    return parser.get("install", name, fallback=parser.get("global", name, fallback=""))
 
 
 def _lines(name: str, directory: Path, seen: set[Path]) -> Iterator[str]:
