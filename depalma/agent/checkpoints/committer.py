@@ -128,7 +128,7 @@ class Committer(AttemptListener):
             attempt = self._attempt(ref)
             directory = _directory_in(str(self._staging.ended(ref)), attempt)
             report = self._core.uploading[ref]
-            if report.outcome == "succeeded" and not await self._needs_last_commit(ref, directory):
+            if report.outcome == "succeeded" and not await self._has_uncommitted_files(ref, directory, or_modes=True):
                 self._staging.note_verified(ref)
                 self._crashes.warn_of_suspects(ref)
                 return ""
@@ -207,20 +207,20 @@ class Committer(AttemptListener):
         )
         self._runner.emit(WarnUser(attempt.ref, UNKEPT_CHECKPOINT, text))
 
-    async def _needs_last_commit(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
-        """Returns whether an attempt that has succeeded has left new files, or a marker such as `mkdir ckpt/done`."""
-        if await self._has_uncommitted_files(ref, directory):
-            return True
-        with contextlib.suppress(CheckpointFailed):  # It has deleted its checkpoint.
-            has_files = bool(await asyncio.to_thread(directory.listing))
-            return has_files and await asyncio.to_thread(self._staging.has_new_modes, ref, directory)
-        return False
+    async def _has_uncommitted_files(
+        self, ref: AttemptRef, directory: CheckpointDirectory, *, or_modes: bool = False
+    ) -> bool:
+        """Returns whether there are uncommitted files. A finished program may have deleted its checkpoint.
 
-    async def _has_uncommitted_files(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
-        """Returns whether there are uncommitted files. A finished program may have deleted its checkpoint."""
+        With `or_modes`, a changed mode counts too, and so does a marker such as `mkdir ckpt/done`.
+        """
         try:
             files = await asyncio.to_thread(directory.listing)
-            return bool(files) and not await asyncio.to_thread(self._staging.is_committed, ref, directory, files)
+            if not files:
+                return False
+            if not await asyncio.to_thread(self._staging.is_committed, ref, directory, files):
+                return True
+            return or_modes and await asyncio.to_thread(self._staging.has_new_modes, ref, directory)
         except CheckpointFailed as error:
             # A directory that cannot be read, or has become a link, may hold a newer state. The commit names the cause.
             return not isinstance(error.__cause__, FileNotFoundError)

@@ -185,8 +185,7 @@ class StagingDirectory:
 
     def has_new_modes(self, ref: AttemptRef, directory: CheckpointDirectory) -> bool:
         """Returns whether subdirectories or modes differ from the last checkpoint's. Errors: CheckpointFailed."""
-        committed = self._committed.get(ref, _NOTHING_COMMITTED)
-        return bool(committed.versions) and directory.modes() != committed.modes
+        return directory.modes() != self._committed.get(ref, _NOTHING_COMMITTED).modes
 
     def ended(self, ref: AttemptRef) -> Path:
         """Returns the scratch directory of an attempt that has ended."""
