@@ -3,16 +3,20 @@
 A plugin of pytest: `-p tests.tiers --tier quick`, `long` or `alone`. Each test is in exactly one of the three.
 The quick tier should take about five minutes on two cores, and may need nothing but the extra `test`.
 The tier `alone` ends a long run: its tests start programs whose own time limits need an idle machine.
-The tiers `interpreter` and `dependencies` are the tests that CI repeats with other Pythons.
+The tiers `interpreter` and `dependencies` are the tests that CI repeats with other Pythons. Of the files that
+are only in `dependencies`, a third has its turn in each run.
 """
 
 from __future__ import annotations
 
+import zlib
 from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
 
 import pytest
+
+from tests.support.turns import in_turn
 
 #: The files of the quick tier. A `*` also matches subdirectories.
 QUICK_FILES = (
@@ -55,6 +59,9 @@ DEPENDENCY_FILES = (
     "tests/unit/state/test_state_snapshot.py",
     "tests/system/test_ctl_work.py",
 )
+#: Those of `DEPENDENCY_FILES` that take no turns. All the others run in the quick tier too.
+ALWAYS_REPEATED = (*INTERPRETER_FILES, "tests/system/test_ctl_work.py")
+TURNS_OF_REPEATS = 3
 #: The files that have tests with the marker `alone`.
 ALONE_FILES = (
     "tests/system/test_several_hosts.py",
@@ -71,7 +78,15 @@ def _has_file(tier: str, path: Path, root: Path) -> bool:
     """The last pattern that matches decides, and one with `!` excludes, as in .gitignore."""
     name = path.relative_to(root).as_posix()
     matching = [pattern for pattern in FILES[tier] if fnmatch(name, pattern.removeprefix("!"))]
-    return bool(matching) and not matching[-1].startswith("!")
+    if not matching or matching[-1].startswith("!"):
+        return False
+    return tier != "dependencies" or is_repeated_in_this_run(name)
+
+
+def is_repeated_in_this_run(name: str) -> bool:
+    """Returns whether a file of the tier `dependencies` has its turn. Its name decides, so new files move no others."""
+    has_turn = zlib.crc32(name.encode()) % TURNS_OF_REPEATS in in_turn(range(TURNS_OF_REPEATS))
+    return has_turn or any(fnmatch(name, pattern) for pattern in ALWAYS_REPEATED)
 
 
 def _has_test(tier: str, item: pytest.Item) -> bool:

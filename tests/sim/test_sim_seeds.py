@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.agent_bugs import AGENT_BUGS
 from tests.support.bugs import BUGS
+from tests.support.turns import in_turn
 
 #: several runs of a second each, on machines that do other things too
 pytestmark = pytest.mark.timeout(600)
@@ -95,7 +96,7 @@ NEAR = {
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("bug", [*sorted(BUGS), *sorted(AGENT_BUGS)])
+@pytest.mark.parametrize("bug", [bug for third in in_turn(range(3)) for bug in sorted([*BUGS, *AGENT_BUGS])[third::3]])
 def test_a_known_bug_is_found_within_200_seeds(bug: str) -> None:
     """A simulation that cannot fail proves nothing."""
     # With several processes others would still run seeds when one has found it.

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import ALONE_FILES, FILES
+from tests.tiers import ALONE_FILES, FILES, TURNS_OF_REPEATS, is_repeated_in_this_run
 
 ROOT = Path(__file__).parents[3]
 
@@ -16,6 +16,23 @@ ROOT = Path(__file__).parents[3]
 @pytest.mark.parametrize("tier", FILES)
 def test_each_file_of_a_tier_exists(tier: str) -> None:
     assert [pattern for pattern in FILES[tier] if not any(ROOT.glob(pattern.removeprefix("!")))] == []
+
+
+@pytest.mark.parametrize(
+    ("file", "of_all_turns", "runs"),
+    [
+        ("tests/unit/api/test_a.py", "", 1),
+        ("tests/unit/api/test_a.py", "1", 3),
+        ("tests/unit/shipping/test_a.py", "", 3),
+    ],
+)
+def test_each_repeated_file_gets_its_turn(monkeypatch, file, of_all_turns, runs):
+    monkeypatch.setenv("DEPALMA_TEST_ALL_TURNS", of_all_turns)
+    turns = []
+    for seed in range(TURNS_OF_REPEATS):
+        monkeypatch.setattr("tests.support.turns.SEED", seed)
+        turns.append(is_repeated_in_this_run(file))
+    assert sum(turns) == runs
 
 
 @pytest.mark.long
