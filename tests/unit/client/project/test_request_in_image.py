@@ -39,8 +39,16 @@ def test_a_default_list_of_packages_does_not_matter_to_a_job_that_keeps_the_task
     assert request_in_image(Image("example"), defaults, {"packages": ["six"]}).packages == ("six",)
 
 
-@pytest.mark.parametrize(("wanted", "packages"), [("six<2", {"six<2", "six==1"}), ("six>=2", {"six>=2"})])
-def test_only_a_new_requirement_replaces_those_of_a_copied_job(wanted, packages):
+@pytest.mark.parametrize(
+    ("inline", "given", "packages"),
+    [
+        ("six<2", (), {"six<2", "six==1"}),
+        ("six>=1", (), {"six>=1", "six==1"}),
+        ("six==2", (), {"six==2"}),
+        ("six", ("six>=2",), {"six", "six>=2"}),
+    ],
+)
+def test_a_scripts_range_replaces_the_range_of_a_copied_job_but_not_its_pin(inline, given, packages):
     earlier = Image("example", packages=("six<2", "six==1"))
-    request = ProjectRequest(here="/", script_metadata=f"dependencies = ['{wanted}']")
+    request = ProjectRequest(here="/", packages=given, script_metadata=f"dependencies = ['{inline}']")
     assert set(with_new_packages(earlier, request).packages) == packages
