@@ -37,12 +37,12 @@ def with_more_packages(image: Image, request: ProjectRequest) -> Image:
 
 
 def with_new_packages(image: Image, request: ProjectRequest) -> Image:
-    """Returns the image of a job that is copied. Each requirement that it lacks replaces its own for that package.
+    """Returns the image of a job that is copied. Each given or new requirement replaces its own for that package.
 
     Only a script's range leaves an exact version alone, which the user may have chosen for it. Errors: ConfigError.
     """
-    new = [package for package in packages_of(request) if package not in image.packages]
-    pins = filter(_is_exact, packages_without(image, (one for one in new if one in request.packages)))
+    new = [one for one in packages_of(request) if one in request.packages or one not in image.packages]
+    pins = filter(_is_exact, packages_without(image, request.packages))
     kept = {*packages_without(image, new), *pins}
     return with_more_packages(replace(image, packages=tuple(one for one in image.packages if one in kept)), request)
 

@@ -44,6 +44,7 @@ def test_a_default_list_of_packages_does_not_matter_to_a_job_that_keeps_the_task
     [
         ("six<2", (), {"six<2", "six==1"}),
         ("six>=1", (), {"six>=1", "six==1"}),
+        ("six<2", ("six<2",), {"six<2"}),
         ("six==2", (), {"six==2"}),
         ("six", ("six>=2",), {"six", "six>=2"}),
     ],
