@@ -1129,6 +1129,21 @@ def test_the_last_commit_has_a_new_directory_or_mode(client, tmp_path, change):
     assert (got / "done").is_dir() or (got / "a").stat().st_mode & 0o100
 
 
+@needs_exit_codes
+@pytest.mark.parametrize("save", ["rm ckpt/a; train >>ckpt/log", "train 2>>ckpt/log | { cat; echo half; } >ckpt/a"])
+def test_a_log_does_not_excuse_a_crash_that_costs_the_state(client, save):
+    program = FAILS_WHEN_SEEN.replace("score", "log")
+    job = python_in_script(client, program, f"echo good >ckpt/a; depalmactl checkpoint; {save}; true").wait(60)
+    assert job.state == "failed"
+
+
+@needs_exit_codes
+def test_an_empty_directory_of_a_crashed_save_makes_no_version(client):
+    program = "import depalma, os; depalma.checkpoint(); os.mkdir('ckpt/2'); exit(3)"
+    job = python_in_script(client, program, "echo good >ckpt/1; train; true").wait(60)
+    assert job.view().checkpoint.version == 1
+
+
 SAVES_TWO_FILES = "echo a >ckpt/a; echo b >ckpt/b; depalmactl checkpoint"
 
 

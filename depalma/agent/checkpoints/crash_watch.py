@@ -213,14 +213,25 @@ class CrashWatch:
 
         `committed` has the file names of the last version, and `present` those in the directory.
         """
+        return self._changes.has_whole_state(committed, present, self._saves_before(crash), crash.first_change)
+
+    def has_only_logged(self, crash: Program) -> bool:
+        """Returns whether `crash` has only appended to its logs, and earlier saves explain every other change.
+
+        The changes around it count too, as in `rm state; save >>log` and `save 2>>log | xz >state`.
+        """
+        saves = self._saves_before(crash)
+        return crash.has_only_changed(crash.logs) and self._changes.has_changed_only_in(saves, crash.logs)
+
+    def _saves_before(self, crash: Program) -> list[range]:
+        """Returns the times in which programs wrote that succeeded before `crash`, and after the last commit."""
         earlier = (one for one in self._ended if self._accepted_change < one.last_change < crash.first_change)
-        saves = [
+        return [
             # If it wrote before the last commit too, the unchanged files are its own.
             range(one.first_change if one.first_change > self._accepted_change else 0, one.last_change + 1)
             for one in earlier
             if not one.has_failed() and one.process.name != "rm"
         ]
-        return self._changes.has_whole_state(committed, present, saves, crash.first_change)
 
     def has_spared_warned_save(self, crash: Program, present: Set[str]) -> bool:
         """Returns whether `crash` is a step behind the save of a warned program, and has only printed into files.
@@ -232,7 +243,7 @@ class CrashWatch:
         savers = (one for one in self._ended if one.was_ever_warned and one.exit_code == 0)
         if not any(self._accepted_change < one.last_change < crash.first_change for one in savers):
             return False
-        if crash.has_only_changed(crash.logs):
+        if self.has_only_logged(crash):
             return True
         # Without the committed files, only the new save can count as the state.
         return crash.has_only_changed(crash.outputs) and self.has_spared_state(crash, committed=set(), present=present)

@@ -100,7 +100,7 @@ class ScriptCrashes(AttemptListener):
         for crash in watch.crashes():
             if crash.is_child:
                 continue  # Its parent has succeeded, and may have saved a whole state by itself.
-            if crash.has_only_changed(crash.logs):
+            if watch.has_only_logged(crash):
                 continue
             if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
                 raise CrashedSave(crash.problem())
