@@ -1069,20 +1069,21 @@ signal.pause()
 
 @needs_exit_codes
 @pytest.mark.parametrize(
-    ("writing", "resumed"),
+    ("steps", "resumed"),
     [
-        ("/dev/null >ckpt/score", "whole"),
-        ("/dev/null >>ckpt/log", "whole"),
-        ("/dev/null >ckpt/a", "old"),
-        ("ckpt/b", "old"),
+        ("train; evaluate /dev/null >ckpt/score", "whole"),
+        ("train; evaluate /dev/null >ckpt/score 2>>ckpt/log", "whole"),
+        ("train | tee ckpt/losses; date >ckpt/began; evaluate /dev/null >>ckpt/log; date >ckpt/ended", "whole"),
+        ("train; evaluate /dev/null >ckpt/a", "old"),
+        ("train; evaluate ckpt/b", "old"),
     ],
 )
-def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_printed(client, evict, writing, resumed):
+def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_printed(client, evict, steps, resumed):
     show = 'if [ "$DEPALMA_ATTEMPT" != 1 ]; then cat ckpt/a; exit; fi'
     evaluation = shlex.join(
         [sys.executable, "-c", FAILS_WHEN_SEEN.replace('"ckpt/score"', '__import__("sys").argv[1]')]
     )
-    line = f"{show}; printf old >ckpt/a; echo began >ckpt/log; train; {evaluation} {writing} || true"
+    line = f"{show}; printf old >ckpt/a; echo began >ckpt/log; {steps.replace('evaluate', evaluation)}; true"
     job = python_in_script(client, SAVES_WHEN_WARNED, line, signal="USR1@100")
     evict(job)
     assert job.logs() == resumed
@@ -1091,11 +1092,17 @@ def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_print
 
 @needs_exit_codes
 @pytest.mark.parametrize(
-    ("output", "state"), [(">>ckpt/log", "succeeded"), ("| tee -a ckpt/log", "succeeded"), (">ckpt/log", "failed")]
+    ("output", "state"),
+    [
+        (">>ckpt/log", "succeeded"),
+        ("| tee -a ckpt/log", "succeeded"),
+        (">>ckpt/log; mv ckpt/a ckpt/final", "succeeded"),
+        (">ckpt/log", "failed"),
+    ],
 )
 def test_a_failed_step_that_has_only_appended_to_a_log_costs_no_final_checkpoint(client, output, state):
     plot = "import depalma; depalma.checkpoint(); print('no display'); exit(3)"
-    line = f"echo 1 >ckpt/a; echo began >ckpt/log; train {output} || true"
+    line = f"echo 1 >ckpt/a; echo began >ckpt/log; train {output}; true"
     job = python_in_script(client, plot, line).wait(60)
     assert job.state == state
     assert "exited with 3" in str(job.tasks()[0])
@@ -1130,7 +1137,53 @@ def test_the_last_commit_has_a_new_directory_or_mode(client, tmp_path, change):
 
 
 @needs_exit_codes
-@pytest.mark.parametrize("save", ["rm ckpt/a; train >>ckpt/log", "train 2>>ckpt/log | { cat; echo half; } >ckpt/a"])
+def test_a_program_that_is_stopped_after_a_crash_does_not_excuse_it(client):
+    """A launcher does that to the other ranks."""
+    program = (
+        "import depalma, os, signal, sys\n"
+        "if sys.argv[1:]:\n    sys.stdin.read()\n    signal.raise_signal(signal.SIGTERM)\n"
+        "depalma.checkpoint(); open('ckpt/a', 'w').close(); exit(3)"
+    )
+    job = python_in_script(client, program, "echo good >ckpt/a; train | train waits; true").wait(60)
+    assert job.state == "failed"
+
+
+@needs_exit_codes
+def test_a_crash_is_noticed_although_a_forked_worker_keeps_the_file_open(client):
+    program = (
+        "import depalma, os, signal\nfile = open('ckpt/a', 'r+b', buffering=0)\n"
+        "if not os.fork():\n    signal.pause()\n"
+        "depalma.checkpoint(); file.write(b'ha'); os._exit(3)"
+    )
+    job = python_in_script(client, program, "echo good >ckpt/a; train; true").wait(60)
+    assert job.state == "failed"
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(("line", "is_warned"), [("train 85 | cat", True), ("train 85; train 0; true", False)])
+def test_a_checkpoint_exit_code_that_a_script_hides_is_warned_of(client, line, is_warned):
+    program = "import depalma, sys; depalma.checkpoint(); exit(int(sys.argv[1]))"
+    job = python_in_script(client, program, f"echo 1 >ckpt/a; {line}", checkpoint_exit_code=85).wait(60)
+    assert ("may be unfinished" in str(job.tasks()[0])) == is_warned
+
+
+@needs_exit_codes
+def test_a_marker_behind_a_failed_step_is_committed(client, tmp_path):
+    program = "import depalma; depalma.checkpoint(); exit(3)"
+    job = python_in_script(client, program, "echo 1 >ckpt/a; train; mkdir ckpt/done").wait(60)
+    with pytest.warns(UserWarning, match="exited with 3"):
+        assert (job.checkpoint(tmp_path / "got") / "done").is_dir()
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(
+    "save",
+    [
+        "rm ckpt/a; train >>ckpt/log",
+        "train 2>>ckpt/log | { cat; echo half; } >ckpt/a",
+        "train 2>>ckpt/log | cat | gzip >ckpt/a",
+    ],
+)
 def test_a_log_does_not_excuse_a_crash_that_costs_the_state(client, save):
     program = FAILS_WHEN_SEEN.replace("score", "log")
     job = python_in_script(client, program, f"echo good >ckpt/a; depalmactl checkpoint; {save}; true").wait(60)

@@ -128,8 +128,10 @@ class Committer(AttemptListener):
             attempt = self._attempt(ref)
             directory = _directory_in(str(self._staging.ended(ref)), attempt)
             report = self._core.uploading[ref]
+            if report.outcome == "succeeded":
+                self._crashes.warn_of_hidden_exit_code(attempt)
             # An empty directory may be all that a crashed save has left.
-            or_modes = not self._crashes.has_failures(ref)
+            or_modes = not self._crashes.has_failed_last(ref)
             if report.outcome == "succeeded" and not await self._has_uncommitted_files(
                 ref, directory, or_modes=or_modes
             ):

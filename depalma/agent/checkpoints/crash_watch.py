@@ -53,6 +53,8 @@ class CrashWatch:
         self._ended: list[Program] = []
         self._ended_children: deque[Program] = deque(maxlen=_MOST_ENDED)  #: only suspects
         self.script: TaskProcess | None = None  #: the outermost one
+        #: The name of a program that has exited with the checkpoint exit code, and has not succeeded since.
+        self.unfinished_program = ""
         self._changes = DirectoryChanges()
         self._events = 0
         self._last_change = self._accepted_change = self._main_ended_at = 0  #: numbers of events
@@ -75,6 +77,7 @@ class CrashWatch:
                 followed.holds_files, followed.own_files = program.holds_files, program.own_files
                 followed.overwritten_files, followed.is_warned = program.overwritten_files, program.is_warned
                 followed.was_ever_warned |= program.was_ever_warned
+                followed.unclosed_files = program.unclosed_files
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
             elif self._has_room_for(program):
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
@@ -107,8 +110,7 @@ class CrashWatch:
                 self._by_pidfd[fd].ended_at = self._events
         for pidfd, program in list(self._by_pidfd.items()):
             if program.ended_at and (status := program.process.wait_status(pidfd)) is not None:
-                code = os.waitstatus_to_exitcode(status)
-                program.exit_code = 0 if code == self._checkpoint_exit_code else code
+                self._note_exit(program, os.waitstatus_to_exitcode(status))
                 self._epoll.unregister(pidfd)
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
@@ -116,6 +118,17 @@ class CrashWatch:
                     self._remember_child(program)
                 elif program.last_change or program.has_ended_early():
                     self._remember(program)
+
+    def _note_exit(self, program: Program, code: int) -> None:
+        program.exit_code = 0 if code == self._checkpoint_exit_code else code
+        if code and code == self._checkpoint_exit_code and not (program.is_child or program.is_launcher):
+            self.unfinished_program = program.name
+        elif not code and not program.is_child and program.name == self.unfinished_program:
+            self.unfinished_program = ""
+        # A write gives an event only when the file's last holder closes it, and forked workers may outlive a crash.
+        if program.unclosed_files and program.has_failed():
+            program.first_change, program.last_change = program.first_change or program.ended_at, program.ended_at
+            program.note_changes(set(program.unclosed_files))
 
     def _remember_child(self, child: Program) -> None:
         """Records an ended child if it is a suspect, or a filter that a later change would make one."""
@@ -183,6 +196,10 @@ class CrashWatch:
         crashed = filter(Program.has_crashed, self.late_failures())
         return [one for one in crashed if not (one.is_helper or self._has_outlived_script(one))]
 
+    def has_failed_last(self) -> bool:
+        """Returns whether a program has ended early, and the directory has not changed since."""
+        return any(one.ended_at > self._last_change for one in (*self.suspects(), *self.late_failures()))
+
     def has_accepted_suspect(self) -> bool:
         """Returns whether a failed program's last write is in a commit that the task did not ask for."""
         return any(self._requested_at < suspect.last_change <= self._accepted_change for suspect in self.suspects())
@@ -213,15 +230,17 @@ class CrashWatch:
 
         `committed` has the file names of the last version, and `present` those in the directory.
         """
-        return self._changes.has_whole_state(committed, present, self._saves_before(crash), crash.first_change)
+        changes, logs = self._changes.without(crash.logs), crash.logs
+        return changes.has_whole_state(committed - logs, present - logs, self._saves_before(crash), crash.first_change)
 
-    def has_only_logged(self, crash: Program) -> bool:
-        """Returns whether `crash` has only appended to its logs, and earlier saves explain every other change.
+    def has_only_logged(self, crash: Program, present: Set[str]) -> bool:
+        """Returns whether `crash` has only appended to its logs, and so counts as a program that has not written.
 
-        The changes around it count too, as in `rm state; save >>log` and `save 2>>log | xz >state`.
+        That does not hold for `save 2>>log | xz >state`, nor for `rm state; save >>log`.
         """
-        saves = self._saves_before(crash)
-        return crash.has_only_changed(crash.logs) and self._changes.has_changed_only_in(saves, crash.logs)
+        if crash.outputs != crash.logs or not crash.has_only_changed(crash.logs):
+            return False
+        return not self._changes.has_only_removed(present - crash.logs)
 
     def _saves_before(self, crash: Program) -> list[range]:
         """Returns the times in which programs wrote that succeeded before `crash`, and after the last commit."""
@@ -243,7 +262,7 @@ class CrashWatch:
         savers = (one for one in self._ended if one.was_ever_warned and one.exit_code == 0)
         if not any(self._accepted_change < one.last_change < crash.first_change for one in savers):
             return False
-        if self.has_only_logged(crash):
+        if self.has_only_logged(crash, present):
             return True
         # Without the committed files, only the new save can count as the state.
         return crash.has_only_changed(crash.outputs) and self.has_spared_state(crash, committed=set(), present=present)

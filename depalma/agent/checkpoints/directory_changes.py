@@ -82,11 +82,15 @@ class DirectoryChanges:
         removals = [entry.removed_at for entry in older if entry.removed_at]
         return all(entry.changed_at < began for entry in older) and all(map(is_in_save, removals))
 
-    def has_changed_only_in(self, saves: Collection[range], logs: Set[str]) -> bool:
-        """Returns whether all paths but the `logs` were last changed, and last removed, in the times of `saves`."""
-        entries = (entry for path, entry in self._entries.items() if path not in logs)
-        times = (time for entry in entries for time in (entry.changed_at, entry.removed_at) if time)
-        return all(any(time in save for save in saves) for time in times)
+    def has_only_removed(self, present: Set[str]) -> bool:
+        """Returns whether something was removed, and none of the `present` files may have taken its place."""
+        return any(entry.removed_at for entry in self._entries.values()) and not any(map(self._changed_at, present))
+
+    def without(self, paths: Set[str]) -> DirectoryChanges:
+        """Returns the changes of all other paths."""
+        others = DirectoryChanges()
+        others._entries = {path: entry for path, entry in self._entries.items() if path not in paths}
+        return others
 
     def _changed_at(self, path: str) -> int:
         """Returns the number of the last event that changed a path or a directory above it; 0 for none."""

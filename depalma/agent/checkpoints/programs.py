@@ -15,7 +15,7 @@ ADVICE_ON_FAILURE = "if that failure is expected, run `depalmactl checkpoint` af
 _MOST_CHILDREN = 32
 #: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
-_OUTPUTS = (1, 2)  #: stdout and stderr
+_OUTPUTS = _STDOUT, _STDERR = 1, 2
 _MOST_OUTPUTS = 8
 _SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
@@ -39,15 +39,17 @@ class Program:
         self.is_warned = False  #: It handles the job's warning signal, or asks `should_stop()`.
         self.was_ever_warned = False  #: `is_warned` at any sample; a program that exits removes its handlers
         self.follows_warning = False  #: It was first seen after the task had been warned.
-        #: The files of the checkpoint that its output goes to, as by `>` or `tee`, and those that it is appended to.
+        #: The files of the checkpoint that its output goes to, as by `>` or `| xz`, and those that it is appended to.
         self.outputs: set[str] = set()
         self.logs: set[str] = set()
         self.changed_paths: set[str] | None = set()  #: while it ran; None if they are more than it can have outputs
+        #: The files that it had opened itself at the last sample, not to append, and has not been seen to close since.
+        self.unclosed_files: set[str] = set()
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
         self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
         self.overwritten_files: set[str] = set()  #: those of its own that it does not merely append to
         script = process.python_program()  # A script may run several programs that are all called `python`.
-        self._name = script if script.endswith(".py") or script == "srun" else process.name
+        self.name = script if script.endswith(".py") or script == "srun" else process.name
         self.is_launcher = process_roles.is_launcher(process)
         # A shell starts its background commands with SIGINT and SIGQUIT ignored.
         self.is_in_background = signal.SIGQUIT in process_tree.signals_in(process.pid, b"SigIgn") or any(
@@ -101,6 +103,7 @@ class Program:
 
     def note_changes(self, paths: Set[str]) -> None:
         """Notes paths of the checkpoint directory that have changed while the program runs."""
+        self.unclosed_files -= paths
         if self.changed_paths is not None:
             self.changed_paths |= paths
             if len(self.changed_paths) > _MOST_OUTPUTS:
@@ -117,7 +120,7 @@ class Program:
     def end(self) -> str:
         """Returns a phrase such as `train.py exited with 1`, for a message."""
         code = self.exit_code or 0
-        name = f"the child process {self._name}" if self.is_child else self._name
+        name = f"the child process {self.name}" if self.is_child else self.name
         return f"{name} died of signal {-code}" if code < 0 else f"{name} exited with {code}"
 
     def failure(self) -> str:
@@ -144,6 +147,8 @@ class Program:
         is_same_command = self._has_launched(failed) or failed._has_launched(self)
         if is_same_command or failed.is_filter or self.has_failed() or (self.is_in_background and self.exit_code):
             return False
+        if self.fatal_signal and not failed.is_in_background and self.seen_at < failed.ended_at:
+            return False  # It was stopped beside the other one, as by `srun --kill-on-bad-exit`.
         if failed.is_in_background or not self.is_in_background:
             return self.last_change >= failed.first_change
         if self.last_change == failed.last_change:  # A helper such as `nvidia-smi -l &` outlives the writer.
@@ -167,27 +172,46 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
         elif one.pid != pids[0] and one.name != process_roles.DATA_WORKER_NAME:
             children.append(one)
     newest = sorted(children, key=lambda one: one.stat.start, reverse=True)[:_MOST_CHILDREN]
-    tees = [one for one in newest if one.name == "tee"]
+    filters = [one for one in newest if _is_among(one, _FILTERS)]
     for program in programs:
-        _find_outputs(program, tees, directory_name)
+        _find_outputs(program, filters, directory_name)
+        _find_unclosed_files(program, directory_name)
     return programs + [_child(one, pids[0], directory_name) for one in newest]
 
 
-def _find_outputs(program: Program, tees: Sequence[TaskProcess], directory_name: str) -> None:
-    """Notes the files of the checkpoint that get a program's stdout or stderr, directly or through a `tee`."""
-    pid, directory = program.process.pid, f"/{directory_name}/"
-    paths = {(pid, fd): process_tree.link(pid, f"fd/{fd}") for fd in _OUTPUTS}
-    for tee in tees:
-        if tee.input_pipe() in filter(None, paths.values()):
+def _find_outputs(program: Program, filters: Sequence[TaskProcess], directory_name: str) -> None:
+    """Notes the files of the checkpoint that get a program's stdout or stderr, directly or through `filters`."""
+    readers = {one.input_pipe(): one for one in filters if one.input_pipe()}
+    descriptors = [(program.process.pid, fd) for fd in _OUTPUTS]
+    while descriptors:
+        pid, fd = descriptors.pop()
+        path = process_tree.link(pid, f"fd/{fd}")
+        if reader := readers.pop(path, None):
             with suppress(OSError):  # It has ended, or belongs to another account.
-                files = process_tree.files_written_in(tee.pid, directory_name)
-                paths |= {(tee.pid, fd): path for fd, path in files.items()}
-    for (holder, fd), path in paths.items():
-        if directory in path:
-            name = path.rpartition(directory)[2]
+                written = {_STDOUT, *process_tree.files_written_in(reader.pid, directory_name)}
+                descriptors += [(reader.pid, number) for number in written]
+        elif name := _name_in(directory_name, path):
             program.outputs.add(name)
-            if process_tree.is_appending(holder, fd):
+            if process_tree.is_appending(pid, fd):
                 program.logs.add(name)
+
+
+def _find_unclosed_files(program: Program, directory_name: str) -> None:
+    """Notes the files of the checkpoint that a program is overwriting, except those that were opened for it."""
+    pid = program.process.pid
+    with suppress(OSError):  # One of them has ended, or belongs to another account.
+        for fd, path in process_tree.files_written_in(pid, directory_name).items():
+            is_inherited = any(
+                process_tree.link(above.pid, f"fd/{fd}") == path for above in program.process.ancestors()
+            )
+            if not (fd in _OUTPUTS or is_inherited or process_tree.is_appending(pid, fd)):
+                program.unclosed_files.add(_name_in(directory_name, path))
+
+
+def _name_in(directory_name: str, path: str) -> str:
+    """Returns the part of a path below a directory of that name; empty if it lies elsewhere."""
+    _, directory, name = path.rpartition(f"/{directory_name}/")
+    return name if directory else ""
 
 
 def _is_among(process: TaskProcess, names: frozenset[str]) -> bool:

@@ -26,6 +26,7 @@ log = logging.getLogger(__name__)
 
 #: The topic of warnings about a failure that came after the last write.
 LATE_FAILURE = "late failure"
+_HIDDEN_EXIT_CODE = "hidden exit code"
 #: An account has 128 inotify instances by default, and its tasks may need some too.
 _MOST_WATCHES = 64
 _REMEMBERED_POLLS = 256
@@ -50,6 +51,22 @@ class ScriptCrashes(AttemptListener):
         """Returns whether a program of an attempt has failed in a way that may concern its checkpoint."""
         watch = self._watches.get(ref)
         return watch is not None and bool(watch.suspects() or watch.late_failures())
+
+    def has_failed_last(self, ref: AttemptRef) -> bool:
+        """Returns whether a program of an attempt has failed, and its directory has not changed since."""
+        return ref in self._watches and self._watches[ref].has_failed_last()
+
+    def warn_of_hidden_exit_code(self, attempt: LocalAttempt) -> None:
+        """Warns an attempt that has succeeded although its program had asked to be run again."""
+        if (watch := self._watches.get(attempt.ref)) is None:
+            return
+        watch.take_events()
+        if watch.unfinished_program:
+            text = (
+                f"the work may be unfinished: {watch.unfinished_program} exited with the checkpoint exit code, but its "
+                "script exited with 0; pass the code on, as `set -e -o pipefail` does"
+            )
+            self._runner.emit(WarnUser(attempt.ref, _HIDDEN_EXIT_CODE, text))
 
     def may_have_committed_crash(self, attempt: LocalAttempt) -> bool:
         """Returns whether some failed program has left no change that would cause another commit."""
@@ -100,7 +117,7 @@ class ScriptCrashes(AttemptListener):
         for crash in watch.crashes():
             if crash.is_child:
                 continue  # Its parent has succeeded, and may have saved a whole state by itself.
-            if watch.has_only_logged(crash):
+            if watch.has_only_logged(crash, present):
                 continue
             if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
                 raise CrashedSave(crash.problem())
