@@ -17,6 +17,7 @@ from contextlib import closing, suppress
 from functools import cache, cached_property
 from http import HTTPStatus
 from time import monotonic, sleep
+from typing import TypeAlias
 from urllib.parse import unquote_to_bytes, urljoin
 
 import urllib3
@@ -26,7 +27,8 @@ from urllib3.util import Retry, Url, parse_url
 from depalma.errors import DepalmaError
 
 Headers = Mapping[str, str]
-Response = urllib3.BaseHTTPResponse
+#: Quoted, since a task's Python may have urllib3 1.26 of its own, which lacks the name.
+Response: TypeAlias = "urllib3.BaseHTTPResponse"
 Origin = tuple[str | None, str | None, int]
 
 #: A server may be silent for so long.

@@ -241,6 +241,8 @@ def digest_of(data: bytes) -> str:
 
 def decode(data: bytes, shape: type[T]) -> T:
     """Parses a JSON document. Errors: ImageError."""
+    if data.lstrip().startswith(b"<"):
+        raise ImageError("a web page has come in place of a description of the image; check the registry and the proxy")
     try:
         return msgspec.json.decode(data, type=shape)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:

@@ -266,6 +266,26 @@ def test_the_command_line_has_project_data_files_and_progress(ctl, value, ann, a
     assert ctl("run", "--", "depalmactl", "run", "--", "cat", "/app/data").stdout == "data", "a child has the image"
 
 
+def test_lent_packages_come_behind_all_of_the_images(ann, layout, registry):
+    """Debian's Python reads /usr/local/lib before the directory of apt."""
+    places = "usr/local/lib/python3.11/dist-packages/", "usr/lib/python3/dist-packages/"
+    layer = tar_of(*map(member, places), member(f"{places[1]}urllib3.py", b"print('of apt')"))
+    layout.add("apt", layer, base="debian")
+    job = ann.command(["python3", "-c", "import urllib3, depalma"], image=registry.push(layout, "apt"))
+    assert job.wait(120).logs() == "of apt\n"
+
+
+def test_a_directory_of_the_host_that_covers_the_images_programs_is_warned_of(ann, layout, registry, top):
+    home = top / "home"
+    home.mkdir()
+    layer = tar_of(member(f"{home}/bin/"[1:]), member(f"{home}/bin/tool"[1:]))
+    layout.add("covered", layer, base="debian", config=[f"env=PATH={home}/bin:/usr/bin:/bin", f"env=HOME={home}"])
+    image = registry.push(layout, "covered")
+    job = ann.command(["true"], image=image, cwd=os.path.relpath(home)).wait(120)
+    assert f"the host's {home} covers the image's, to which its HOME, PATH" in job.logs(stream="stderr")
+    assert ann.command(["true"], image=image).wait(120).logs(stream="stderr") == ""
+
+
 def test_a_copy_keeps_the_digest_and_plain_http_is_pinned(ann, ctl, cluster, registry, layout, tokens, tmp_path):
     moving = registry.push(layout, "bare", "--format=v2s2", name="moving")
     first = ann.command(["/only"], image=moving)

@@ -139,6 +139,8 @@ def _create(launch: Launch) -> None:
         if _is_within(launch.working_directory, shared) and os.path.isdir(launch.working_directory):
             namespaces.show(os.open(launch.working_directory, os.O_PATH), _UNCOVERED, SHARED)
         etc_files.write(launch.user, driver.vendor_files() if driver else {})
+        if launch.is_command or launch.cwd:
+            _warn_of_covered_directories(launch, shared, start=launch.cwd or here)
         for path in opened.keys() & _OF_THE_HOST:
             namespaces.show(opened[path], os.path.realpath(path), SHARED)
         if os.path.isdir(_SHARED_MEMORY):
@@ -159,6 +161,26 @@ def _create(launch: Launch) -> None:
         namespaces.drop_root_capabilities()  # The next step runs code of the image.
         driver.link_compatibility_libraries(f"{TOOLS}/python")
         driver.link_for_loader()
+
+
+def _warn_of_covered_directories(launch: Launch, shared: list[str], start: str) -> None:
+    """Warns if one of the host's `shared` directories is about to hide something that the task expects of the image."""
+    of_image, of_task = {"HOME": home_of(launch.user), **launch.variables}, _variables(launch)
+    paths = [
+        (name, path)
+        for name, value in of_image.items()
+        for path in set(value.split(":")).intersection(of_task[name].split(":"))
+        # The host's files count even in a `HOME` that the image lacks, as Python's `.local` does.
+        if _is_within(path, shared) and (name == "HOME" or os.path.isfile(path) or _has_entries(path))
+    ]
+    for directory in shared:
+        problem = f"the host's {directory} covers the image's"
+        if names := sorted({name for name, path in paths if _is_within(path, [directory])}):
+            _warn(
+                f"{problem}, to which its {', '.join(names)} would lead, so the task may get other programs and files"
+            )
+        elif directory == start != launch.working_directory and _has_entries(directory):
+            _warn(f"{problem}, so the task does not find the image's files there")
 
 
 def _mount(source: int, path: str, access: str) -> None:

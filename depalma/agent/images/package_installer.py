@@ -33,6 +33,7 @@ from depalma.agent.images.installed_packages import (
     replacements,
     unlisted_modules,
 )
+from depalma.agent.images.launcher import TOOLS
 from depalma.agent.images.other_pythons import other_pythons
 from depalma.agent.images.pip_settings import constraint_lines, unused_index
 from depalma.agent.images.uv_settings import diverting_settings
@@ -191,7 +192,8 @@ class PackageInstaller:
     def _search_path(self) -> list[str]:
         """Asks the image's Python anew, since it lists a site directory only once that exists."""
         entries = _ask_python(self._python.executable).search_path
-        return list(dict.fromkeys(os.path.realpath(entry) for entry in entries if entry))
+        of_image = (entry for entry in entries if entry and not entry.startswith(TOOLS))
+        return list(dict.fromkeys(map(os.path.realpath, of_image)))
 
     def _versions(self) -> dict[str, str]:
         """Returns the packages that uv sees."""

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 _INCLUDE = re.compile(r"(?:-c|-r|--constraint|--requirement)[=\s]*(\S+)")
+_INDEXES_OF_UV = ("UV_DEFAULT_INDEX", "UV_INDEX", "UV_INDEX_URL", "UV_EXTRA_INDEX_URL")
 _COMMENT_OR_HASHES = re.compile(r"(^|\s)(#|--hash).*")
 
 
@@ -23,9 +24,10 @@ def constraint_lines(prefix: str) -> Iterator[str]:
 
 def unused_index(prefix: str) -> Iterator[str]:
     """Yields a clause if pip has an index of its own. It does not quote the address, which may hold a login."""
-    of_pip = os.environ.get("PIP_INDEX_URL") or _configured(prefix, "index-url")
-    of_uv = os.environ.get("UV_DEFAULT_INDEX") or os.environ.get("UV_INDEX_URL", "")
-    if of_pip and of_pip.rstrip("/") != of_uv.rstrip("/"):
+    first = os.environ.get("PIP_INDEX_URL") or _configured(prefix, "index-url")
+    extra = os.environ.get("PIP_EXTRA_INDEX_URL") or _configured(prefix, "extra-index-url")
+    of_uv = " ".join(os.environ.get(name, "") for name in _INDEXES_OF_UV)
+    if any(address.rstrip("/") not in of_uv for address in f"{first} {extra}".split()):
         yield "the image's index for pip is not used, so a package may be another one of the same name"
 
 

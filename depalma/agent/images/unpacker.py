@@ -40,6 +40,8 @@ _MAX_MEMORY_BYTES = 1 << 30
 #: This much stays free for running tasks; on a small disk, this share of it.
 _RESERVE_BYTES, _RESERVE_SHARE = 512 << 20, 0.04
 _SITE_PACKAGES = re.compile(r".*/lib(?:64)?/(python3[.0-9]*t?)/(?:site|dist)-packages")
+#: A line of a `.pth` file. A Python may have several site directories, as on Debian, and the first adds the lent ones.
+_PUT_LENT_LAST = f"import sys; sys.path.sort(key=lambda entry: str(entry).startswith({TOOLS!r}))"
 
 
 class Unpacker:
@@ -137,7 +139,7 @@ class Unpacker:
                 contextlib.suppress(FileExistsError),
                 open(f"{self._work}/{ROOT}{site[0]}/zz_depalma.pth", "x") as file,
             ):
-                file.write(f"{TOOLS}/site-packages\n{TOOLS}/{site[1]}/site-packages\n")
+                file.write(f"{TOOLS}/site-packages\n{TOOLS}/{site[1]}/site-packages\n{_PUT_LENT_LAST}\n")
 
 
 def main() -> int:

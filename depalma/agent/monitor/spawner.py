@@ -64,7 +64,8 @@ _REPORT_FD = b"DEPALMA_REPORT_FD"
 _SKIPPED_COMMAND = (
     "the image's entry point has ended without running the script or shell line; "
     "if stderr names no other cause, leave the entry point out with --entrypoint '', "
-    "or give it plain arguments after --; with sbatch and srun, drop --container-entrypoint"
+    "or give it plain arguments after -- (a single one with spaces or a shell's signs counts as a shell line); "
+    "with sbatch and srun, drop --container-entrypoint"
 )
 _SETTLED_S = 0.5
 _PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact

@@ -63,6 +63,11 @@ def image(tmp_path, monkeypatch) -> ImagePython:
     made = ImagePython(tmp_path.resolve() / "image")
     for name in [name for name in os.environ if name.startswith(("UV_", "PIP_"))]:
         monkeypatch.delenv(name)
+    # The settings of this machine's pip must not pass for those of the image.
+    (tmp_path / ".pip").mkdir()
+    (tmp_path / ".pip/pip.conf").write_text("[global]\nindex-url =\nextra-index-url =\n")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
     (tmp_path / "uv.toml").write_text(f'offline = true\nno-index = true\nfind-links = ["{made.index}"]')
     monkeypatch.setenv("UV_CONFIG_FILE", str(tmp_path / "uv.toml"))
     monkeypatch.setenv("PYTHONPATH", str(made.earlier))
@@ -345,7 +350,14 @@ def test_a_constraint_on_a_missing_package_gives_way_only_to_a_version_that_it_e
     assert image.imports("plots") == chosen
 
 
-@pytest.mark.parametrize("source", ["PIP_INDEX_URL", "pip.conf"])
+def test_what_depalma_lends_is_not_taken_for_the_images(image, monkeypatch):
+    monkeypatch.setattr("depalma.agent.images.package_installer.TOOLS", str(image.later))
+    image.write("later/site-packages/torch.py")
+    (image.site / "zz_depalma.pth").write_text(f"{image.later}/site-packages")
+    assert image.add("torch") == []
+
+
+@pytest.mark.parametrize("source", ["PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "pip.conf"])
 def test_an_index_that_only_pip_knows_is_warned_of_without_its_login(image, monkeypatch, source):
     index = "https://ann:secret@lab.example/simple"
     if source == "pip.conf":
