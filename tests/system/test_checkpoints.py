@@ -17,6 +17,7 @@ import pytest
 import depalma
 from depalma.agent.leftovers import leftover_files
 from depalma.agent.monitor import process_tree
+from depalma.files.package_files import uv_program
 from tests.system.calm import START_S, STEADY
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -1074,6 +1075,7 @@ signal.pause()
         ("train; evaluate /dev/null >ckpt/score", "whole"),
         ("train; evaluate /dev/null >ckpt/score 2>>ckpt/log", "whole"),
         ("train | tee ckpt/losses; date >ckpt/began; evaluate /dev/null >>ckpt/log; date >ckpt/ended", "whole"),
+        ("train; launch evaluate /dev/null >ckpt/score", "whole"),
         ("train; evaluate /dev/null >ckpt/a", "old"),
         ("train; evaluate ckpt/b", "old"),
     ],
@@ -1083,7 +1085,9 @@ def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_print
     evaluation = shlex.join(
         [sys.executable, "-c", FAILS_WHEN_SEEN.replace('"ckpt/score"', '__import__("sys").argv[1]')]
     )
-    line = f"{show}; printf old >ckpt/a; echo began >ckpt/log; {steps.replace('evaluate', evaluation)}; true"
+    launcher = shlex.join([uv_program(), "run", "--no-project", "--offline", "--python", sys.executable])
+    steps = steps.replace("launch", launcher).replace("evaluate", evaluation)
+    line = f"{show}; printf old >ckpt/a; echo began >ckpt/log; {steps}; true"
     job = python_in_script(client, SAVES_WHEN_WARNED, line, signal="USR1@100")
     evict(job)
     assert job.logs() == resumed
@@ -1096,7 +1100,7 @@ def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_print
     [
         (">>ckpt/log", "succeeded"),
         ("| tee -a ckpt/log", "succeeded"),
-        (">>ckpt/log; mv ckpt/a ckpt/final", "succeeded"),
+        (">>ckpt/log; echo 2 >ckpt/new; mv ckpt/new ckpt/a", "succeeded"),
         (">ckpt/log", "failed"),
     ],
 )
@@ -1160,9 +1164,11 @@ def test_a_crash_is_noticed_although_a_forked_worker_keeps_the_file_open(client)
 
 
 @needs_exit_codes
-@pytest.mark.parametrize(("line", "is_warned"), [("train 85 | cat", True), ("train 85; train 0; true", False)])
+@pytest.mark.parametrize(
+    ("line", "is_warned"), [("train 85; train 0; true", True), ("train 85; train 85 <<<0; true", False)]
+)
 def test_a_checkpoint_exit_code_that_a_script_hides_is_warned_of(client, line, is_warned):
-    program = "import depalma, sys; depalma.checkpoint(); exit(int(sys.argv[1]))"
+    program = "import depalma, sys; depalma.checkpoint(); exit(int(sys.stdin.read() or sys.argv[1]))"
     job = python_in_script(client, program, f"echo 1 >ckpt/a; {line}", checkpoint_exit_code=85).wait(60)
     assert ("may be unfinished" in str(job.tasks()[0])) == is_warned
 
@@ -1180,6 +1186,8 @@ def test_a_marker_behind_a_failed_step_is_committed(client, tmp_path):
     "save",
     [
         "rm ckpt/a; train >>ckpt/log",
+        "train >>ckpt/log; rm ckpt/a; date >ckpt/ended",
+        "exec 3>ckpt/a; train >>ckpt/log",
         "train 2>>ckpt/log | { cat; echo half; } >ckpt/a",
         "train 2>>ckpt/log | cat | gzip >ckpt/a",
     ],

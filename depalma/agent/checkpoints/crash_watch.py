@@ -53,8 +53,8 @@ class CrashWatch:
         self._ended: list[Program] = []
         self._ended_children: deque[Program] = deque(maxlen=_MOST_ENDED)  #: only suspects
         self.script: TaskProcess | None = None  #: the outermost one
-        #: The name of a program that has exited with the checkpoint exit code, and has not succeeded since.
-        self.unfinished_program = ""
+        #: One that has exited with the checkpoint exit code, unless the same command has succeeded since.
+        self.unfinished_program: Program | None = None
         self._changes = DirectoryChanges()
         self._events = 0
         self._last_change = self._accepted_change = self._main_ended_at = 0  #: numbers of events
@@ -122,9 +122,9 @@ class CrashWatch:
     def _note_exit(self, program: Program, code: int) -> None:
         program.exit_code = 0 if code == self._checkpoint_exit_code else code
         if code and code == self._checkpoint_exit_code and not (program.is_child or program.is_launcher):
-            self.unfinished_program = program.name
-        elif not code and not program.is_child and program.name == self.unfinished_program:
-            self.unfinished_program = ""
+            self.unfinished_program = program
+        elif not code and self.unfinished_program and program.repeats(self.unfinished_program):
+            self.unfinished_program = None
         # A write gives an event only when the file's last holder closes it, and forked workers may outlive a crash.
         if program.unclosed_files and program.has_failed():
             program.first_change, program.last_change = program.first_change or program.ended_at, program.ended_at
@@ -240,7 +240,7 @@ class CrashWatch:
         """
         if crash.outputs != crash.logs or not crash.has_only_changed(crash.logs):
             return False
-        return not self._changes.has_only_removed(present - crash.logs)
+        return not self._changes.has_lost_older_path(present)
 
     def _saves_before(self, crash: Program) -> list[range]:
         """Returns the times in which programs wrote that succeeded before `crash`, and after the last commit."""
@@ -257,7 +257,8 @@ class CrashWatch:
 
         A script goes on after that save, often to an evaluation that fails for lack of a final model.
         """
-        if not crash.follows_warning or crash.was_ever_warned:
+        # A launcher catches the warning only to pass it on.
+        if not crash.follows_warning or (crash.was_ever_warned and not crash.is_launcher):
             return False
         savers = (one for one in self._ended if one.was_ever_warned and one.exit_code == 0)
         if not any(self._accepted_change < one.last_change < crash.first_change for one in savers):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterator, Set
 from dataclasses import dataclass
+from pathlib import PurePath
 from typing import Literal
 
 #: The directory itself. Its removal also stands for changes that could not be followed.
@@ -82,9 +83,11 @@ class DirectoryChanges:
         removals = [entry.removed_at for entry in older if entry.removed_at]
         return all(entry.changed_at < began for entry in older) and all(map(is_in_save, removals))
 
-    def has_only_removed(self, present: Set[str]) -> bool:
-        """Returns whether something was removed, and none of the `present` files may have taken its place."""
-        return any(entry.removed_at for entry in self._entries.values()) and not any(map(self._changed_at, present))
+    def has_lost_older_path(self, present: Set[str]) -> bool:
+        """Returns whether something that may be older than the last commit is gone, given the `present` files."""
+        existing = {*present, *(str(above) for file in present for above in PurePath(file).parents)}
+        older = {path for path, entry in self._entries.items() if entry.removed_at and entry.filled_at == 0}
+        return TOP in older or not older <= existing
 
     def without(self, paths: Set[str]) -> DirectoryChanges:
         """Returns the changes of all other paths."""

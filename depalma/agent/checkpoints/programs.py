@@ -50,6 +50,7 @@ class Program:
         self.overwritten_files: set[str] = set()  #: those of its own that it does not merely append to
         script = process.python_program()  # A script may run several programs that are all called `python`.
         self.name = script if script.endswith(".py") or script == "srun" else process.name
+        self._words = [] if is_child else process.command_line()
         self.is_launcher = process_roles.is_launcher(process)
         # A shell starts its background commands with SIGINT and SIGQUIT ignored.
         self.is_in_background = signal.SIGQUIT in process_tree.signals_in(process.pid, b"SigIgn") or any(
@@ -134,6 +135,10 @@ class Program:
         starter = "its parent" if self.is_child else "the script"
         return f"{self.failure()}, although {starter} went on; {ADVICE_ON_FAILURE}"
 
+    def repeats(self, other: Program) -> bool:
+        """Returns whether it is a later run of the same command."""
+        return self._words == other._words and self.seen_at >= other.ended_at
+
     def _has_launched(self, other: Program) -> bool:
         """Returns whether this program is a launcher of `other`: an ancestor of it, and not a shell."""
         return any(above == self.process and not above.is_shell for above in other.process.ancestors())
@@ -197,14 +202,15 @@ def _find_outputs(program: Program, filters: Sequence[TaskProcess], directory_na
 
 
 def _find_unclosed_files(program: Program, directory_name: str) -> None:
-    """Notes the files of the checkpoint that a program is overwriting, except those that were opened for it."""
+    """Notes the other files of the checkpoint that a program is overwriting. One of `exec 3>state` is an output."""
     pid = program.process.pid
     with suppress(OSError):  # One of them has ended, or belongs to another account.
         for fd, path in process_tree.files_written_in(pid, directory_name).items():
-            is_inherited = any(
-                process_tree.link(above.pid, f"fd/{fd}") == path for above in program.process.ancestors()
-            )
-            if not (fd in _OUTPUTS or is_inherited or process_tree.is_appending(pid, fd)):
+            if fd in _OUTPUTS or process_tree.is_appending(pid, fd):
+                continue
+            if any(process_tree.link(above.pid, f"fd/{fd}") == path for above in program.process.ancestors()):
+                program.outputs.add(_name_in(directory_name, path))
+            else:
                 program.unclosed_files.add(_name_in(directory_name, path))
 
 

@@ -61,9 +61,9 @@ class ScriptCrashes(AttemptListener):
         if (watch := self._watches.get(attempt.ref)) is None:
             return
         watch.take_events()
-        if watch.unfinished_program:
+        if program := watch.unfinished_program:
             text = (
-                f"the work may be unfinished: {watch.unfinished_program} exited with the checkpoint exit code, but its "
+                f"the work may be unfinished: {program.name} exited with the checkpoint exit code, but its "
                 "script exited with 0; pass the code on, as `set -e -o pipefail` does"
             )
             self._runner.emit(WarnUser(attempt.ref, _HIDDEN_EXIT_CODE, text))
