@@ -54,9 +54,10 @@ class RequestFailed(DepalmaError):
 class BadStatus(RequestFailed):
     """A server has answered, but not with success."""
 
-    def __init__(self, url: str, response: Response) -> None:
+    def __init__(self, url: str, response: Response, earlier: BadStatus | None = None) -> None:
         super().__init__(f"HTTP {response.status} {response.reason}")
         self.url = url  #: after all redirects
+        self.earlier = earlier  #: the transient refusal after which the request was repeated
         self.status = response.status
         self.headers = response.headers
         self.retry_after_s = 0.0
@@ -105,6 +106,7 @@ class Session:
         # urllib3 could retry and redirect by itself, but each server may need another proxy and another login.
         # A retry also has to begin at the first URL, because a redirect's signed URL may expire during the pause.
         location, redirects, retries = url, 0, 0
+        refusal = None
         while True:
             try:
                 response = self._send(method, location, headers_for(location), body)
@@ -121,7 +123,7 @@ class Session:
                 if not (self._is_worth_retrying(error, location, retries) and self._pause(retries)):
                     raise RequestFailed(_reason_of(error)) from None
             else:
-                refusal = BadStatus(location, response)
+                refusal = BadStatus(location, response, earlier=refusal)
                 if not (refusal.status in _TRANSIENT_STATUSES and self._pause(retries, refusal.retry_after_s)):
                     raise refusal
             location, redirects, retries = url, 0, retries + 1

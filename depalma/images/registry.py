@@ -32,8 +32,8 @@ _LOOPBACK = r"(localhost|127(\.[0-9]+){3}|\[::1\])(:[0-9]+)?"
 #: OpenSSL's words for it. Trust would not mend a certificate that has expired, or that is for another name.
 _UNKNOWN_AUTHORITY = "self.signed certificate|unable to get (local )?issuer certificate"
 _DENIALS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
-#: A new token may expire too, during a pause that the registry asks for.
-_MAX_TOKENS_PER_REQUEST = 2
+#: A new token may expire too. Those that do so in a pause which the registry asks for have a limit of their own.
+_MAX_TOKENS_PER_REQUEST, _MAX_PAUSES_PER_REQUEST = 2, 7
 
 
 class _Token(Struct):
@@ -138,13 +138,17 @@ class Registry(ImageOrigin):
                 chosen["Authorization"] = self._authorization
             return chosen
 
-        for _ in range(_MAX_TOKENS_PER_REQUEST):
+        tokens = pauses = 0
+        while True:
             try:
                 return self._session.request(method, url, headers_for)
             except BadStatus as refusal:
-                if not self._authorize_after(refusal):
+                if refusal.earlier is None:
+                    tokens += 1
+                elif (pauses := pauses + 1) > _MAX_PAUSES_PER_REQUEST:
+                    raise refusal.earlier from None
+                if tokens > _MAX_TOKENS_PER_REQUEST or not self._authorize_after(refusal):
                     raise
-        return self._session.request(method, url, headers_for)
 
     def _authorize_after(self, refusal: BadStatus) -> bool:
         """Gets a new token, or takes the login, after the registry has refused a request.

@@ -18,7 +18,7 @@ from depalma import Client
 from depalma.client.images import ImageSender
 from depalma.client.project.request import ProjectRequest
 from depalma.client.routes import plain
-from depalma.images.errors import ImageError, TransferFailed
+from depalma.images.errors import ImageError, Throttled, TransferFailed
 from depalma.images.registry import Registry
 from tests.support.images import LOGIN, Layout, member, missing_programs, running_registry, tar_of
 from tests.support.registry_gateway import HOST, PROXY_LOGIN, running_gateway, running_proxy
@@ -158,6 +158,18 @@ def test_a_new_token_may_expire_in_the_pause_that_the_registry_asks_for(name, ga
     began_s = time.monotonic()
     Registry(name).pin()
     assert time.monotonic() - began_s >= 1
+
+
+def test_tokens_that_expire_in_every_pause_are_no_denial(name, gateway):
+    def throttle_and_expire(request):
+        gateway.tokens.clear()
+        return 0
+
+    gateway.throttle = lambda request: throttle_and_expire(request) if len(gateway.seen) <= 5 else None
+    assert Registry(name).pin().startswith("sha256:")
+    gateway.throttle = throttle_and_expire
+    with pytest.raises(Throttled):
+        Registry(name).pin()
 
 
 def test_a_job_runs_although_each_request_is_throttled_once_and_layers_break(client, name, gateway, proxy):
