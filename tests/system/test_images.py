@@ -266,12 +266,13 @@ def test_the_command_line_has_project_data_files_and_progress(ctl, value, ann, a
     assert ctl("run", "--", "depalmactl", "run", "--", "cat", "/app/data").stdout == "data", "a child has the image"
 
 
-def test_lent_packages_come_behind_all_of_the_images(ann, layout, registry):
-    """Debian's Python reads /usr/local/lib before the directory of apt."""
+def test_the_packages_of_apt_come_before_the_lent_ones_except_for_cloudpickle(ann, layout, registry):
+    """Debian's Python reads /usr/local/lib before the directory of apt. Debian 12's cloudpickle is too old."""
     places = "usr/local/lib/python3.11/dist-packages/", "usr/lib/python3/dist-packages/"
-    layer = tar_of(*map(member, places), member(f"{places[1]}urllib3.py", b"print('of apt')"))
+    of_apt = [member(f"{places[1]}{name}.py", b"print('of apt')") for name in ("urllib3", "cloudpickle")]
+    layer = tar_of(*map(member, places), *of_apt)
     layout.add("apt", layer, base="debian")
-    job = ann.command(["python3", "-c", "import urllib3, depalma"], image=registry.push(layout, "apt"))
+    job = ann.command(["python3", "-c", "import urllib3, cloudpickle"], image=registry.push(layout, "apt"))
     assert job.wait(120).logs() == "of apt\n"
 
 
@@ -470,6 +471,13 @@ def test_the_hosts_driver_loads_inside(ann, app):
     # Scripts and entry points often set the path without keeping what it had.
     command = ["env", "LD_LIBRARY_PATH=/opt/lib", "python3", "-c", code]
     assert output_of(ann.command(command, image=app, gpus=1)) == "0 0"
+
+
+def test_ssh_has_the_tasks_home_although_the_image_lacks_it(ann, ctl, app, wait_until):
+    job = ann.command(["sh", "-c", "echo ready; exec sleep 300"], image=app, env={"HOME": "/srv/ann"})
+    wait_until(job.logs, timeout_s=120)
+    assert ctl("ssh", str(job.id), "-F", os.devnull, "cd; pwd").stdout == "/srv/ann\n"
+    job.cancel()
 
 
 def test_exec_ssh_and_ports_reach_the_tasks_own_root(ann, ctl, app, wait_until):

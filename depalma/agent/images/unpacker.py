@@ -41,7 +41,8 @@ _MAX_MEMORY_BYTES = 1 << 30
 _RESERVE_BYTES, _RESERVE_SHARE = 512 << 20, 0.04
 _SITE_PACKAGES = re.compile(r".*/lib(?:64)?/(python3[.0-9]*t?)/(?:site|dist)-packages")
 #: A line of a `.pth` file. A Python may have several site directories, as on Debian, and the first adds the lent ones.
-_PUT_LENT_LAST = f"import sys; sys.path.sort(key=lambda entry: str(entry).startswith({TOOLS!r}))"
+#: Depalma and cloudpickle keep their place, since the cloudpickle of apt may be too old for functions.
+_PUT_LENT_LAST = f"import sys; sys.path.sort(key=lambda entry: str(entry).startswith('{TOOLS}/python'))"
 
 
 class Unpacker:

@@ -16,6 +16,7 @@ from typing import BinaryIO, cast
 import asyncssh
 
 from depalma.agent.ssh.sessions import CHUNK_BYTES, Session, run_session
+from depalma.model.nesting import JOB_IMAGE
 from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME
 
 #: OpenSSH would choose ChaCha20, which costs asyncssh much more for each packet.
@@ -148,7 +149,11 @@ def _pass_output(sock: socket.socket) -> None:
 
 def _ensure_home() -> None:
     """Makes the scratch directory HOME if that is not writable: editors install their server in the home."""
-    if not os.access(os.environ.get("HOME", ""), os.W_OK | os.X_OK):
+    home = os.environ.get("HOME", "")
+    if JOB_IMAGE in os.environ:  # An image may name a home without having it.
+        with suppress(OSError):
+            os.makedirs(home)
+    if not os.access(home, os.W_OK | os.X_OK):
         os.environ["HOME"] = os.environ["DEPALMA_SCRATCH"]
 
 

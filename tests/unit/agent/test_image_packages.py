@@ -58,6 +58,13 @@ class ImagePython:
         return subprocess.check_output([self.python, "-c", f"print(__import__('{module}').VERSION)"], text=True).strip()
 
 
+def write_pip_settings(path: Path, values: dict[str, str]) -> None:
+    settings = configparser.RawConfigParser()
+    settings["global"] = values
+    with path.open("w") as file:
+        settings.write(file)
+
+
 @pytest.fixture
 def image(tmp_path, monkeypatch) -> ImagePython:
     made = ImagePython(tmp_path.resolve() / "image")
@@ -65,7 +72,7 @@ def image(tmp_path, monkeypatch) -> ImagePython:
         monkeypatch.delenv(name)
     # The settings of this machine's pip must not pass for those of the image.
     (tmp_path / ".pip").mkdir()
-    (tmp_path / ".pip/pip.conf").write_text("[global]\nindex-url =\nextra-index-url =\n")
+    write_pip_settings(tmp_path / ".pip/pip.conf", {"index-url": "", "extra-index-url": ""})
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
     (tmp_path / "uv.toml").write_text(f'offline = true\nno-index = true\nfind-links = ["{made.index}"]')
@@ -361,10 +368,7 @@ def test_what_depalma_lends_is_not_taken_for_the_images(image, monkeypatch):
 def test_an_index_that_only_pip_knows_is_warned_of_without_its_login(image, monkeypatch, source):
     index = "https://ann:secret@lab.example/simple"
     if source == "pip.conf":
-        settings = configparser.RawConfigParser()
-        settings["global"] = {"index-url": index}
-        with open(image.top / source, "w") as file:
-            settings.write(file)
+        write_pip_settings(image.top / source, {"index-url": index})
     else:
         monkeypatch.setenv(source, index)
     (warning,) = image.add("torch")
