@@ -170,7 +170,7 @@ class Committer(AttemptListener):
         if present < committed and not changed:  # The crash may be harmless, so it must cost nothing that was written.
             self._crashes.check_removal(attempt.ref, min(committed - present))
         self._crashes.check_in_time(attempt)
-        self._crashes.check(attempt.ref, changed, present)
+        self._crashes.check(attempt.ref, committed, changed, present)
 
     async def _warn_of_own_requeue(self, attempt: LocalAttempt, directory: CheckpointDirectory) -> None:
         """Warns that a signal handler may have requeued the job between two files of one save."""
@@ -357,7 +357,8 @@ class Committer(AttemptListener):
                 if files != expected:
                     raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
                 changed = self._staging.changed_names(attempt.ref, directory.name, files)
-                self._crashes.check(attempt.ref, changed, {file.name for file in files})
+                committed = self._staging.committed_names(attempt.ref)
+                self._crashes.check(attempt.ref, committed, changed, {file.name for file in files})
                 self._crashes.accept_changes(attempt.ref, is_requested=False)
             # Every member of a gang has to commit, even if one of them writes the state of all.
             all_commit = attempt.argument.gang and not attempt.job.spec.hosts

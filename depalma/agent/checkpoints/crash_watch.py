@@ -125,10 +125,6 @@ class CrashWatch:
             self.unfinished_program = program
         elif not code and self.unfinished_program and program.repeats(self.unfinished_program):
             self.unfinished_program = None
-        # A write gives an event only when the file's last holder closes it, and forked workers may outlive a crash.
-        if program.unclosed_files and program.has_failed():
-            program.first_change, program.last_change = program.first_change or program.ended_at, program.ended_at
-            program.note_changes(set(program.unclosed_files))
 
     def _remember_child(self, child: Program) -> None:
         """Records an ended child if it is a suspect, or a filter that a later change would make one."""
@@ -163,6 +159,11 @@ class CrashWatch:
             program.first_change = program.first_change or self._events
             program.last_change = self._events
             program.note_changes(paths)
+        # A write gives an event only when the file's last holder closes it, and forked workers may outlive a crash.
+        for program in (*self._ended, *self._by_pidfd.values()):
+            if program.ended_at and (closed := program.unclosed_files & paths):
+                program.first_change, program.last_change = program.first_change or program.ended_at, program.ended_at
+                program.note_changes(closed)
 
     def accept_changes(self, *, is_requested: bool) -> None:
         """Notes that the checkpoint directory is committed as it is, so that earlier writes count as saved.
@@ -233,26 +234,36 @@ class CrashWatch:
         changes, logs = self._changes.without(crash.logs), crash.logs
         return changes.has_whole_state(committed - logs, present - logs, self._saves_before(crash), crash.first_change)
 
-    def has_only_logged(self, crash: Program, present: Set[str]) -> bool:
-        """Returns whether `crash` has only appended to its logs, and so counts as a program that has not written.
+    def has_only_logged(self, crash: Program, committed: Set[str], present: Set[str]) -> bool:
+        """Returns whether `crash` has only appended to its logs, and no state has gone, as in `rm state; save >>log`.
 
-        That does not hold for `save 2>>log | xz >state`, nor for `rm state; save >>log`.
+        A script may remove older states once a program has saved a new one.
         """
-        if crash.outputs != crash.logs or not crash.has_only_changed(crash.logs):
+        if not crash.has_only_appended():
             return False
-        return not self._changes.has_lost_older_path(present)
+        if not self._changes.has_lost_files(committed, present):
+            return True
+        savers = self._savers_before(crash)
+        if not savers:
+            return False
+        saver = max(savers, key=lambda one: (one.was_ever_warned, one.last_change))
+        save = range(saver.first_change, saver.last_change + 1)
+        return self._changes.without(crash.logs).has_kept(save, present - saver.outputs)
+
+    def _savers_before(self, crash: Program) -> list[Program]:
+        """Returns the programs that wrote and succeeded before `crash`, and after the last commit."""
+        earlier = (one for one in self._ended if self._accepted_change < one.last_change < crash.first_change)
+        return [one for one in earlier if not one.has_failed() and one.process.name != "rm"]
 
     def _saves_before(self, crash: Program) -> list[range]:
-        """Returns the times in which programs wrote that succeeded before `crash`, and after the last commit."""
-        earlier = (one for one in self._ended if self._accepted_change < one.last_change < crash.first_change)
+        """Returns the times in which `_savers_before` wrote."""
         return [
             # If it wrote before the last commit too, the unchanged files are its own.
             range(one.first_change if one.first_change > self._accepted_change else 0, one.last_change + 1)
-            for one in earlier
-            if not one.has_failed() and one.process.name != "rm"
+            for one in self._savers_before(crash)
         ]
 
-    def has_spared_warned_save(self, crash: Program, present: Set[str]) -> bool:
+    def has_spared_warned_save(self, crash: Program, committed: Set[str], present: Set[str]) -> bool:
         """Returns whether `crash` is a step behind the save of a warned program, and has only printed into files.
 
         A script goes on after that save, often to an evaluation that fails for lack of a final model.
@@ -260,10 +271,9 @@ class CrashWatch:
         # A launcher catches the warning only to pass it on.
         if not crash.follows_warning or (crash.was_ever_warned and not crash.is_launcher):
             return False
-        savers = (one for one in self._ended if one.was_ever_warned and one.exit_code == 0)
-        if not any(self._accepted_change < one.last_change < crash.first_change for one in savers):
+        if not any(one.was_ever_warned and one.exit_code == 0 for one in self._savers_before(crash)):
             return False
-        if self.has_only_logged(crash, present):
+        if self.has_only_logged(crash, committed, present):
             return True
         # Without the committed files, only the new save can count as the state.
         return crash.has_only_changed(crash.outputs) and self.has_spared_state(crash, committed=set(), present=present)

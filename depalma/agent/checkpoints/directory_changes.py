@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterator, Set
 from dataclasses import dataclass
-from pathlib import PurePath
 from typing import Literal
 
 #: The directory itself. Its removal also stands for changes that could not be followed.
@@ -83,11 +82,16 @@ class DirectoryChanges:
         removals = [entry.removed_at for entry in older if entry.removed_at]
         return all(entry.changed_at < began for entry in older) and all(map(is_in_save, removals))
 
-    def has_lost_older_path(self, present: Set[str]) -> bool:
-        """Returns whether something that may be older than the last commit is gone, given the `present` files."""
-        existing = {*present, *(str(above) for file in present for above in PurePath(file).parents)}
-        older = {path for path, entry in self._entries.items() if entry.removed_at and entry.filled_at == 0}
-        return TOP in older or not older <= existing
+    def has_lost_files(self, committed: Set[str], present: Set[str]) -> bool:
+        """Returns whether a file of the last version is gone. If those files are not known, any removed one may be."""
+        removed = {path for path, entry in self._entries.items() if entry.removed_at}
+        return not (committed or removed) <= present
+
+    def has_kept(self, save: range, present: Set[str]) -> bool:
+        """Returns whether the files that were written in the time of a `save` are still there, as they were."""
+        written = [entry for entry in self._entries.values() if entry.first_change in save or entry.changed_at in save]
+        is_undisturbed = all(entry.changed_at in save for entry in written)
+        return is_undisturbed and any(self._changed_at(path) in save for path in present)
 
     def without(self, paths: Set[str]) -> DirectoryChanges:
         """Returns the changes of all other paths."""

@@ -114,6 +114,10 @@ class Program:
         """Returns whether nothing but these files of the checkpoint has changed while the program ran."""
         return self.changed_paths is not None and self.changed_paths <= names
 
+    def has_only_appended(self) -> bool:
+        """Returns whether it has only added its output to logs. `save 2>>log | xz >state` has done more."""
+        return self.outputs == self.logs and self.has_only_changed(self.logs)
+
     def was_overwriting(self, name: str) -> bool:
         """Returns whether one of `overwritten_files` has this name within the checkpoint directory."""
         return any(path.endswith(f"/{name}") for path in self.overwritten_files)
@@ -202,15 +206,12 @@ def _find_outputs(program: Program, filters: Sequence[TaskProcess], directory_na
 
 
 def _find_unclosed_files(program: Program, directory_name: str) -> None:
-    """Notes the other files of the checkpoint that a program is overwriting. One of `exec 3>state` is an output."""
+    """Notes the files of the checkpoint that a program is overwriting, except those that were opened for it."""
     pid = program.process.pid
-    with suppress(OSError):  # One of them has ended, or belongs to another account.
+    with suppress(OSError):  # It has ended, or belongs to another account.
         for fd, path in process_tree.files_written_in(pid, directory_name).items():
-            if fd in _OUTPUTS or process_tree.is_appending(pid, fd):
-                continue
-            if any(process_tree.link(above.pid, f"fd/{fd}") == path for above in program.process.ancestors()):
-                program.outputs.add(_name_in(directory_name, path))
-            else:
+            of_ancestors = (process_tree.link(above.pid, f"fd/{fd}") for above in program.process.ancestors())
+            if not (fd in _OUTPUTS or path in of_ancestors or process_tree.is_appending(pid, fd)):
                 program.unclosed_files.add(_name_in(directory_name, path))
 
 

@@ -77,16 +77,16 @@ class ScriptCrashes(AttemptListener):
         has_late_failure = any(one.has_failed() or not attempt.is_being_ended for one in watch.late_failures())
         return has_late_failure or watch.has_accepted_suspect()
 
-    def check(self, ref: AttemptRef, changed: Set[str], present: Set[str]) -> None:
+    def check(self, ref: AttemptRef, committed: Set[str], changed: Set[str], present: Set[str]) -> None:
         """Raises CrashedSave if a crash may have left an attempt's directory half written; else warns of suspects.
 
-        `changed` has the files that were written since its last version, and `present` all that it has now.
+        `committed` has the files of its last version, `changed` those written since, and `present` all that it has now.
         """
         watch = self._watches.get(ref)
         if watch is None:
             return
         for crash in watch.crashes():
-            if watch.has_spared_warned_save(crash, present):
+            if watch.has_spared_warned_save(crash, committed, present):
                 continue
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
             if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
@@ -117,7 +117,7 @@ class ScriptCrashes(AttemptListener):
         for crash in watch.crashes():
             if crash.is_child:
                 continue  # Its parent has succeeded, and may have saved a whole state by itself.
-            if watch.has_only_logged(crash, present):
+            if watch.has_only_logged(crash, committed, present):
                 continue
             if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
                 raise CrashedSave(crash.problem())
