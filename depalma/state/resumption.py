@@ -47,6 +47,11 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         return self.earlier_warnings if fence == self.fence else self.all_warnings
 
     @property
+    def has_unpaired_exit(self) -> bool:
+        """Whether what an attempt has left at its exit still waits for the rest of its gang."""
+        return bool(self.pending) and self.pending[-1].at_exit
+
+    @property
     def all_warnings(self) -> tuple[CommitWarning, ...]:
         """The warnings of the last commit and of earlier attempts, oldest first. Each topic's latest is kept first."""
         warnings = [warning for warning in self.earlier_warnings if warning not in self.warnings] + [*self.warnings]

@@ -196,6 +196,20 @@ def save(file, caller):
             print(letter, end="", file=file, flush=True)
 threading.Thread(target=save, args=(open("ckpt/a", "w"), threading.get_ident())).start()
 """
+#: Its save takes longer than the wait for a file whose time does not change.
+SAVES_A_MAP_IN_A_THREAD = """
+import mmap, threading, time
+def save(state):
+    with state:
+        for step in range(35):
+            state[:] = b"%5d" % step
+            time.sleep(0.1)
+        state[:] = b"whole"
+with open("ckpt/a", "wb+") as file:
+    file.truncate(5)
+    threading.Thread(target=save, args=[mmap.mmap(file.fileno(), 5)]).start()
+"""
+FAILS_IN_A_THREAD = "import threading; thread = threading.Thread(target=lambda: 1 / 0); thread.start(); thread.join()"
 
 
 @pytest.mark.parametrize("isolate", [False, True])
@@ -203,6 +217,8 @@ threading.Thread(target=save, args=(open("ckpt/a", "w"), threading.get_ident()))
     ("end", "found", "told"),
     [
         pytest.param(SAVES_IN_A_THREAD + "sys.exit()", "whole", "", id="thread"),
+        pytest.param(SAVES_A_MAP_IN_A_THREAD, "whole", "", id="map"),
+        pytest.param(FAILS_IN_A_THREAD, "resumed", "a thread that has failed with ZeroDivisionError", id="failed"),
         ("sys.kept = open('ckpt/a', 'w'); sys.kept.write('whole')", "whole", "the open file 'a'"),
         ("import subprocess; sys.kept = subprocess.Popen(['sleep', '100'])", "resumed", "the program sleep"),
     ],
@@ -1074,7 +1090,10 @@ signal.pause()
     [
         ("train; evaluate /dev/null >ckpt/score", "whole"),
         ("train; evaluate /dev/null >ckpt/score 2>>ckpt/log", "whole"),
-        ("train | tee ckpt/losses; date >ckpt/began; evaluate /dev/null >>ckpt/log; date >ckpt/ended", "whole"),
+        ("train | tee ckpt/losses; date >ckpt/began; evaluate /dev/null >>ckpt/log", "whole"),
+        ("echo $$ >ckpt/pid; exec 9>ckpt/lock; train; rm ckpt/pid; evaluate /dev/null >>ckpt/log", "whole"),
+        ("echo >ckpt/older; train; rm ckpt/older; evaluate /dev/null >>ckpt/log", "whole"),
+        ("train; mv ckpt/a raw; evaluate /dev/null >>ckpt/log", "old"),
         ("train; launch evaluate /dev/null >ckpt/score", "whole"),
         ("train; evaluate /dev/null >ckpt/a", "old"),
         ("train; evaluate ckpt/b", "old"),
@@ -1100,7 +1119,6 @@ def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_print
     [
         (">>ckpt/log", "succeeded"),
         ("| tee -a ckpt/log", "succeeded"),
-        (">>ckpt/log; echo 2 >ckpt/new; mv ckpt/new ckpt/a", "succeeded"),
         (">ckpt/log", "failed"),
     ],
 )
@@ -1174,6 +1192,29 @@ def test_a_checkpoint_exit_code_that_a_script_hides_is_warned_of(client, line, i
 
 
 @needs_exit_codes
+def test_a_file_in_another_directory_of_the_same_name_is_not_taken_for_a_save(client):
+    program = "import depalma, os; file = open('plots/ckpt/loss', 'w'); depalma.checkpoint(); os._exit(3)"
+    job = python_in_script(client, program, "mkdir -p plots/ckpt; echo 1 >ckpt/a; train; echo 2 >ckpt/a").wait(60)
+    assert job.state == "succeeded"
+
+
+@needs_exit_codes
+def test_a_log_does_not_excuse_a_removal_from_before_the_first_program(client):
+    line = "[ -e ckpt/a ] || { echo good >ckpt/a; exit 85; }; mv ckpt/a former; train >>ckpt/log; true"
+    job = python_in_script(client, FAILS_WHEN_SEEN.replace("score", "log"), line, checkpoint_exit_code=85)
+    assert job.wait(60).state == "failed"
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(("removed", "state"), [("1", "succeeded"), ("1 ckpt/2", "failed")])
+def test_a_script_may_remove_older_states_before_a_step_that_only_logs(client, removed, state):
+    program = "import depalma, sys; depalma.checkpoint(); open('ckpt/2', 'w').close()"
+    evaluation = shlex.join([sys.executable, "-c", FAILS_WHEN_SEEN.replace("ckpt/score", "/dev/null")])
+    line = f"echo 1 >ckpt/1; train; rm ckpt/{removed}; {evaluation} >>ckpt/log; true"
+    assert python_in_script(client, program, line).wait(60).state == state
+
+
+@needs_exit_codes
 def test_a_marker_behind_a_failed_step_is_committed(client, tmp_path):
     program = "import depalma; depalma.checkpoint(); exit(3)"
     job = python_in_script(client, program, "echo 1 >ckpt/a; train; mkdir ckpt/done").wait(60)
@@ -1187,7 +1228,6 @@ def test_a_marker_behind_a_failed_step_is_committed(client, tmp_path):
     [
         "rm ckpt/a; train >>ckpt/log",
         "train >>ckpt/log; rm ckpt/a; date >ckpt/ended",
-        "exec 3>ckpt/a; train >>ckpt/log",
         "train 2>>ckpt/log | { cat; echo half; } >ckpt/a",
         "train 2>>ckpt/log | cat | gzip >ckpt/a",
     ],

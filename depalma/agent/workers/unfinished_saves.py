@@ -14,9 +14,13 @@ import traceback
 from collections.abc import Callable, Container, Mapping
 from time import monotonic  # by name: a task may patch the module
 from types import CodeType, FrameType, NoneType
+from typing import TYPE_CHECKING
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers import background_work, finalizers
+
+if TYPE_CHECKING:
+    from threading import ExceptHookArgs
 
 #: The wait has a limit, because the open file may still be a log, and the thread one that never ends.
 _WAIT_S = 60.0
@@ -24,15 +28,38 @@ _WAIT_S = 60.0
 _QUIET_S = 2.0
 _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _MOST_NAMES = 3
+_BLOCK_BYTES = 1 << 20
 _NAMES_OF_NUMBER = ("sig", "signo", "signum", "signal", "sig_num", "signal_num", "signal_number")
 _CO_VARARGS = 4  # = inspect.CO_VARARGS, which would cost an import
 _EVENT_LOOPS = ("asyncio", "uvloop", "trio", "gevent", "eventlet", "twisted")
 
 
-def finish(directory: str, free_objects: Callable[[], list[str]]) -> str:
+class FailedThreads:
+    """Notes the threads that an exception ends, which Python only prints. Any of them may have been saving."""
+
+    def __init__(self) -> None:
+        import threading  # Most workers do without it.
+
+        self.names: list[str] = []
+        self._former_hook, threading.excepthook = threading.excepthook, self._note
+
+    def _note(self, failure: ExceptHookArgs) -> None:
+        if failure.exc_type is not SystemExit:
+            self.names.append(f"a thread that has failed with {failure.exc_type.__name__}")
+        self._former_hook(failure)
+
+    def close(self) -> None:
+        """Puts the former hook back, unless the task has set one of its own."""
+        import threading
+
+        if threading.excepthook == self._note:
+            threading.excepthook = self._former_hook
+
+
+def finish(directory: str, free_objects: Callable[[], list[str]], failed_threads: FailedThreads) -> str:
     """Waits for writing threads, runs finalizers and flushes files. Returns a warning of what remains."""
     pid, threads = os.getpid(), _await_writing_threads(directory)
-    names = finalizers.failures_during(free_objects)
+    names = [*failed_threads.names[:1], *finalizers.failures_during(free_objects)]
     if files := _open_files(pid, directory):
         _flush(files)
     # A flush does not complete a compressed file, or one that a library writes by itself.
@@ -97,25 +124,37 @@ def _plain(parameter: str) -> str:
 def _await_writing_threads(directory: str) -> list[str]:
     """Waits for busy threads as long as open files in the directory change. Returns those that are still busy."""
     threads = background_work.threads()
-    times = _modification_times(directory)
-    if not times:
+    if not (threads and (marks := _marks_of_change(directory))):
         return threads
     began_s = changed_s = monotonic()
     while threads and monotonic() < min(began_s + _WAIT_S, changed_s + _QUIET_S):
         threads = background_work.threads()  # Each look waits for a moment.
-        if (latest := _modification_times(directory)) != times:
-            times, changed_s = latest, monotonic()
+        if (latest := _marks_of_change(directory)) != marks:
+            marks, changed_s = latest, monotonic()
     return threads
 
 
-def _modification_times(directory: str) -> dict[str, int]:
-    """Returns when each file that is open for writing has changed. One that is appended to is taken for a log."""
-    pid, times = os.getpid(), {}
+def _marks_of_change(directory: str) -> dict[str, int]:
+    """Returns a number that changes with each file that is open for writing, except for logs, which are appended to.
+
+    That is its time, or its checksum if it is mapped, since writes through a map leave the time alone.
+    """
+    pid, marks = os.getpid(), {}
+    maps = os.fsdecode(process_tree.read(f"/proc/{pid}/maps"))
     for fd, path in _open_files(pid, directory).items():
         if not process_tree.is_appending(pid, fd):
             with contextlib.suppress(OSError):  # A thread has just closed it.
-                times[path] = os.fstat(fd).st_mtime_ns
-    return times
+                marks[path] = _checksum(fd) if f" {path}\n" in maps else os.fstat(fd).st_mtime_ns
+    return marks
+
+
+def _checksum(fd: int) -> int:
+    import zlib
+
+    checksum = 0
+    for offset in range(0, os.fstat(fd).st_size, _BLOCK_BYTES):
+        checksum = zlib.crc32(os.pread(fd, _BLOCK_BYTES, offset), checksum)
+    return checksum
 
 
 def _open_files(pid: int, directory: str) -> dict[int, str]:

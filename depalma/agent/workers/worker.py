@@ -20,7 +20,7 @@ import sys
 import traceback
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from os import urandom
 from time import process_time, sleep, time  # by name: a task may patch the module
@@ -399,6 +399,7 @@ class Worker:
             preparation.watch = partial(self._preparing, task)
             preparation.warn = partial(self._warn, task, kind="warning")
         may_commit = bool(job.checkpoint)
+        failed_threads = unfinished_saves.FailedThreads() if may_commit else None
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -415,10 +416,12 @@ class Worker:
             return failure._replace(error=error, system_exit=system_exit, is_interrupted=is_interrupted)
         finally:
             value = None  # The result may have a finalizer too.
-            if may_commit and os.getpid() == self.pid:
-                self._finish_save(task, job)
-            elif job.checkpoint and os.getpid() == self.pid:
-                self._free_objects(job)
+            if failed_threads is not None and os.getpid() == self.pid:
+                with closing(failed_threads):
+                    if may_commit:
+                        self._finish_save(task, job, failed_threads)
+                    else:
+                        self._free_objects(job)
             if job.is_cleaned_up and (loaded := script.current()) is not None:
                 self._old_subclasses.note(loaded)
             script.end_task()
@@ -429,8 +432,8 @@ class Worker:
             if reporting is not None:
                 reporting.end_task()
 
-    def _finish_save(self, task: WorkerTask, job: WorkerJob) -> None:
-        finish = partial(unfinished_saves.finish, job.checkpoint, partial(self._free_objects, job))
+    def _finish_save(self, task: WorkerTask, job: WorkerJob, failed_threads: unfinished_saves.FailedThreads) -> None:
+        finish = partial(unfinished_saves.finish, job.checkpoint, partial(self._free_objects, job), failed_threads)
         warning = None
         try:
             warning = finish()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from depalma.model import Report
-from depalma.model.checkpoints import MAX_PENDING, NOT_COMMITTED
+from depalma.model.checkpoints import MAX_PENDING, NOT_COMMITTED, CommitWarning
 from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommitCheckpoint, LogCommandRejected
@@ -15,6 +15,11 @@ from depalma.state.queue.gangs import checkpoint_owner, committing_members, gang
 from depalma.state.resumption import MOST_WARNINGS, TaskCheckpoints
 
 _WARNING_CHARACTERS = 1000
+_UNPAIRED_EXIT = CommitWarning(
+    "gang",
+    "what this task had saved before its exit was dropped, because another member of its gang committed nothing"
+    " at its own exit",
+)
 
 
 def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied | LogCommandRejected:
@@ -37,6 +42,8 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
         )
     if own.fence != command.fence:
         own.earlier_warnings = own.warnings_before(command.fence)
+        if own.has_unpaired_exit and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
+            own.earlier_warnings += (_UNPAIRED_EXIT,)
         own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
     if checkpoint.taken_ns >= own.last_taken_ns and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
         own.warnings = tuple(
@@ -87,8 +94,11 @@ def with_earlier_warnings(job: Job, attempt: Attempt, report: Report) -> Report:
     return replace(report, warnings=(*earlier, *report.warnings)) if earlier else report
 
 
-def with_earlier_refusal(job: Job, report: Report) -> Report:
+def with_earlier_refusal(job: Job, attempt: Attempt, report: Report) -> Report:
     """Adds a warning about the latest of a task's earlier attempts whose last state was not committed."""
+    kept = job.resumption.checkpoints.get(report.task) if job.resumption else None
+    if kept is not None and kept.fence != attempt.fence and kept.has_unpaired_exit:
+        report = replace(report, warnings=(f"in an earlier attempt: {_UNPAIRED_EXIT.text}", *report.warnings))
     history = job.histories.get(report.task - job.first)
     for past in reversed(history.attempts if history is not None else []):
         _, _, problem = past.reason.partition(NOT_COMMITTED)

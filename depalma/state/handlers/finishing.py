@@ -129,7 +129,7 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
         if job.resumption is not None:
             report = checkpoints.with_earlier_warnings(job, attempt, report)
         if job.spec.checkpoint and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
-            report = checkpoints.with_earlier_refusal(job, report)
+            report = checkpoints.with_earlier_refusal(job, attempt, report)
         if report.outcome == "succeeded" and not job.gangs:  # by far the most
             job.finish_task(report.task, SUCCEEDED, attempt, report, at)
             ended.append(ref)
