@@ -83,6 +83,11 @@ def test_the_checkpoint_exit_code_without_a_checkpoint_is_a_failure(client):
     assert (job.state, "'ckpt' is empty" in job.tasks()[0].error) == ("failed", True)
 
 
+def test_run_says_why_the_checkpoint_exit_code_has_failed_a_job(ctl):
+    done = ctl("run", "--checkpoint", "ckpt", "--checkpoint-exit-code", "85", "exit 85", code=85)
+    assert "'ckpt' is empty" in done.stderr
+
+
 @pytest.mark.parametrize("name", ["TERM", "USR1"])
 def test_an_exit_after_the_warning_commits(client, evict, name):
     program = f"trap 'echo saved >ckpt/a; exit 0' {name}{IDLE}"
