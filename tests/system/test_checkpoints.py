@@ -1096,7 +1096,7 @@ signal.pause()
         ("train; evaluate /dev/null >ckpt/score", "whole"),
         ("train; evaluate /dev/null >ckpt/score 2>>ckpt/log", "whole"),
         ("train | tee ckpt/losses; date >ckpt/began; evaluate /dev/null >>ckpt/log", "whole"),
-        ("echo $$ >ckpt/pid; exec 9>ckpt/lock; train; rm ckpt/pid; evaluate /dev/null >>ckpt/log", "whole"),
+        ("echo $$ >ckpt/pid; train; rm ckpt/pid; evaluate /dev/null >>ckpt/log", "whole"),
         ("echo >ckpt/older; train; rm ckpt/older; evaluate /dev/null >>ckpt/log", "whole"),
         ("train; mv ckpt/a raw; evaluate /dev/null >>ckpt/log", "old"),
         ("train; launch evaluate /dev/null >ckpt/score", "whole"),

@@ -15,7 +15,8 @@ ADVICE_ON_FAILURE = "if that failure is expected, run `depalmactl checkpoint` af
 _MOST_CHILDREN = 32
 #: The signals by which a program is ended on purpose, as with `kill $!` or `| head`.
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
-_OUTPUTS = _STDOUT, _STDERR = 1, 2
+_STDOUT, _STDERR = 1, 2
+_OUTPUTS = (_STDOUT, _STDERR)
 _MOST_OUTPUTS = 8
 _SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
