@@ -91,6 +91,12 @@ install_mpi() {
   done
 }
 
+# A project or an image may have older releases of Depalma's dependencies than Depalma itself allows.
+install_old_packages() {
+  local wanted=(--target "$root/.venv-old-packages" 'cloudpickle<3' 'urllib3<2')
+  "$venv/bin/python" -m pip install --quiet --upgrade --no-warn-conflicts "${wanted[@]}"
+}
+
 # The tools whose locks Depalma honours. The versions of `pdm[locked]` are those that PDM was tested with.
 install_package_managers() {
   local wanted

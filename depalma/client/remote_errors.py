@@ -33,6 +33,8 @@ def remote_exception(data: Data, host: str, traceback: str) -> BaseException | N
             add_note(error, _advice_on_global(name))
         if is_new and (advice := _advice_on_futures(error, traceback)):
             add_note(error, advice)
+        if is_new and _is_of_old_cloudpickle(error):
+            add_note(error, "The job's project or image has an old cloudpickle. Functions need version 3.0 or newer.")
         if is_new and (
             advice := read_only_data.advice(f"{type(error).__module__}: {exception_parts.message_of(error)}")
         ):
@@ -69,6 +71,11 @@ def _advice_on_futures(error: BaseException, traceback: str) -> str:
     if isinstance(error, TypeError) and "unhashable type" in message and was_unpickling:
         return f"A future in a set, or as a key, needs a value that can be hashed. {merging_keys.ADVICE}."
     return ""
+
+
+def _is_of_old_cloudpickle(error: BaseException) -> bool:
+    """Returns whether a pickle has named a function that the worker's cloudpickle lacks."""
+    return isinstance(error, AttributeError) and "module 'cloudpickle." in exception_parts.message_of(error)
 
 
 def _missing_global(error: BaseException, traceback: str) -> str | None:

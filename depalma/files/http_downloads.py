@@ -166,6 +166,7 @@ class Session:
         response = self._pools[server].urlopen(
             method, url, headers={"User-Agent": "depalma", **headers}, body=body, timeout=self._timeout_s,
             retries=False, redirect=False, preload_content=False, decode_content=False,
+            enforce_content_length=True,  # By default, urllib3 1.26 takes a broken connection for the end of the body.
         )  # fmt: skip
         self._answering_servers.add(server)
         return response

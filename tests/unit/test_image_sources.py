@@ -244,6 +244,14 @@ def test_what_is_too_large_or_altered_is_refused(hub):
             registry.copy_layer(Layer(digest, size_bytes), io.BytesIO(), lambda _: None)
 
 
+def test_a_web_page_in_place_of_a_manifest_is_named(hub):
+    page = b"\n<!DOCTYPE html><title>Please sign in</title>"
+    hub.files[digest_of(page)] = hub.files["latest"] = page
+    registry = Registry(f"{hub.url}/lab", may_log_in=True)
+    with pytest.raises(ImageError, match="a web page has come"):
+        registry.describe(registry.pin(), [])
+
+
 @pytest.mark.parametrize(
     ("data", "words"),
     [
