@@ -28,7 +28,8 @@ _WAIT_S = 60.0
 _QUIET_S = 2.0
 _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
 _MOST_NAMES = 3
-_BLOCK_BYTES = 1 << 20
+#: Reading a large map whole would use up the time to save, so a look reads only so many blocks of all maps together.
+_SAMPLED_BLOCKS, _BLOCK_BYTES = 256, 64 << 10
 _NAMES_OF_NUMBER = ("sig", "signo", "signum", "signal", "sig_num", "signal_num", "signal_number")
 _CO_VARARGS = 4  # = inspect.CO_VARARGS, which would cost an import
 _EVENT_LOOPS = ("asyncio", "uvloop", "trio", "gevent", "eventlet", "twisted")
@@ -137,22 +138,26 @@ def _await_writing_threads(directory: str) -> list[str]:
 def _marks_of_change(directory: str) -> dict[str, int]:
     """Returns a number that changes with each file that is open for writing, except for logs, which are appended to.
 
-    That is its time, or its checksum if it is mapped, since writes through a map leave the time alone.
+    That is its time, plus a checksum if it is mapped, since writes through a map may leave the time alone.
     """
     pid, marks = os.getpid(), {}
     maps = os.fsdecode(process_tree.read(f"/proc/{pid}/maps"))
-    for fd, path in _open_files(pid, directory).items():
-        if not process_tree.is_appending(pid, fd):
-            with contextlib.suppress(OSError):  # A thread has just closed it.
-                marks[path] = _checksum(fd) if f" {path}\n" in maps else os.fstat(fd).st_mtime_ns
+    files = {path: fd for fd, path in _open_files(pid, directory).items() if not process_tree.is_appending(pid, fd)}
+    mapped = {path for path in files if f" {path}\n" in maps}
+    for path, fd in files.items():
+        with contextlib.suppress(OSError):  # A thread has just closed it.
+            marks[path] = os.fstat(fd).st_mtime_ns
+            if path in mapped:
+                marks[path] += _checksum(fd, blocks=max(_SAMPLED_BLOCKS // len(mapped), 1))
     return marks
 
 
-def _checksum(fd: int) -> int:
+def _checksum(fd: int, blocks: int) -> int:
+    """Returns a checksum of up to so many blocks, which are spread evenly over a file."""
     import zlib
 
-    checksum = 0
-    for offset in range(0, os.fstat(fd).st_size, _BLOCK_BYTES):
+    checksum, size_bytes = 0, os.fstat(fd).st_size
+    for offset in range(0, size_bytes, max(size_bytes // blocks, _BLOCK_BYTES)):
         checksum = zlib.crc32(os.pread(fd, _BLOCK_BYTES, offset), checksum)
     return checksum
 
