@@ -1098,6 +1098,8 @@ signal.pause()
         ("train | tee ckpt/losses; date >ckpt/began; evaluate /dev/null >>ckpt/log", "whole"),
         ("echo $$ >ckpt/pid; train; rm ckpt/pid; evaluate /dev/null >>ckpt/log", "whole"),
         ("echo >ckpt/older; train; rm ckpt/older; evaluate /dev/null >>ckpt/log", "whole"),
+        ("train; evaluate /dev/null | tee -a ckpt/log", "whole"),
+        ("train; evaluate /dev/null | tee ckpt/score", "whole"),
         ("train; mv ckpt/a raw; evaluate /dev/null >>ckpt/log", "old"),
         ("train; launch evaluate /dev/null >ckpt/score", "whole"),
         ("train; evaluate /dev/null >ckpt/a", "old"),
@@ -1232,6 +1234,8 @@ def test_a_marker_behind_a_failed_step_is_committed(client, tmp_path):
     "save",
     [
         "rm ckpt/a; train >>ckpt/log",
+        "rm ckpt/a; train | tee -a ckpt/log",
+        "train | gzip >ckpt/a",
         "train >>ckpt/log; rm ckpt/a; date >ckpt/ended",
         "train 2>>ckpt/log | { cat; echo half; } >ckpt/a",
         "train 2>>ckpt/log | cat | gzip >ckpt/a",

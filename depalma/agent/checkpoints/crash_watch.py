@@ -52,6 +52,8 @@ class CrashWatch:
         self._by_pidfd: dict[int, Program] = {}  #: those whose exit code is not known yet
         self._ended: list[Program] = []
         self._ended_children: deque[Program] = deque(maxlen=_MOST_ENDED)  #: only suspects
+        #: A sample takes time, so it may still list one of these, whose exits have been noted.
+        self._gone: deque[TaskProcess] = deque(maxlen=_MOST_ENDED)
         self.script: TaskProcess | None = None  #: the outermost one
         #: One that has exited with the checkpoint exit code, unless the same command has succeeded since.
         self.unfinished_program: Program | None = None
@@ -79,7 +81,7 @@ class CrashWatch:
                 followed.was_ever_warned |= program.was_ever_warned
                 followed.unclosed_files = program.unclosed_files
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
-            elif self._has_room_for(program):
+            elif program.process not in self._gone and self._has_room_for(program):
                 with contextlib.suppress(OSError):  # It has ended meanwhile.
                     pidfd = process_tree.open_pidfd(program.process.pid)
                     self._by_pidfd[pidfd], program.seen_at = program, self._events
@@ -114,6 +116,7 @@ class CrashWatch:
                 self._epoll.unregister(pidfd)
                 os.close(pidfd)
                 del self._by_pidfd[pidfd]
+                self._gone.append(program.process)
                 if program.is_child:
                     self._remember_child(program)
                 elif program.last_change or program.has_ended_early():
@@ -121,6 +124,9 @@ class CrashWatch:
 
     def _note_exit(self, program: Program, code: int) -> None:
         program.exit_code = 0 if code == self._checkpoint_exit_code else code
+        # Otherwise chance would decide whether the filter of `program | tee ckpt/log` has closed its file in time.
+        if program.own_outputs and program.has_failed():
+            program.note_late_changes(program.own_outputs)
         if code and code == self._checkpoint_exit_code and not (program.is_child or program.is_launcher):
             self.unfinished_program = program
         elif not code and self.unfinished_program and program.repeats(self.unfinished_program):
@@ -162,8 +168,7 @@ class CrashWatch:
         # A write gives an event only when the file's last holder closes it, and forked workers may outlive a crash.
         for program in (*self._ended, *self._by_pidfd.values()):
             if program.ended_at and (closed := program.unclosed_files & paths):
-                program.first_change, program.last_change = program.first_change or program.ended_at, program.ended_at
-                program.note_changes(closed)
+                program.note_late_changes(closed)
 
     def accept_changes(self, *, is_requested: bool) -> None:
         """Notes that the checkpoint directory is committed as it is, so that earlier writes count as saved.
@@ -247,8 +252,9 @@ class CrashWatch:
         if not savers:
             return False
         saver = max(savers, key=lambda one: (one.was_ever_warned, one.last_change))
-        save = range(saver.first_change, saver.last_change + 1)
-        return self._changes.without(crash.logs).has_kept(save, present - saver.outputs)
+        changes, save = self._changes.without(crash.logs), range(saver.first_change, saver.last_change + 1)
+        # A step that converts a state first moves it aside, and the last writer may only have drawn a plot.
+        return changes.has_kept(save, present - saver.outputs) and not changes.has_moves_since(save.stop)
 
     def _savers_before(self, crash: Program) -> list[Program]:
         """Returns the programs that wrote and succeeded before `crash`, and after the last commit."""
@@ -273,8 +279,6 @@ class CrashWatch:
             return False
         if not any(one.was_ever_warned and one.exit_code == 0 for one in self._savers_before(crash)):
             return False
-        if self.has_only_logged(crash, committed, present):
-            return True
         # Without the committed files, only the new save can count as the state.
         return crash.has_only_changed(crash.outputs) and self.has_spared_state(crash, committed=set(), present=present)
 

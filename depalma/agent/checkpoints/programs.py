@@ -43,6 +43,7 @@ class Program:
         #: The files of the checkpoint that its output goes to, as by `>` or `| xz`, and those that it is appended to.
         self.outputs: set[str] = set()
         self.logs: set[str] = set()
+        self.own_outputs: set[str] = set()  #: those of its outputs that its script does not share
         self.changed_paths: set[str] | None = set()  #: while it ran; None if they are more than it can have outputs
         #: The files that it had opened itself at the last sample, not to append, and has not been seen to close since.
         self.unclosed_files: set[str] = set()
@@ -110,6 +111,11 @@ class Program:
             self.changed_paths |= paths
             if len(self.changed_paths) > _MOST_OUTPUTS:
                 self.changed_paths = None
+
+    def note_late_changes(self, paths: Set[str]) -> None:
+        """Counts files as changed at the program's end, although other processes close them later."""
+        self.first_change, self.last_change = self.first_change or self.ended_at, self.ended_at
+        self.note_changes(paths)
 
     def has_only_changed(self, names: Set[str]) -> bool:
         """Returns whether nothing but these files of the checkpoint has changed while the program ran."""
@@ -192,16 +198,21 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
 def _find_outputs(program: Program, filters: Sequence[TaskProcess], directory_name: str) -> None:
     """Notes the files of the checkpoint that get a program's stdout or stderr, directly or through `filters`."""
     readers = {one.input_pipe(): one for one in filters if one.input_pipe()}
-    descriptors = [(program.process.pid, fd) for fd in _OUTPUTS]
+    shells = [above for above in program.process.ancestors() if above.is_shell]
+    of_shells = {process_tree.link(shell.pid, f"fd/{fd}") for shell in shells for fd in _OUTPUTS}
+    pid = program.process.pid
+    descriptors = [(pid, fd, process_tree.link(pid, f"fd/{fd}") not in of_shells) for fd in _OUTPUTS]
     while descriptors:
-        pid, fd = descriptors.pop()
+        pid, fd, is_own = descriptors.pop()
         path = process_tree.link(pid, f"fd/{fd}")
         if reader := readers.pop(path, None):
             with suppress(OSError):  # It has ended, or belongs to another account.
                 written = {_STDOUT, *process_tree.files_written_in(reader.pid, directory_name)}
-                descriptors += [(reader.pid, number) for number in written]
+                descriptors += [(reader.pid, number, is_own) for number in written]
         elif name := _name_in(directory_name, path):
             program.outputs.add(name)
+            if is_own:
+                program.own_outputs.add(name)
             if process_tree.is_appending(pid, fd):
                 program.logs.add(name)
 

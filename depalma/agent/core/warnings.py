@@ -130,7 +130,7 @@ def exit_problem(attempt: LocalAttempt, report: Report) -> str:
         return crash_after_warning(attempt, report)
     for name, code in _deciding_exits(attempt, report):
         if code == -_SIGKILL:
-            return f"{name} was killed before it had ended (see --grace and --signal)"
+            return f"{name} was killed before it had ended (if it needs more time, see --grace and --signal)"
         # A command that went on to its own end after a signal of its user has dealt with the failures of its programs.
         if code in (0, attempt.job.spec.checkpoint_exit_code) or not _was_told_to_end(attempt):
             continue

@@ -12,9 +12,9 @@ import pytest
 from depalma.agent.checkpoints import crash_watch
 from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory
-from depalma.agent.checkpoints.programs import programs_among
+from depalma.agent.checkpoints.programs import Program, programs_among
 from depalma.agent.images import tools
-from depalma.agent.monitor import process_tree
+from depalma.agent.monitor import process_roles, process_tree
 
 pytestmark = [
     pytest.mark.one_python,
@@ -299,3 +299,46 @@ def test_a_writer_that_is_killed_after_its_script_is_a_suspect(tmp_path, has_wri
             assert select.select([watch], [], [], 60)[0]
             watch.take_events()
         assert (watch.suspects(), watch.crashes()) == ([program] if has_written else [], [])
+
+
+#: A filter that closes its file long after the program has ended.
+LATE_FILTER = "awk '{ print } END { system(\"sleep 0.2\") }'"
+
+
+@pytest.mark.parametrize(
+    ("line", "is_crash"),
+    [("./run /dev/null 3 | FILTER >ckpt/old", True), ("./run /dev/null 0 | FILTER >ckpt/old", False)],
+)
+def test_what_a_filter_writes_late_counts_as_its_programs(line, is_crash, tmp_path):
+    assert bool(problem_after(line.replace("FILTER", LATE_FILTER), tmp_path)) == is_crash
+
+
+@pytest.mark.parametrize(
+    ("saved", "steps", "is_excused"),
+    [
+        ("new", "rm ckpt/old", True),
+        ("plot", "mv ckpt/old raw", False),
+        ("deep/state", "rm ckpt/old; mv ckpt/deep raw; mkdir ckpt/deep", False),
+    ],
+)
+def test_a_step_that_only_logs_is_not_excused_once_a_state_has_been_moved_aside(saved, steps, is_excused, tmp_path):
+    # The second program makes the watch read the events of the first.
+    with watch_after(
+        f"./run ckpt/{saved} 0; ./run /dev/null 0; {steps}; ./run /dev/null 3 >>ckpt/log", tmp_path
+    ) as watch:
+        present = {file.name for file in CheckpointDirectory(str(tmp_path), "ckpt").listing()}
+        (crash,) = watch.crashes()
+        assert watch.has_only_logged(crash, {"old"}, present) == is_excused
+
+
+def test_a_sample_from_before_its_end_does_not_make_a_program_fail_twice():
+    with (
+        subprocess.Popen(["sh", "-c", "read line; exit 3"], stdin=subprocess.PIPE) as program,
+        contextlib.closing(CrashWatch(os.getpid(), checkpoint_exit_code=85)) as watch,
+    ):
+        first, late = (Program(*process_roles.look_at([program.pid])) for _ in range(2))
+        watch.add([first])
+        program.stdin.close()
+        os.waitid(os.P_PID, program.pid, os.WEXITED | os.WNOWAIT)  # Its script has not reaped it yet.
+        watch.add([late])
+        assert watch.late_failures() == [first]
