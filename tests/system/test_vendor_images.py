@@ -151,6 +151,15 @@ def test_the_loaders_of_egl_vulkan_and_opencl_find_the_driver(client, image):
     assert output_of(client.command(["sh", "-c", look], image=image, gpus=1)) == "nvidia_icd.json"
 
 
+def test_packages_for_a_python_below_tmp_are_refused(client, tmp_path):
+    environment = symlink("tmp/env/bin/python3", "/usr/bin/python3"), member("tmp/env/pyvenv.cfg", b"home = /usr/bin")
+    layout = Layout(tmp_path / "layout")
+    layout.add("temporary", tar_of(*python_and_loaders(), *environment))
+    job = client.command(["true"], image=layout.path, python="/tmp/env/bin/python3", packages=["plain"])
+    assert job.wait(100).state == "failed"
+    assert "packages cannot be added to /tmp/env" in job.tasks()[0].error
+
+
 def test_a_dependency_does_not_replace_the_vendors_torch(client, image):
     job = client.command(["python3", "-V"], image=image, packages=["trainer"])
     assert job.wait(100).state == "failed"

@@ -35,6 +35,9 @@ _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 _PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
+_CD_TARGET = _CD + r"""\s*["']?([\w.][\w./+-]*)"""
+#: Beside shells, these entry points are known to run their arguments.
+_STARTERS = ("env", "tini", "dumb-init", "gosu", "conda", "mamba", "micromamba", "pixi", "poetry", "uv")
 _SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
 #: Of a shell's `case`: its labels and its code.
 _BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
@@ -66,11 +69,16 @@ class ApplicationFiles:
         self._changes_directory = any(re.search(_CD, code) for code in [*words, *scripts, *sourced])
         self._is_wrapper = bool(job_command) and self._wraps(job_command[0], words, scripts)
         self._wraps_program = self._is_wrapper and _is_code(self._find(job_command[0]))
+        is_starter = any(os.path.basename(word) in (*SHELLS, *_STARTERS) for word in words)
+        runs_arguments = self._is_wrapper if any(scripts) else is_starter
+        #: the job's script, if nothing shows that the entry point will run it
+        self._in_doubt = [] if runs_arguments else list(filter(_is_executable_script, job_command[:1]))
         self.has_modules = bool(self._modules(text)) and not self._is_wrapper
 
         # A script's messages have many words like `data`, so a directory counts there only as a path.
         in_scripts = [path for path in re.findall(_PATH, script_text) if "/" in path or not self._has(f"{path}/")]
         paths = {*re.findall(_PATH, line), *in_scripts, *self._modules(text)}
+        paths.update(*map(_target_of_first_cd, [*words[1:], *scripts]))
         paths |= self._code - self._programs if self._is_wrapper else self._code | self._programs
         #: the relative paths that begin with an entry of the directory
         self.named = self._within_entries(paths)
@@ -111,6 +119,7 @@ class ApplicationFiles:
         left = [os.getcwd()] if self._changes_directory else []
         directories = list(filter(os.path.isdir, self._links))
         sentences = {
+            "the entry point may not run its argument {}; to run that script, give --entrypoint ''": self._in_doubt,
             "beside the job's files, the task sees the image's {}": self._links,
             "these directories are symbolic links, so tar, find, cp -r, mv and rm miss their files: {}": directories,
             "these directories are new, so their files are not those in the image's {directory}: {}": self._made_anew,
@@ -255,6 +264,16 @@ def _listed(names: list[str]) -> str:
 def _before_cd(text: str) -> str:
     """Returns the shell code before the first `cd` or `pushd`, after which relative paths mean other files."""
     return re.split(_CD, text)[0]
+
+
+def _target_of_first_cd(text: str) -> list[str]:
+    """Returns the directory of the first `cd` in shell code, if it is given by a relative path."""
+    match = re.compile(_CD_TARGET).match(text, len(_before_cd(text)))
+    return [match[1]] if match else []
+
+
+def _is_executable_script(word: str) -> bool:
+    return "/" in word and os.path.isfile(word) and os.access(word, os.X_OK) and bool(_shell_script(word))
 
 
 def _head(path: str) -> str:

@@ -275,11 +275,14 @@ def _unreached_pythons(executable: str) -> Iterator[str]:
 def main(uv: str, interpreter: str, report: str, lower: str, upper: str, *requirements: str) -> None:
     """Exits with the reason if the packages cannot be added."""
     try:
+        python = _ask_python(interpreter)
+        if Path(python.prefix).resolve().is_relative_to("/tmp"):  # The layer leaves that directory out.
+            sys.exit(f"packages cannot be added to {python.prefix}; build the image with its Python outside of /tmp")
         # The image's TMPDIR may be a directory that becomes part of the layer.
         with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as work:
             replaced = PackageInstaller(uv, interpreter, Path(work), Overlay(lower, upper)).add(requirements)
         if interpreter == IMAGE_PYTHON:  # Otherwise the user has chosen among the image's.
-            replaced = [*_unreached_pythons(_ask_python(interpreter).executable), *replaced]
+            replaced = [*_unreached_pythons(python.executable), *replaced]
         if replaced:
             Path(report).write_text("; ".join(replaced), "utf-8", "backslashreplace")
     except (UvFailed, OSError, subprocess.CalledProcessError) as error:

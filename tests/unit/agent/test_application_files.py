@@ -34,6 +34,7 @@ def files_for(tmp_path, monkeypatch):
         ("./start", "ls results", {"model.pt"}),
         ("tool mine.csv", "", set()),
         ("sh -c 'cd /other; python main.py'", "", set()),
+        ("sh -c 'cd /other; cd results'", "", set()),
     ],
 )
 def test_a_named_entry_brings_links_and_the_task_says_what_it_sees(files_for, line, job, linked):
@@ -165,3 +166,29 @@ def test_an_entry_point_at_its_absolute_path_is_not_missed(files_for, tmp_path, 
     line = line.replace("APP", f"{tmp_path}/app")
     assert files_for(line, "ls").warnings()[0].endswith("the image's main.py, model.pt, results")
     assert "the image's start, " in files_for(line, "cat start").warnings()[0]
+
+
+@pytest.mark.parametrize("line", ["sh -c 'cd results && ls'", "sh -c 'true; pushd \"./results\"'", "APP/start"])
+def test_the_directory_of_the_first_cd_is_linked(files_for, tmp_path, line):
+    (tmp_path / "app/start").write_text('#!/bin/sh\nset -e\ncd results\nexec "$@"')
+    files_for(line.replace("APP", f"{tmp_path}/app")).link_here([])
+    assert os.listdir("results") == ["old.csv"]
+
+
+@pytest.mark.parametrize(
+    ("line", "is_warned"),
+    [
+        ("./start", False),
+        ("tini --", False),
+        ("bash -c", False),
+        ("./tool.sh", True),
+        ("sh tool.sh", True),
+        ("python main.py", True),
+        ("ls", True),
+    ],
+)
+def test_a_script_that_is_only_an_argument_is_warned_of(files_for, tmp_path, line, is_warned):
+    (tmp_path / "app/tool.sh").write_text('#!/bin/sh\necho "got $*"')
+    (tmp_path / "job/job.sh").write_text("#!/bin/sh\n")
+    (tmp_path / "job/job.sh").chmod(0o755)
+    assert ("may not run its argument ./job.sh" in "".join(files_for(line, "./job.sh").warnings())) == is_warned
