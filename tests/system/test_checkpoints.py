@@ -732,7 +732,7 @@ def test_after_a_hidden_crash_only_the_script_itself_can_commit(client, wait_unt
 def test_a_requested_commit_of_a_copied_crash_has_a_warning(client, tmp_path):
     program = "import depalma; depalma.checkpoint(); open('state', 'w').write('half'); exit(3)"
     job = python_in_script(client, program, "echo whole >ckpt/a; train; cp state ckpt/a; depalmactl checkpoint; true")
-    with pytest.warns(UserWarning, match="exited with 3 before the files were written"):
+    with pytest.warns(UserWarning, match="exited with 3 before the last files were written"):
         job.wait(60).checkpoint(tmp_path / "got")
 
 

@@ -25,7 +25,7 @@ import signal
 from collections import deque
 from collections.abc import Iterable, Set
 
-from depalma.agent.checkpoints.directory_changes import DirectoryChanges
+from depalma.agent.checkpoints.directory_changes import Change, DirectoryChanges
 from depalma.agent.checkpoints.directory_watch import DirectoryWatch
 from depalma.agent.checkpoints.programs import Program
 from depalma.agent.monitor import process_tree
@@ -125,7 +125,7 @@ class CrashWatch:
     def _note_exit(self, program: Program, code: int) -> None:
         program.exit_code = 0 if code == self._checkpoint_exit_code else code
         # Otherwise chance would decide whether the filter of `program | tee ckpt/log` has closed its file in time.
-        if program.own_outputs and program.has_failed():
+        if program.own_outputs:
             program.note_late_changes(program.own_outputs)
         if code and code == self._checkpoint_exit_code and not (program.is_child or program.is_launcher):
             self.unfinished_program = program
@@ -154,9 +154,25 @@ class CrashWatch:
             self._ended.remove(min(others, key=lambda one: one.last_change))
 
     def _take_changes(self) -> None:
-        """Records the pending inotify events, and attributes them to every program that is running."""
+        """Records the pending inotify events. On a busy host, they may reach beyond the exits of programs."""
+        changes, taken = list(self.directories.read()), 0
+        counts = {
+            program: program.changes_until_exit(changes)
+            for pidfd, program in self._by_pidfd.items()
+            if program.own_outputs and not program.ended_at and _has_exited(pidfd)
+        }
+        for count in sorted(set(counts.values()) - {len(changes)}):
+            self._attribute(changes[taken:count])
+            for program in counts:  # Their exits get a number between the two parts.
+                if counts[program] == count:
+                    program.ended_at = self._events + 1
+            self._events, taken = self._events + 2, count
+        self._attribute(changes[taken:])
+
+    def _attribute(self, changes: Iterable[tuple[str, Change]]) -> None:
+        """Records changes under the present number, and attributes them to every program that is running."""
         paths = set()
-        for path, change in self.directories.read():
+        for path, change in changes:
             self._changes.note(path, change, self._events)
             paths.add(path)
         running = [program for program in self._by_pidfd.values() if not program.ended_at]
@@ -228,7 +244,7 @@ class CrashWatch:
         """
         killed = (one for one in self.suspects() if one.is_warned and one.exit_code == -signal.SIGTERM)
         in_foreground = (one for one in killed if not (one.is_in_background or one.is_child))
-        writers = (one for one in in_foreground if self._accepted_change < one.last_change == self._last_change)
+        writers = (one for one in in_foreground if self._accepted_change < one.last_change and self._wrote_last(one))
         return next(writers, None)
 
     def has_spared_state(self, crash: Program, committed: Set[str], present: Set[str]) -> bool:
@@ -251,10 +267,9 @@ class CrashWatch:
         savers = self._savers_before(crash)
         if not savers:
             return False
-        saver = max(savers, key=lambda one: (one.was_ever_warned, one.last_change))
-        changes, save = self._changes.without(crash.logs), range(saver.first_change, saver.last_change + 1)
-        # A step that converts a state first moves it aside, and the last writer may only have drawn a plot.
-        return changes.has_kept(save, present - saver.outputs) and not changes.has_moves_since(save.stop)
+        saver = max(savers, key=lambda one: (one.was_ever_warned, not one.has_only_printed(), one.last_change))
+        save = range(saver.first_change, saver.last_change + 1)
+        return self._changes.without(crash.logs | saver.outputs).has_kept(save, present - saver.outputs)
 
     def _savers_before(self, crash: Program) -> list[Program]:
         """Returns the programs that wrote and succeeded before `crash`, and after the last commit."""
@@ -280,7 +295,7 @@ class CrashWatch:
         if not any(one.was_ever_warned and one.exit_code == 0 for one in self._savers_before(crash)):
             return False
         # Without the committed files, only the new save can count as the state.
-        return crash.has_only_changed(crash.outputs) and self.has_spared_state(crash, committed=set(), present=present)
+        return crash.has_only_printed() and self.has_spared_state(crash, committed=set(), present=present)
 
     def _is_suspect(self, program: Program) -> bool:
         """Returns whether a program ended early, and the checkpoint directory changed during or after its run.
@@ -309,13 +324,17 @@ class CrashWatch:
     def _has_outlived_script(self, program: Program) -> bool:
         return 0 < self._main_ended_at < program.ended_at
 
+    def _wrote_last(self, program: Program) -> bool:
+        """Returns whether nothing uncommitted has changed after a program's last change, except its own outputs."""
+        return not self._changes.without(program.own_outputs).has_changed_after(program.last_change)
+
     def _has_written(self, program: Program) -> bool:
         """Returns whether a program has probably written files that no commit has accepted yet."""
         if program.last_change <= self._requested_at:
             return False
         if program.is_child:
             return bool(program.own_files) and self._accepted_change < program.last_change == self._last_change
-        if program.is_in_background and program.last_change < self._last_change:  # The writing has gone on without it.
+        if program.is_in_background and not self._wrote_last(program):  # The writing has gone on without it.
             was_awaited = self._last_in_foreground < program.ended_at  # as in `program | tee log & wait`
             its_changes = range(program.first_change, program.last_change + 1)
             return was_awaited and self._changes.was_last_overwritten_in(its_changes)
@@ -326,3 +345,9 @@ class CrashWatch:
         self._epoll.close()
         for fd in (self.directories.descriptor, self._main_pidfd, *self._by_pidfd):
             os.close(fd)
+
+
+def _has_exited(pidfd: int) -> bool:
+    poll = select.poll()
+    poll.register(pidfd, select.POLLIN)
+    return bool(poll.poll(0))

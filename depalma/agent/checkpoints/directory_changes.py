@@ -14,7 +14,7 @@ from typing import Literal
 TOP = "."
 _MOST_PATHS = 10_000
 
-Change = Literal["made file", "made directory", "written", "removed", "moved away"]
+Change = Literal["made file", "made directory", "written", "removed"]
 
 
 @dataclass
@@ -25,7 +25,6 @@ class _Entry:
     first_change: int
     changed_at: int = 0
     removed_at: int = 0
-    is_moved_away: bool = False  #: by its last change
 
     def is_newer_than(self, time: int, *, knows_committed: bool) -> bool:
         """Returns whether the path was first filled after `time`, or has not been filled yet."""
@@ -40,7 +39,7 @@ class DirectoryChanges:
         self._entries: dict[str, _Entry] = {}
 
     def note(self, path: str, change: Change, time: int) -> None:
-        """Notes a change. A move is the removal of one path, and the writing of another if that lies within."""
+        """Notes a change. A move is the removal of one path, and the writing of another."""
         if path not in self._entries and len(self._entries) >= _MOST_PATHS:
             path, change = TOP, "removed"
         if path not in self._entries:
@@ -48,10 +47,10 @@ class DirectoryChanges:
             assumed = next((above.filled_at for above in self._along(path)), 0)
             self._entries[path] = _Entry({"made file": None, "made directory": time}.get(change, assumed), time)
         entry = self._entries[path]
-        entry.changed_at, entry.is_moved_away = time, change == "moved away"
+        entry.changed_at = time
         if change == "written" and entry.filled_at is None:
             entry.filled_at = time
-        if change in ("removed", "moved away"):
+        if change == "removed":
             entry.removed_at = time
 
     def was_last_overwritten_in(self, times: range) -> bool:
@@ -94,9 +93,9 @@ class DirectoryChanges:
         is_undisturbed = all(self._changed_at(path) in save for path in written)
         return is_undisturbed and any(self._changed_at(path) in save for path in present)
 
-    def has_moves_since(self, time: int) -> bool:
-        """Returns whether a path has been moved away at this time or later, and has not been filled again."""
-        return any(entry.is_moved_away and entry.changed_at >= time for entry in self._entries.values())
+    def has_changed_after(self, time: int) -> bool:
+        """Returns whether any path has changed later."""
+        return any(entry.changed_at > time for entry in self._entries.values())
 
     def without(self, paths: Set[str]) -> DirectoryChanges:
         """Returns the changes of all other paths."""

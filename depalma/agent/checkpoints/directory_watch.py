@@ -62,6 +62,4 @@ class DirectoryWatch:
 def _change_of(mask: int) -> Change:
     if mask & _IN_CREATE:
         return "made directory" if mask & _IN_ISDIR else "made file"
-    if mask & _IN_MOVED_FROM:
-        return "moved away"
-    return "removed" if mask & _IN_DELETE else "written"
+    return "removed" if mask & (_IN_DELETE | _IN_MOVED_FROM) else "written"

@@ -7,6 +7,7 @@ import signal
 from collections.abc import Sequence, Set
 from contextlib import suppress
 
+from depalma.agent.checkpoints.directory_changes import Change
 from depalma.agent.monitor import process_roles, process_tree
 from depalma.agent.monitor.process_roles import TaskProcess
 
@@ -121,6 +122,22 @@ class Program:
         """Returns whether nothing but these files of the checkpoint has changed while the program ran."""
         return self.changed_paths is not None and self.changed_paths <= names
 
+    def has_only_printed(self) -> bool:
+        """Returns whether nothing but the files that get its output has changed while the program ran."""
+        return self.has_only_changed(self.outputs)
+
+    def changes_until_exit(self, changes: Sequence[tuple[str, Change]]) -> int:
+        """Returns how many of these changes may have come before the program's exit, which is known to have happened.
+
+        Its outputs are closed when it exits. From then on it can only close other files, and no longer make or remove
+        any.
+        """
+        closes = [
+            place for place, (path, change) in enumerate(changes) if path in self.own_outputs and change == "written"
+        ]
+        later = range(closes[-1], len(changes)) if closes else ()
+        return next((place for place in later if changes[place][1] != "written"), len(changes))
+
     def has_only_appended(self) -> bool:
         """Returns whether it has only added its output to logs. `save 2>>log | xz >state` has done more."""
         return self.outputs == self.logs and self.has_only_changed(self.logs)
@@ -138,7 +155,7 @@ class Program:
     def failure(self) -> str:
         """Returns a phrase that says how the program ended, and what that may have done to the checkpoint files."""
         if not self.last_change:
-            return f"{self.end()} before the files were written, and they may be made of its unfinished output"
+            return f"{self.end()} before the last files were written, and they may be made of its unfinished output"
         return f"{self.end()} and may have left the files half written"
 
     def problem(self) -> str:
@@ -149,6 +166,12 @@ class Program:
     def repeats(self, other: Program) -> bool:
         """Returns whether it is a later run of the same command."""
         return self._words == other._words and self.seen_at >= other.ended_at
+
+    def _may_be_mended_by(self, names: Set[str]) -> bool:
+        """Returns whether the program has only printed, or has itself written one of these files."""
+        if self.changed_paths is None:
+            return False
+        return self.has_only_printed() or not names.isdisjoint(self.changed_paths - self.outputs)
 
     def _has_launched(self, other: Program) -> bool:
         """Returns whether this program is a launcher of `other`: an ancestor of it, and not a shell."""
@@ -165,6 +188,8 @@ class Program:
             return False
         if self.fatal_signal and not failed.is_in_background and self.seen_at < failed.ended_at:
             return False  # It was stopped beside the other one, as by `srun --kill-on-bad-exit`.
+        if self.seen_at >= failed.ended_at and self.has_only_printed() and not failed._may_be_mended_by(self.outputs):
+            return False  # A later step's log does not mend a save.
         if failed.is_in_background or not self.is_in_background:
             return self.last_change >= failed.first_change
         if self.last_change == failed.last_change:  # A helper such as `nvidia-smi -l &` outlives the writer.

@@ -307,25 +307,50 @@ LATE_FILTER = "awk '{ print } END { system(\"sleep 0.2\") }'"
 
 @pytest.mark.parametrize(
     ("line", "is_crash"),
-    [("./run /dev/null 3 | FILTER >ckpt/old", True), ("./run /dev/null 0 | FILTER >ckpt/old", False)],
+    [
+        ("./run /dev/null 3 | FILTER >ckpt/old", True),
+        ("./run /dev/null 3 | FILTER >ckpt/old & wait", True),
+        ("./run /dev/null 0 | FILTER >ckpt/old", False),
+        ("./run /dev/null 3 | FILTER >ckpt/old; ./run /dev/null 0 | FILTER >ckpt/old", False),
+    ],
 )
 def test_what_a_filter_writes_late_counts_as_its_programs(line, is_crash, tmp_path):
     assert bool(problem_after(line.replace("FILTER", LATE_FILTER), tmp_path)) == is_crash
 
 
 @pytest.mark.parametrize(
+    ("later", "is_crash"),
+    [
+        ("./run /dev/null 0 >ckpt/log", True),
+        ("./run /dev/null 0 >ckpt/old", False),
+        ("./run ckpt/a 0 >ckpt/log", False),
+    ],
+)
+def test_the_log_of_a_later_step_does_not_excuse_a_crashed_save(later, is_crash, tmp_path):
+    assert bool(problem_after(f"./run ckpt/old 3 >ckpt/first; {later}", tmp_path)) == is_crash
+
+
+@pytest.mark.parametrize("next_line", ["touch ckpt/failed", "rm ckpt/old", "mv ckpt/old ckpt/older"])
+@pytest.mark.parametrize("file", ["/dev/null", "ckpt/half"])
+def test_the_next_line_is_told_from_the_program_even_if_the_events_are_read_late(file, next_line, tmp_path):
+    with watch_after(f"./run {file} 3 >ckpt/log; {next_line}", tmp_path) as watch:
+        (crash,) = watch.crashes()
+        assert crash.changed_paths - {"log"} == ({"half"} if file == "ckpt/half" else set())
+
+
+@pytest.mark.parametrize(
     ("saved", "steps", "is_excused"),
     [
         ("new", "rm ckpt/old", True),
-        ("plot", "mv ckpt/old raw", False),
+        ("new", "ln -s old ckpt/latest; ln -sfn new ckpt/latest; mv ckpt/old archive", True),
+        ("new", "rm ckpt/old; ./run /dev/null 0 >ckpt/report", True),
         ("deep/state", "rm ckpt/old; mv ckpt/deep raw; mkdir ckpt/deep", False),
     ],
 )
-def test_a_step_that_only_logs_is_not_excused_once_a_state_has_been_moved_aside(saved, steps, is_excused, tmp_path):
+def test_a_step_that_only_logs_is_excused_if_the_last_save_is_in_place(saved, steps, is_excused, tmp_path):
     # The second program makes the watch read the events of the first.
-    with watch_after(
-        f"./run ckpt/{saved} 0; ./run /dev/null 0; {steps}; ./run /dev/null 3 >>ckpt/log", tmp_path
-    ) as watch:
+    line = f"./run ckpt/{saved} 0; ./run /dev/null 0; {steps}; ./run /dev/null 3 >>ckpt/log"
+    with watch_after(line, tmp_path) as watch:
         present = {file.name for file in CheckpointDirectory(str(tmp_path), "ckpt").listing()}
         (crash,) = watch.crashes()
         assert watch.has_only_logged(crash, {"old"}, present) == is_excused
