@@ -790,3 +790,10 @@ def test_an_entry_point_that_is_an_interpreter_is_not_given_the_shell_of_a_scrip
     for options in ([image(), "--entrypoint", "python3"], [image(entrypoint=["/env/bin/python3.11", "-u"])]):
         refused = ctl("run", "--image", *options, "fit.py", "a", code=126)
         assert re.search("python3.* cannot start a shell line or a script.*--entrypoint ''", refused.stderr)
+
+
+def test_an_argument_of_the_given_entry_point_is_not_taken_for_a_missing_program(ctl, image, tmp_path):
+    (tmp_path / "fit.sh").write_text("echo fitted")
+    done = ctl("run", "--image", image(), "--entrypoint", "sh", "--input", "fit.sh", "--", "fit.sh")
+    assert done.stdout == "fitted\n"
+    assert "PATH" not in done.stderr

@@ -31,13 +31,17 @@ _IN_ANY_ROOT = (
     r"afs|libx32|lost\+found|media|mnt|opt|srv|\.dockerenv|\.depalma-.*|.*\.usr-is-merged|NGC-DL-CONTAINER-LICENSE"
 )
 _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
+_ARGUMENTS = r"\$\{?[@*]"
 #: A command that gets all of a script's arguments, and does more than print them.
-_PASSES_ARGUMENTS = r"(?!\s*(echo|printf)\b).*\$\{?[@*]"
+_PASSES_ARGUMENTS = rf"(?!\s*(echo|printf)\b).*{_ARGUMENTS}"
+#: What may precede the program of a shell's command: keywords, variables, and the labels of a `case`.
+_NO_PROGRAM = r"\b(?:exec|eval|if|then|else|do)\b|\w+=\S*|\S+\)"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
 _CD_TARGET = _CD + r"""\s*["']?([\w.][\w./+-]*)"""
+_BLOCK_START, _BLOCK_END = r"(?m)(?:^|[;&|])\s*(?:if|case)\s|\{\s", r"(?m)(?:^|;)\s*(?:fi\b|esac\b|\})"
 #: Beside shells, these entry points are known to run their arguments.
-_STARTERS = ("env", "tini", "dumb-init", "gosu", "conda", "mamba", "micromamba", "pixi", "poetry", "uv")
+_STARTERS = ("env", "tini", "dumb-init", "gosu", "xvfb-run", "conda", "mamba", "micromamba", "pixi", "poetry", "uv")
 _SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
 #: Of a shell's `case`: its labels and its code.
 _BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
@@ -69,10 +73,8 @@ class ApplicationFiles:
         self._changes_directory = any(re.search(_CD, code) for code in [*words, *scripts, *sourced])
         self._is_wrapper = bool(job_command) and self._wraps(job_command[0], words, scripts)
         self._wraps_program = self._is_wrapper and _is_code(self._find(job_command[0]))
-        is_starter = any(os.path.basename(word) in (*SHELLS, *_STARTERS) for word in words)
-        runs_arguments = self._is_wrapper if any(scripts) else is_starter
         #: the job's script, if nothing shows that the entry point will run it
-        self._in_doubt = [] if runs_arguments else list(filter(_is_executable_script, job_command[:1]))
+        self._in_doubt = [word for word in job_command[:1] if _is_executable_script(word) and not self._runs(scripts)]
         self.has_modules = bool(self._modules(text)) and not self._is_wrapper
 
         # A script's messages have many words like `data`, so a directory counts there only as a path.
@@ -152,11 +154,23 @@ class ApplicationFiles:
         if not has_inline_code and self._code_in(" ".join(words[1:])):
             return False
         shell_code = "\n".join([*scripts, *(words if has_inline_code else [])]).strip()
-        passing = [one for one in re.split(r"[\n;]|&&|\|\|", shell_code) if re.match(_PASSES_ARGUMENTS, one)]
-        if shell_code and all(map(self._code_in, passing)):
+        if shell_code and all(map(self._code_in, _passing_commands(shell_code))):
             return False
         # Many scripts are both: they start the application for `train`, and run `python mine.py` as it is.
         return not self._code or self._is_command(first_word, shell_code)
+
+    def _runs(self, scripts: list[str]) -> bool:
+        """Returns whether the image's words seem to run their arguments, rather than hand them to a tool."""
+        passing = _passing_commands("\n".join([*scripts, *self.words]))
+        if not (passing or any(scripts)):
+            return self._ends_with_starter(self.words)
+        beginnings = (re.sub(_NO_PROGRAM, " ", re.split(_ARGUMENTS, command)[0]) for command in passing)
+        return any(self._ends_with_starter(re.findall(_PATH, beginning)) for beginning in beginnings)
+
+    def _ends_with_starter(self, words: list[str]) -> bool:
+        """Returns whether the next word behind these would be run as a program."""
+        programs = [*words[:1], *filter(self._find, words[1:])]
+        return not programs or os.path.basename(programs[-1]) in (*SHELLS, *_STARTERS)
 
     def _code_in(self, text: str) -> set[str]:
         """Returns the application's programs and modules that a text names, except shell scripts and interpreters."""
@@ -266,10 +280,16 @@ def _before_cd(text: str) -> str:
     return re.split(_CD, text)[0]
 
 
+def _passing_commands(shell_code: str) -> list[str]:
+    return [one for one in re.split(r"[\n;]|&&|\|\|", shell_code) if re.match(_PASSES_ARGUMENTS, one)]
+
+
 def _target_of_first_cd(text: str) -> list[str]:
-    """Returns the directory of the first `cd` in shell code, if it is given by a relative path."""
-    match = re.compile(_CD_TARGET).match(text, len(_before_cd(text)))
-    return [match[1]] if match else []
+    """Returns the relative path of the first `cd` in shell code, unless that is in a branch or a function."""
+    before = _before_cd(text)
+    is_conditional = len(re.findall(_BLOCK_START, before)) > len(re.findall(_BLOCK_END, before))
+    match = re.compile(_CD_TARGET).match(text, len(before))
+    return [match[1]] if match and not is_conditional else []
 
 
 def _is_executable_script(word: str) -> bool:
