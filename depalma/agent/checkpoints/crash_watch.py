@@ -14,6 +14,7 @@ changed since.
 
 File times are too coarse to tell a program's last write from that of the script's next line. One epoll instance
 therefore holds both an inotify descriptor and the pidfds of the programs, and lists them in the order of their events.
+If the agent reads them late, the close of a program's output still marks its exit among the changes.
 """
 
 from __future__ import annotations
@@ -193,7 +194,7 @@ class CrashWatch:
         programs that failed before.
         """
         self.take_events()
-        self._accepted_change = self._last_change
+        self._accepted_change = self._events  # It also covers the changes that are dated to an exit.
         if is_requested:
             self._requested_at = self._events
         self._changes = DirectoryChanges()
@@ -268,6 +269,10 @@ class CrashWatch:
         if not savers:
             return False
         saver = max(savers, key=lambda one: (one.was_ever_warned, not one.has_only_printed(), one.last_change))
+        return self._has_kept_save(saver, crash, present)
+
+    def _has_kept_save(self, saver: Program, crash: Program, present: Set[str]) -> bool:
+        """Returns whether the files of `saver` are as it has left them. Output and logs do not count."""
         save = range(saver.first_change, saver.last_change + 1)
         return self._changes.without(crash.logs | saver.outputs).has_kept(save, present - saver.outputs)
 
@@ -292,10 +297,19 @@ class CrashWatch:
         # A launcher catches the warning only to pass it on.
         if not crash.follows_warning or (crash.was_ever_warned and not crash.is_launcher):
             return False
-        if not any(one.was_ever_warned and one.exit_code == 0 for one in self._savers_before(crash)):
+        savers = [one for one in self._savers_before(crash) if one.was_ever_warned and one.exit_code == 0]
+        if not savers:
             return False
-        # Without the committed files, only the new save can count as the state.
-        return crash.has_only_printed() and self.has_spared_state(crash, committed=set(), present=present)
+        if self.has_only_logged(crash, committed, present):
+            return True
+        # Steps may run side by side, and a launcher may open the output of its program.
+        printed = {name for one in self._ended if one.seen_at >= savers[-1].ended_at for name in one.outputs}
+        if not crash.has_only_changed(crash.outputs | printed):
+            return False
+        if self._has_kept_save(savers[-1], crash, present):
+            return True
+        # A further program has changed that save. Without the committed files, only a new one can count as the state.
+        return self.has_spared_state(crash, committed=set(), present=present)
 
     def _is_suspect(self, program: Program) -> bool:
         """Returns whether a program ended early, and the checkpoint directory changed during or after its run.

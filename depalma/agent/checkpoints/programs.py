@@ -25,6 +25,8 @@ _TIMEOUT_HAS_EXPIRED = 124
 _BYSTANDERS = frozenset(
     ["sleep", "head", "tail", "grep", "ts", "logger", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat"]
 )
+#: The bystanders that pass a program's output on.
+_LINE_PICKERS = frozenset(["head", "tail", "grep", "ts"])
 #: These pass a program's output on, which may be a log or a save. They count as children, and only if they fail.
 _FILTERS = frozenset(
     ["tee", "cat", "sed", "awk", "gawk", "mawk", "cut", "tr", "sort", "uniq", "pv", "gzip", "xz", "zstd"]
@@ -129,12 +131,10 @@ class Program:
     def changes_until_exit(self, changes: Sequence[tuple[str, Change]]) -> int:
         """Returns how many of these changes may have come before the program's exit, which is known to have happened.
 
-        Its outputs are closed when it exits. From then on it can only close other files, and no longer make or remove
-        any.
+        Its outputs are closed when it exits. From then on it may close other files, but makes or removes none.
         """
-        closes = [
-            place for place, (path, change) in enumerate(changes) if path in self.own_outputs and change == "written"
-        ]
+        own_closes = {(path, "written") for path in self.own_outputs}
+        closes = [place for place, change in enumerate(changes) if change in own_closes]
         later = range(closes[-1], len(changes)) if closes else ()
         return next((place for place in later if changes[place][1] != "written"), len(changes))
 
@@ -167,12 +167,6 @@ class Program:
         """Returns whether it is a later run of the same command."""
         return self._words == other._words and self.seen_at >= other.ended_at
 
-    def _may_be_mended_by(self, names: Set[str]) -> bool:
-        """Returns whether the program has only printed, or has itself written one of these files."""
-        if self.changed_paths is None:
-            return False
-        return self.has_only_printed() or not names.isdisjoint(self.changed_paths - self.outputs)
-
     def _has_launched(self, other: Program) -> bool:
         """Returns whether this program is a launcher of `other`: an ancestor of it, and not a shell."""
         return any(above == self.process and not above.is_shell for above in other.process.ancestors())
@@ -188,8 +182,6 @@ class Program:
             return False
         if self.fatal_signal and not failed.is_in_background and self.seen_at < failed.ended_at:
             return False  # It was stopped beside the other one, as by `srun --kill-on-bad-exit`.
-        if self.seen_at >= failed.ended_at and self.has_only_printed() and not failed._may_be_mended_by(self.outputs):
-            return False  # A later step's log does not mend a save.
         if failed.is_in_background or not self.is_in_background:
             return self.last_change >= failed.first_change
         if self.last_change == failed.last_change:  # A helper such as `nvidia-smi -l &` outlives the writer.
@@ -205,7 +197,8 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
     """
     programs, children = [], []
     directory_name = os.path.basename(os.path.normpath(checkpoint))
-    for one in process_roles.look_at(pids):
+    processes = process_roles.look_at(pids)
+    for one in processes:
         if one.is_shell or _is_among(one, _BYSTANDERS):
             continue
         if not _is_among(one, _FILTERS) and (process_roles.is_run_by_script(one) or one == script):
@@ -214,6 +207,7 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
             children.append(one)
     newest = sorted(children, key=lambda one: one.stat.start, reverse=True)[:_MOST_CHILDREN]
     filters = [one for one in newest if _is_among(one, _FILTERS)]
+    filters += [one for one in processes if _is_among(one, _LINE_PICKERS)][-_MOST_CHILDREN:]
     for program in programs:
         _find_outputs(program, filters, directory_name)
         _find_unclosed_files(program, directory_name)

@@ -88,8 +88,6 @@ class ScriptCrashes(AttemptListener):
         for crash in watch.crashes():
             if watch.has_spared_warned_save(crash, committed, present):
                 continue
-            if not crash.is_child and watch.has_only_logged(crash, committed, present):
-                continue
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
             if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
                 raise CrashedSave(crash.problem())

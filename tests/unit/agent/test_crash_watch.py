@@ -318,16 +318,15 @@ def test_what_a_filter_writes_late_counts_as_its_programs(line, is_crash, tmp_pa
     assert bool(problem_after(line.replace("FILTER", LATE_FILTER), tmp_path)) == is_crash
 
 
-@pytest.mark.parametrize(
-    ("later", "is_crash"),
-    [
-        ("./run /dev/null 0 >ckpt/log", True),
-        ("./run /dev/null 0 >ckpt/old", False),
-        ("./run ckpt/a 0 >ckpt/log", False),
-    ],
-)
-def test_the_log_of_a_later_step_does_not_excuse_a_crashed_save(later, is_crash, tmp_path):
-    assert bool(problem_after(f"./run ckpt/old 3 >ckpt/first; {later}", tmp_path)) == is_crash
+def test_a_save_through_stdout_excuses_an_earlier_failure(tmp_path):
+    assert not problem_after("./run ckpt/plot 3; ./run /dev/null 0 >ckpt/new; mv ckpt/new ckpt/old", tmp_path)
+
+
+def test_a_commit_covers_a_failed_step_whose_log_was_the_last_change(tmp_path):
+    with watch_after("./run /dev/null 3 >>ckpt/log", tmp_path) as watch:
+        assert watch.crashes()
+        watch.accept_changes(is_requested=False)
+        assert not watch.crashes()
 
 
 @pytest.mark.parametrize("next_line", ["touch ckpt/failed", "rm ckpt/old", "mv ckpt/old ckpt/older"])
