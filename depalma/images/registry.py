@@ -34,6 +34,8 @@ _UNKNOWN_AUTHORITY = "self.signed certificate|unable to get (local )?issuer cert
 _DENIALS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 #: A new token may expire too. Those that do so in a pause which the registry asks for have a limit of their own.
 _MAX_TOKENS_PER_REQUEST, _MAX_PAUSES_PER_REQUEST = 2, 7
+#: Each new token begins the back-off anew, which must not keep a user waiting for a registry that is down.
+_MAX_PAUSES_IN_OUTAGE = 1
 
 
 class _Token(Struct):
@@ -145,8 +147,10 @@ class Registry(ImageOrigin):
             except BadStatus as refusal:
                 if refusal.earlier is None:
                     tokens += 1
-                elif (pauses := pauses + 1) > _MAX_PAUSES_PER_REQUEST:
-                    raise refusal.earlier from None
+                else:
+                    pauses += 1
+                    if pauses > (_MAX_PAUSES_PER_REQUEST if refusal.earlier.is_throttled else _MAX_PAUSES_IN_OUTAGE):
+                        raise refusal.earlier from None
                 if tokens > _MAX_TOKENS_PER_REQUEST or not self._authorize_after(refusal):
                     raise
 

@@ -151,6 +151,15 @@ def test_the_loaders_of_egl_vulkan_and_opencl_find_the_driver(client, image):
     assert output_of(client.command(["sh", "-c", look], image=image, gpus=1)) == "nvidia_icd.json"
 
 
+def test_the_next_call_gets_a_rebuilt_image(cluster, tmp_path):
+    layout = Layout(tmp_path / "layout")
+    layout.add("app", tar_of(*python_and_loaders()), config=("env=BUILD=old",))
+    with cluster.client(image=layout.path) as client:
+        assert client.submit("os:getenv", "BUILD").result(100) == "old"
+        run("umoci", "config", "--image", f"{layout.path}:app", "--config.env=BUILD=new")
+        assert client.submit("os:getenv", "BUILD").result(100) == "new"
+
+
 def test_packages_for_a_python_below_tmp_are_refused(client, tmp_path):
     environment = symlink("tmp/env/bin/python3", "/usr/bin/python3"), member("tmp/env/pyvenv.cfg", b"home = /usr/bin")
     layout = Layout(tmp_path / "layout")

@@ -10,7 +10,7 @@ import ssl
 import threading
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from itertools import permutations
+from itertools import cycle, permutations
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -242,6 +242,24 @@ def test_what_is_too_large_or_altered_is_refused(hub):
     for size_bytes, words in ((1, "larger than the 1 bytes"), (2, "does not match its digest")):
         with pytest.raises(ImageError, match=words):
             registry.copy_layer(Layer(digest, size_bytes), io.BytesIO(), lambda _: None)
+
+
+def test_tokens_that_expire_do_not_keep_a_user_waiting_for_a_registry_that_is_down(hub, monkeypatch):
+    pauses, statuses = [], cycle([401, 503, 503])
+    monkeypatch.setattr("depalma.files.http_downloads.sleep", pauses.append)
+
+    def answer(handler):
+        challenge = "WWW-Authenticate", f'Bearer realm="{hub.url}/token"'
+        if handler.path.startswith("/token"):
+            handler.answer(200, b'{"token": "%d"}' % len(pauses))
+        else:
+            handler.answer(next(statuses), b"", challenge)
+
+    monkeypatch.setattr(Hub, "do_GET", answer)
+    monkeypatch.setattr(Hub, "do_HEAD", answer)
+    with pytest.raises(ImageError, match="503"):
+        Registry(f"{hub.url}/lab").pin()
+    assert len(pauses) == 4
 
 
 def test_a_web_page_in_place_of_a_manifest_is_named(hub):

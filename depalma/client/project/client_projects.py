@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -68,7 +69,8 @@ class ClientProjects:
         self._inherited = None if self._options else inherited_project()
         self._task_image = None if "image" in self._options else inherited_image()  #: Jobs keep it, or name another.
         self._inherited_image = None if self._options else self._task_image
-        self._images: dict[ProjectRequest, tuple[Image, float]] = {}  #: with when, by the wall clock
+        #: each with the time of sending, and its `_local_version`
+        self._images: dict[ProjectRequest, tuple[Image, float, int]] = {}
         if self._options:  # They are evaluated now, so that mistakes show at once and `chdir` has no effect.
             self._default = self._request_for({})
             if self._default and self._options.get("project"):
@@ -164,12 +166,14 @@ class ClientProjects:
 
     def _image_for(self, request: ProjectRequest, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool) -> Image:
         """Returns the pinned image of a request. In a loop, the last answer is reused for `_REFRESH_S`."""
-        image, sent_at = self._images.get(request, (None, 0.0))
-        if image is None or not (in_loop and 0 <= time.time() - sent_at < _REFRESH_S):
+        image, sent_at, sent_version = self._images.get(request, (None, 0.0, 0))
+        version = _local_version(request.image)
+        is_current = version in (0, sent_version) and 0 <= time.time() - sent_at < _REFRESH_S
+        if image is None or not (in_loop and is_current):
             from depalma.client.images import ImageSender
 
             image = ImageSender(self._cluster, run, self._tell).send(request)
-            self._images[request] = image, time.time()
+            self._images[request] = image, time.time(), version
         return image
 
     def _seems_current(self, sent: SentProject) -> bool:
@@ -203,6 +207,16 @@ class _Attached(NamedTuple):
     def store(self, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
         """Uploads the job's project, image and data unless they are cached, and returns the job that names them."""
         return self.projects._store(self.prepared, self.request, run, in_loop=True)
+
+
+def _local_version(image: str) -> int:
+    """Returns a number that changes when an archive or an OCI layout is written anew; 0 if there is no such file."""
+    if not os.path.isabs(image):
+        return 0
+    try:
+        return os.stat(f"{image}/index.json" if os.path.isdir(image) else image).st_ctime_ns
+    except OSError:
+        return 0
 
 
 def _needs_hub(prepared: PreparedJob) -> bool:
