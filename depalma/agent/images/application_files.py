@@ -35,11 +35,15 @@ _ARGUMENTS = r"\$\{?[@*]"
 #: A command that gets all of a script's arguments, and does more than print them.
 _PASSES_ARGUMENTS = rf"(?!\s*(echo|printf)\b).*{_ARGUMENTS}"
 #: What may precede the program of a shell's command: keywords, variables, and the labels of a `case`.
-_NO_PROGRAM = r"\b(?:exec|eval|if|then|else|do)\b|\w+=\S*|\S+\)"
+_NO_PROGRAM = r"\b(?:exec|eval|if|then|else|do)\b|\w+=\S*\s|\S+\)"
+#: These commands only look at the arguments.
+_TEST = r"\s*(?:(?:el)?if\s+)?(?:\[|test\s|for\s)"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
 _CD_TARGET = _CD + r"""\s*["']?([\w.][\w./+-]*)"""
-_BLOCK_START, _BLOCK_END = r"(?m)(?:^|[;&|])\s*(?:if|case)\s|\{\s", r"(?m)(?:^|;)\s*(?:fi\b|esac\b|\})"
+#: Of an `if`, a `case` or a function; or a test that ends the text, as in `[ "$1" = fetch ] &&`.
+_BLOCK_START = r"(?m)(?:^|[;&|])\s*(?:if|case)\s|(?:\(\)|\bfunction \w+)\s*\{|\]\s*(?:&&|\|\|)\s*\Z"
+_BLOCK_END = r"(?m)(?:^|;)\s*(?:fi\b|esac\b|\})"
 #: Beside shells, these entry points are known to run their arguments.
 _STARTERS = ("env", "tini", "dumb-init", "gosu", "xvfb-run", "conda", "mamba", "micromamba", "pixi", "poetry", "uv")
 _SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
@@ -161,15 +165,17 @@ class ApplicationFiles:
 
     def _runs(self, scripts: list[str]) -> bool:
         """Returns whether the image's words seem to run their arguments, rather than hand them to a tool."""
-        passing = _passing_commands("\n".join([*scripts, *self.words]))
-        if not (passing or any(scripts)):
-            return self._ends_with_starter(self.words)
+        passing = [one for one in _passing_commands("\n".join([*scripts, *self.words])) if not re.match(_TEST, one)]
+        if not passing:
+            return not any(scripts) and self._ends_with_starter(self.words)
         beginnings = (re.sub(_NO_PROGRAM, " ", re.split(_ARGUMENTS, command)[0]) for command in passing)
-        return any(self._ends_with_starter(re.findall(_PATH, beginning)) for beginning in beginnings)
+        return all(self._ends_with_starter(re.findall(_PATH, beginning)) for beginning in beginnings)
 
     def _ends_with_starter(self, words: list[str]) -> bool:
         """Returns whether the next word behind these would be run as a program."""
         programs = [*words[:1], *filter(self._find, words[1:])]
+        if len(words) > 2 and not any(word.startswith("-") or word in ("run", "gosu") for word in words[-2:]):
+            programs.append(words[-1])  # The `tool` of `conda run -n lab tool` is not on PATH.
         return not programs or os.path.basename(programs[-1]) in (*SHELLS, *_STARTERS)
 
     def _code_in(self, text: str) -> set[str]:

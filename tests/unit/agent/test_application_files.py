@@ -37,6 +37,7 @@ def files_for(tmp_path, monkeypatch):
         ("sh -c 'cd /other; cd results'", "", set()),
         ("sh -c 'if [ $1 = get ]; then cd results; fi'", "", set()),
         ("sh -c 'get() { cd results; }'", "", set()),
+        ("sh -c '[ $1 = get ] && cd results'", "", set()),
     ],
 )
 def test_a_named_entry_brings_links_and_the_task_says_what_it_sees(files_for, line, job, linked):
@@ -172,7 +173,7 @@ def test_an_entry_point_at_its_absolute_path_is_not_missed(files_for, tmp_path, 
 
 @pytest.mark.parametrize("line", ["sh -c 'cd results && ls'", "sh -c 'true; pushd \"./results\"'", "APP/start"])
 def test_the_directory_of_the_first_cd_is_linked(files_for, tmp_path, line):
-    (tmp_path / "app/start").write_text('#!/bin/sh\nif true; then :; fi\ncd results\nexec "$@"')
+    (tmp_path / "app/start").write_text('#!/bin/sh\nif true; then awk "{ print }"; fi\ncd results\nexec "$@"')
     files_for(line.replace("APP", f"{tmp_path}/app")).link_here([])
     assert os.listdir("results") == ["old.csv"]
 
@@ -193,7 +194,12 @@ def test_the_directory_of_the_first_cd_is_linked(files_for, tmp_path, line):
         ("sh -c 'ls \"$@\"' --", True),
         ("sh -c 'set -e; A=b exec gosu app \"$@\"' --", False),
         ("sh -c 'exec unknown \"$@\"' --", True),
-        ('sh -c \'case $1 in a) ls "$@";; *) "$@";; esac\' --', False),
+        ('sh -c \'case $1 in a) ls "$@";; *) "$@";; esac\' --', True),
+        ('sh -c \'for a in "$@"; do :; done; [ -z "$*" ] || exec "$@"\' --', False),
+        ("sh -c 'ARGS=\"$@\"; ls $ARGS' --", True),
+        ('sh -c \'set -- ls "$@"; exec "$@"\' --', True),
+        ("conda run -n lab unknown", True),
+        ("conda run --no-capture-output -n lab bash -c", False),
     ],
 )
 def test_a_script_that_is_only_an_argument_is_warned_of(files_for, tmp_path, line, is_warned):
