@@ -153,7 +153,9 @@ def test_the_loaders_of_egl_vulkan_and_opencl_find_the_driver(client, image):
 
 def test_the_next_call_gets_a_rebuilt_image(cluster, tmp_path):
     layout = Layout(tmp_path / "layout")
-    layout.add("app", tar_of(*python_and_loaders()), config=("env=BUILD=old",))
+    compiled = Path("/usr/lib").glob("python3*/lib-dynload/*.so")  # Workers need some of these.
+    layers = tar_of(*python_and_loaders()), tar_of(*(member(str(path)[1:], path.read_bytes()) for path in compiled))
+    layout.add("app", *layers, config=("env=BUILD=old",))
     with cluster.client(image=layout.path) as client:
         assert client.submit("os:getenv", "BUILD").result(100) == "old"
         run("umoci", "config", "--image", f"{layout.path}:app", "--config.env=BUILD=new")
