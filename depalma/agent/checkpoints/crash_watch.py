@@ -236,7 +236,18 @@ class CrashWatch:
         # The monitor has killed the others as leftovers or, after a signal, judges their exits itself.
         suspects = [one for one in suspects if not self._has_outlived_script(one)]
         programs = [*self._ended, *(one for one in self._by_pidfd.values() if not one.is_child)]
-        return [suspect for suspect in suspects if not any(other.excuses(suspect) for other in programs)]
+        return [suspect for suspect in suspects if not any(self._excuses(other, suspect) for other in programs)]
+
+    def _excuses(self, other: Program, failed: Program) -> bool:
+        """Adds to `Program.excuses` that the log of a later step does not mend an overwritten state."""
+        if not other.excuses(failed):
+            return False
+        # The output of `save >new && mv new state` is no log.
+        has_only_logged = other.has_only_printed() and not self._changes.has_removed(other.outputs)
+        if other.seen_at < failed.ended_at or not has_only_logged:
+            return True
+        its_changes = range(failed.first_change, failed.last_change + 1)
+        return not self._changes.without(failed.outputs).was_last_overwritten_in(its_changes)
 
     def overdue_writer(self) -> Program | None:
         """Returns a warned program that has died of SIGTERM, if nothing has changed the directory since it did.

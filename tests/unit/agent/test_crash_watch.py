@@ -318,8 +318,19 @@ def test_what_a_filter_writes_late_counts_as_its_programs(line, is_crash, tmp_pa
     assert bool(problem_after(line.replace("FILTER", LATE_FILTER), tmp_path)) == is_crash
 
 
-def test_a_save_through_stdout_excuses_an_earlier_failure(tmp_path):
-    assert not problem_after("./run ckpt/plot 3; ./run /dev/null 0 >ckpt/new; mv ckpt/new ckpt/old", tmp_path)
+@pytest.mark.parametrize(
+    ("written", "later", "is_crash"),
+    [
+        ("old", "./run /dev/null 0 >ckpt/log", True),
+        ("old", "./run /dev/null 0 | grep -v Warning >ckpt/log", True),
+        ("old", "./run /dev/null 0 >ckpt/old", False),
+        ("old", "./run /dev/null 0 >ckpt/new; mv ckpt/new ckpt/state", False),
+        ("old", "./run ckpt/a 0 >ckpt/log", False),
+        ("plot", "./run /dev/null 0 >ckpt/old", False),
+    ],
+)
+def test_the_log_of_a_later_step_does_not_excuse_an_overwritten_state(written, later, is_crash, tmp_path):
+    assert bool(problem_after(f"./run ckpt/{written} 3 >ckpt/first; {later}", tmp_path)) == is_crash
 
 
 def test_a_commit_covers_a_failed_step_whose_log_was_the_last_change(tmp_path):
