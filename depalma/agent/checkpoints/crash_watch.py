@@ -81,6 +81,7 @@ class CrashWatch:
                 followed.overwritten_files, followed.is_warned = program.overwritten_files, program.is_warned
                 followed.was_ever_warned |= program.was_ever_warned
                 followed.unclosed_files = program.unclosed_files
+                followed.take_outputs(program)
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
             elif program.process not in self._gone and self._has_room_for(program):
                 with contextlib.suppress(OSError):  # It has ended meanwhile.

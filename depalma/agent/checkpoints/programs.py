@@ -107,6 +107,12 @@ class Program:
         is_stopped_helper = self.is_helper and self.fatal_signal in _STOP_SIGNALS
         return self.has_failed() or (bool(self.fatal_signal) and not is_stopped_helper)
 
+    def take_outputs(self, sample: Program) -> None:
+        """Adds the outputs that a later sample has found. At the first, the program's filter may not have started."""
+        self.outputs |= sample.outputs
+        self.logs |= sample.logs
+        self.own_outputs |= sample.own_outputs
+
     def note_changes(self, paths: Set[str]) -> None:
         """Notes paths of the checkpoint directory that have changed while the program runs."""
         self.unclosed_files -= paths

@@ -301,28 +301,46 @@ def test_a_writer_that_is_killed_after_its_script_is_a_suspect(tmp_path, has_wri
         assert (watch.suspects(), watch.crashes()) == ([program] if has_written else [], [])
 
 
-#: A filter that closes its file long after the program has ended.
-LATE_FILTER = "awk '{ print } END { system(\"sleep 0.2\") }'"
+#: It closes its output long after its program has ended.
+LATE_FILTER = """awk 'BEGIN { getline <"up"; close("up") } END { system("sleep 0.2") }'"""
+
+
+def piped(code, reader=LATE_FILTER):
+    """Returns a pipe whose program starts once its reader has opened the FIFO `up`."""
+    return f"{{ echo Warning >up; exec ./run /dev/null {code}; }} | {reader}"
 
 
 @pytest.mark.parametrize(
     ("line", "is_crash"),
     [
-        ("./run /dev/null 3 | FILTER >ckpt/old", True),
-        ("./run /dev/null 3 | FILTER >ckpt/old & wait", True),
-        ("./run /dev/null 0 | FILTER >ckpt/old", False),
-        ("./run /dev/null 3 | FILTER >ckpt/old; ./run /dev/null 0 | FILTER >ckpt/old", False),
+        (f"{piped(3)} >ckpt/old", True),
+        (f"{piped(3)} >ckpt/old & wait", True),
+        (f"{piped(0)} >ckpt/old", False),
+        (f"{piped(3)} >ckpt/old; {piped(0)} >ckpt/old", False),
     ],
+    ids=["crash", "in the background", "success", "second try"],
 )
 def test_what_a_filter_writes_late_counts_as_its_programs(line, is_crash, tmp_path):
-    assert bool(problem_after(line.replace("FILTER", LATE_FILTER), tmp_path)) == is_crash
+    assert bool(problem_after(line, tmp_path)) == is_crash
+
+
+def test_a_filter_that_starts_after_the_first_sample_is_found():
+    with (
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process,
+        contextlib.closing(CrashWatch(os.getpid(), checkpoint_exit_code=85)) as watch,
+    ):
+        first, second = (Program(*process_roles.look_at([process.pid])) for _ in range(2))
+        second.outputs, second.logs, second.own_outputs = {"log"}, {"log"}, {"log"}
+        watch.add([first])
+        watch.add([second])
+        assert first.outputs == first.logs == first.own_outputs == {"log"}
 
 
 @pytest.mark.parametrize(
     ("written", "later", "is_crash"),
     [
         ("old", "./run /dev/null 0 >ckpt/log", True),
-        ("old", "./run /dev/null 0 | grep -v Warning >ckpt/log", True),
+        ("old", piped(0, "grep -v -f up >ckpt/log"), True),
         ("old", "./run /dev/null 0 >ckpt/old", False),
         ("old", "./run /dev/null 0 >ckpt/new; mv ckpt/new ckpt/state", False),
         ("old", "./run ckpt/a 0 >ckpt/log", False),
