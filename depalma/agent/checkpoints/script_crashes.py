@@ -11,7 +11,9 @@ from collections.abc import Set
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.checkpoints.program_history import ProgramHistory
 from depalma.agent.checkpoints.programs import ADVICE_ON_FAILURE, Program, programs_among
+from depalma.agent.checkpoints.spared_saves import Aftermath
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LocalAttempt, WarnUser
 from depalma.agent.core.warnings import has_died_of_own_requeue
@@ -47,14 +49,18 @@ class ScriptCrashes(AttemptListener):
         self._pollers: dict[AttemptRef, deque[int]] = {}  #: the latest processes that have called `should_stop()`
         self._in_thread = asyncio.Lock()  #: A watch must not be closed while a thread adds directories to it.
 
+    def _history(self, ref: AttemptRef) -> ProgramHistory:
+        """Returns what is known of an attempt's programs by now, which is nothing if it is not watched."""
+        return self._watches[ref].history() if ref in self._watches else ProgramHistory(followed=())
+
     def has_failures(self, ref: AttemptRef) -> bool:
         """Returns whether a program of an attempt has failed in a way that may concern its checkpoint."""
-        watch = self._watches.get(ref)
-        return watch is not None and bool(watch.suspects() or watch.late_failures())
+        history = self._history(ref)
+        return bool(history.suspects() or history.late_failures())
 
     def has_failed_last(self, ref: AttemptRef) -> bool:
         """Returns whether a program of an attempt has failed, and its directory has not changed since."""
-        return ref in self._watches and self._watches[ref].has_failed_last()
+        return self._history(ref).has_failed_last()
 
     def warn_of_hidden_exit_code(self, attempt: LocalAttempt) -> None:
         """Warns an attempt that has succeeded although its program had asked to be run again."""
@@ -70,23 +76,19 @@ class ScriptCrashes(AttemptListener):
 
     def may_have_committed_crash(self, attempt: LocalAttempt) -> bool:
         """Returns whether some failed program has left no change that would cause another commit."""
-        watch = self._watches.get(attempt.ref)
-        if watch is None:
-            return False
+        history = self._history(attempt.ref)
         # The host itself stops the programs of an attempt that it ends.
-        has_late_failure = any(one.has_failed() or not attempt.is_being_ended for one in watch.late_failures())
-        return has_late_failure or watch.has_accepted_suspect()
+        has_late_failure = any(one.has_failed() or not attempt.is_being_ended for one in history.late_failures())
+        return has_late_failure or history.has_accepted_suspect()
 
     def check(self, ref: AttemptRef, committed: Set[str], changed: Set[str], present: Set[str]) -> None:
         """Raises CrashedSave if a crash may have left an attempt's directory half written; else warns of suspects.
 
         `committed` has the files of its last version, `changed` those written since, and `present` all that it has now.
         """
-        watch = self._watches.get(ref)
-        if watch is None:
-            return
-        for crash in watch.crashes():
-            if watch.has_spared_warned_save(crash, committed, present):
+        history = self._history(ref)
+        for crash in history.crashes():
+            if Aftermath(history, crash, committed, present).has_spared_warned_save():
                 continue
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
             if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
@@ -95,15 +97,14 @@ class ScriptCrashes(AttemptListener):
 
     def check_in_time(self, attempt: LocalAttempt) -> None:
         """Raises CrashedSave if the end of its time to save has killed a program, and a trap has hidden that."""
-        watch = self._watches.get(attempt.ref)
-        if watch is None or not _has_heard_notice(attempt) or has_died_of_own_requeue(attempt):
+        if not _has_heard_notice(attempt) or has_died_of_own_requeue(attempt):
             return
-        if (writer := watch.overdue_writer()) is not None:
+        if (writer := self._history(attempt.ref).overdue_writer()) is not None:
             raise CrashedSave(f"{writer.failure()}; let it exit when it has saved, or commit its save itself")
 
     def check_removal(self, ref: AttemptRef, name: str) -> None:
         """Raises CrashedSave if a program may have crashed before it could replace a file: `rm ckpt/state; save`."""
-        if ref in self._watches and (crashes := self._watches[ref].late_crashes()):
+        if crashes := self._history(ref).late_crashes():
             raise CrashedSave(f"{crashes[-1].end()} after {name!r} had been removed; {ADVICE_ON_FAILURE}")
 
     def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:
@@ -111,29 +112,29 @@ class ScriptCrashes(AttemptListener):
 
         `committed` has the files of its last version, and `present` those that it has left.
         """
-        watch = self._watches.get(attempt.ref)
-        if watch is None:
-            return
-        for crash in watch.crashes():
+        history = self._history(attempt.ref)
+        for crash in history.crashes():
             if crash.is_child:
                 continue  # Its parent has succeeded, and may have saved a whole state by itself.
-            if watch.has_only_logged(crash, committed, present):
+            aftermath = Aftermath(history, crash, committed, present)
+            if aftermath.has_only_logged():
                 continue
-            if attempt.may_have_checkpoint and not watch.has_spared_state(crash, committed, present):
+            if attempt.may_have_checkpoint and not aftermath.has_spared_state():
                 raise CrashedSave(crash.problem())
         self.warn_of_suspects(attempt.ref)
 
     def warn_of_suspects(self, ref: AttemptRef) -> None:
         """Warns if a failure may have damaged what is committed, or prevented a save."""
+        history = self._history(ref)
         by_topic: dict[str, list[Program]] = {}
-        for suspect in self._watches[ref].suspects() if ref in self._watches else ():
+        for suspect in history.suspects():
             by_topic.setdefault(DOUBTFUL_CHECKPOINT if suspect.last_change else EARLIER_FAILURE, []).append(suspect)
         for topic, (*earlier, latest) in by_topic.items():
             text = f"the checkpoint is committed, but {latest.failure()}"
             if earlier:  # A failure that the user expects must not stand for one that nobody does.
                 text += f"; before that, {', '.join(dict.fromkeys(map(Program.end, earlier)))}"
             self._runner.emit(WarnUser(ref, topic, text))
-        if ref in self._watches and (late := self._watches[ref].late_failures()):
+        if late := history.late_failures():
             ends = ", ".join(dict.fromkeys(map(Program.end, late)))
             text = f"a save may be missing from the checkpoint, or incomplete: {ends}"
             self._runner.emit(WarnUser(ref, LATE_FAILURE, text))

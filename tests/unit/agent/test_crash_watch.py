@@ -9,10 +9,11 @@ import sys
 
 import pytest
 
-from depalma.agent.checkpoints import crash_watch
+from depalma.agent.checkpoints import crash_watch, program_history
 from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory
 from depalma.agent.checkpoints.programs import Program, programs_among
+from depalma.agent.checkpoints.spared_saves import Aftermath
 from depalma.agent.images import tools
 from depalma.agent.monitor import process_roles, process_tree
 
@@ -78,8 +79,8 @@ def watch_after(line, directory):
 def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
     with watch_after(line, directory) as watch:
         present = {file.name for file in CheckpointDirectory(str(directory), "ckpt").listing()}
-        for crash in watch.suspects() if with_warnings else watch.crashes():
-            if not (has_succeeded and watch.has_spared_state(crash, {"old"}, present)):
+        for crash in watch.history().suspects() if with_warnings else watch.history().crashes():
+            if not (has_succeeded and Aftermath(watch.history(), crash, {"old"}, present).has_spared_state()):
                 return crash.problem()
         return ""
 
@@ -251,7 +252,7 @@ def test_the_child_of_a_program_is_judged_by_what_it_was_writing(line, verdict, 
 )
 def test_a_program_that_ends_before_it_writes_is_a_late_failure(line, failures, crashes, tmp_path):
     with watch_after(line, tmp_path) as watch:
-        assert (len(watch.late_failures()), len(watch.late_crashes())) == (failures, crashes)
+        assert (len(watch.history().late_failures()), len(watch.history().late_crashes())) == (failures, crashes)
 
 
 def test_idle_children_leave_room_for_one_that_writes(tmp_path, monkeypatch):
@@ -269,12 +270,12 @@ def test_srun_is_a_launcher_also_if_an_image_runs_it_through_the_hosts_loader(tm
 
 
 def test_many_later_failures_do_not_displace_a_crash(tmp_path, monkeypatch):
-    monkeypatch.setattr(crash_watch, "_MOST_ENDED", 2)
+    monkeypatch.setattr(program_history, "_MOST_ENDED", 2)
     assert "exited with 3" in problem_after("./run ckpt/old 3; for each in 1 2 3; do ./run plot 4; done", tmp_path)
 
 
 def test_many_later_writers_do_not_displace_a_warning(tmp_path, monkeypatch):
-    monkeypatch.setattr(crash_watch, "_MOST_ENDED", 2)
+    monkeypatch.setattr(program_history, "_MOST_ENDED", 2)
     line = "./run ckpt/old 3; for each in 1 2 3; do ./run ckpt/plot 0; done"
     assert "exited with 3" in problem_after(line, tmp_path, with_warnings=True)
 
@@ -298,7 +299,7 @@ def test_a_writer_that_is_killed_after_its_script_is_a_suspect(tmp_path, has_wri
         while program.exit_code is None:
             assert select.select([watch], [], [], 60)[0]
             watch.take_events()
-        assert (watch.suspects(), watch.crashes()) == ([program] if has_written else [], [])
+        assert (watch.history().suspects(), watch.history().crashes()) == ([program] if has_written else [], [])
 
 
 #: It closes its output long after its program has ended.
@@ -353,16 +354,16 @@ def test_the_log_of_a_later_step_does_not_excuse_an_overwritten_state(written, l
 
 def test_a_commit_covers_a_failed_step_whose_log_was_the_last_change(tmp_path):
     with watch_after("./run /dev/null 3 >>ckpt/log", tmp_path) as watch:
-        assert watch.crashes()
+        assert watch.history().crashes()
         watch.accept_changes(is_requested=False)
-        assert not watch.crashes()
+        assert not watch.history().crashes()
 
 
 @pytest.mark.parametrize("next_line", ["touch ckpt/failed", "rm ckpt/old", "mv ckpt/old ckpt/older"])
 @pytest.mark.parametrize("file", ["/dev/null", "ckpt/half"])
 def test_the_next_line_is_told_from_the_program_even_if_the_events_are_read_late(file, next_line, tmp_path):
     with watch_after(f"./run {file} 3 >ckpt/log; {next_line}", tmp_path) as watch:
-        (crash,) = watch.crashes()
+        (crash,) = watch.history().crashes()
         assert crash.changed_paths - {"log"} == ({"half"} if file == "ckpt/half" else set())
 
 
@@ -380,8 +381,8 @@ def test_a_step_that_only_logs_is_excused_if_the_last_save_is_in_place(saved, st
     line = f"./run ckpt/{saved} 0; ./run /dev/null 0; {steps}; ./run /dev/null 3 >>ckpt/log"
     with watch_after(line, tmp_path) as watch:
         present = {file.name for file in CheckpointDirectory(str(tmp_path), "ckpt").listing()}
-        (crash,) = watch.crashes()
-        assert watch.has_only_logged(crash, {"old"}, present) == is_excused
+        (crash,) = watch.history().crashes()
+        assert Aftermath(watch.history(), crash, {"old"}, present).has_only_logged() == is_excused
 
 
 def test_a_sample_from_before_its_end_does_not_make_a_program_fail_twice():
@@ -394,4 +395,4 @@ def test_a_sample_from_before_its_end_does_not_make_a_program_fail_twice():
         program.stdin.close()
         os.waitid(os.P_PID, program.pid, os.WEXITED | os.WNOWAIT)  # Its script has not reaped it yet.
         watch.add([late])
-        assert watch.late_failures() == [first]
+        assert watch.history().late_failures() == [first]

@@ -1,0 +1,85 @@
+"""Decides whether a whole save lies beside the files of a crashed program, so that the commit need not be refused."""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from dataclasses import dataclass, replace
+
+from depalma.agent.checkpoints.program_history import ProgramHistory
+from depalma.agent.checkpoints.programs import Program
+
+
+@dataclass(frozen=True)
+class Aftermath:
+    """The checkpoint directory after one of the history's crashes."""
+
+    history: ProgramHistory
+    crash: Program
+    committed: Set[str]  #: the file names of the last version
+    present: Set[str]  #: those in the directory
+
+    def has_spared_state(self) -> bool:
+        """Returns whether a complete saved state exists besides the files that the crash may have left half written."""
+        logs = self.crash.logs
+        changes = self.history.changes.without(logs)
+        return changes.has_whole_state(
+            self.committed - logs, self.present - logs, self._saves(), self.crash.first_change
+        )
+
+    def has_only_logged(self) -> bool:
+        """Returns whether the crash has only appended to its logs, and no state has gone, as in `rm state; save >>log`.
+
+        A script may remove older states once a program has saved a new one.
+        """
+        if not self.crash.has_only_appended():
+            return False
+        if not self.history.changes.has_lost_files(self.committed, self.present):
+            return True
+        savers = self._savers()
+        if not savers:
+            return False
+        saver = max(savers, key=lambda one: (one.was_ever_warned, not one.has_only_printed(), one.last_change))
+        return self._has_kept_save(saver)
+
+    def has_spared_warned_save(self) -> bool:
+        """Returns whether the crash is a step behind the save of a warned program, and has only printed into files.
+
+        A script goes on after that save, often to an evaluation that fails for lack of a final model.
+        """
+        crash = self.crash
+        # A launcher catches the warning only to pass it on.
+        if not crash.follows_warning or (crash.was_ever_warned and not crash.is_launcher):
+            return False
+        savers = [one for one in self._savers() if one.was_ever_warned and one.exit_code == 0]
+        if not savers:
+            return False
+        if self.has_only_logged():
+            return True
+        # Steps may run side by side, and a launcher may open the output of its program.
+        printed = {name for one in self.history.ended if one.seen_at >= savers[-1].ended_at for name in one.outputs}
+        if not crash.has_only_changed(crash.outputs | printed):
+            return False
+        if self._has_kept_save(savers[-1]):
+            return True
+        # A further program has changed that save. Without the committed files, only a new one can count as the state.
+        return replace(self, committed=set()).has_spared_state()
+
+    def _has_kept_save(self, saver: Program) -> bool:
+        """Returns whether the files of `saver` are as it has left them. Output and logs do not count."""
+        save = range(saver.first_change, saver.last_change + 1)
+        changes = self.history.changes.without(self.crash.logs | saver.outputs)
+        return changes.has_kept(save, self.present - saver.outputs)
+
+    def _savers(self) -> list[Program]:
+        """Returns the programs that wrote and succeeded before the crash, and after the last commit."""
+        since, until = self.history.accepted_change, self.crash.first_change
+        earlier = (one for one in self.history.ended if since < one.last_change < until)
+        return [one for one in earlier if not one.has_failed() and one.process.name != "rm"]
+
+    def _saves(self) -> list[range]:
+        """Returns the times in which `_savers` wrote."""
+        return [
+            # If it wrote before the last commit too, the unchanged files are its own.
+            range(one.first_change if one.first_change > self.history.accepted_change else 0, one.last_change + 1)
+            for one in self._savers()
+        ]
