@@ -11,19 +11,28 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 from collections.abc import Collection
 
 from depalma.agent.images.empty_directories import fails_with_link, is_empty_tree
 from depalma.agent.images.entry_point import SHELLS, text_position
+from depalma.agent.images.shell_code import (
+    before_cd,
+    changes_directory,
+    chosen_branch,
+    is_code,
+    passing_commands,
+    paths_in,
+    read_script,
+    sourced_files,
+    target_of_first_cd,
+    with_words_replaced,
+    words_before_arguments,
+)
 from depalma.agent.monitor.image_roots import MAX_ENTRIES, NOT_OF_APPLICATION
 
 _SCRIPT_ENDINGS = (".py", ".sh", ".R", ".r", ".jl", ".js", ".mjs", ".pl", ".rb", ".jar", ".dll")
 #: Programs that read a file in their working directory without naming it.
 _IMPLIED_FILES = {"npm": "package.json", "yarn": "package.json", "make": "Makefile", "snakemake": "Snakefile"}
-_PATH = r"[\w./+$-]+"
-#: In shell code: a whole word without quotes, unless output is written to it.
-_PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
 #: `python -m tool`, `import tool`, `celery -A tool`, `flask --app tool`, `uvicorn tool:app` and `gunicorn tool.wsgi`.
 _MODULE = r"""(?<![\w-])(?:-[uOBs]*m\s*|(?:import|from|-A|--app)[\s=]+)["']?([\w.]+)|([\w.]+):[^\W\d]|(\w+\.[\w.]+)"""
 #: What base images have in `/` beside the system's directories, and our own notes there.
@@ -31,25 +40,9 @@ _IN_ANY_ROOT = (
     r"afs|libx32|lost\+found|media|mnt|opt|srv|\.dockerenv|\.depalma-.*|.*\.usr-is-merged|NGC-DL-CONTAINER-LICENSE"
 )
 _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
-_ARGUMENTS = r"\$\{?[@*]"
-#: A command that gets all of a script's arguments, and does more than print them.
-_PASSES_ARGUMENTS = rf"(?!\s*(echo|printf)\b).*{_ARGUMENTS}"
-#: What may precede the program of a shell's command: keywords, variables, and the labels of a `case`.
-_NO_PROGRAM = r"\b(?:exec|eval|if|then|else|do)\b|\w+=\S*\s|\S+\)"
-#: These commands only look at the arguments.
-_TEST = r"\s*(?:(?:el)?if\s+)?(?:\[|test\s|for\s)"
-#: That of `$(cd ... && pwd)` does not last.
-_CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
-_CD_TARGET = _CD + r"""\s*["']?([\w.][\w./+-]*)"""
-#: Of an `if`, a `case` or a function; or a test that ends the text, as in `[ "$1" = fetch ] &&`.
-_BLOCK_START = r"(?m)(?:^|[;&|])\s*(?:if|case)\s|(?:\(\)|\bfunction \w+)\s*\{|\]\s*(?:&&|\|\|)\s*\Z"
-_BLOCK_END = r"(?m)(?:^|;)\s*(?:fi\b|esac\b|\})"
 #: Beside shells, these entry points are known to run their arguments.
 _STARTERS = ("env", "tini", "dumb-init", "gosu", "xvfb-run", "conda", "mamba", "micromamba", "pixi", "poetry", "uv")
-_SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
-#: Of a shell's `case`: its labels and its code.
-_BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
-_SCRIPT_HEAD_BYTES, _MAX_NAMES = 16 * 1024, 5
+_MAX_NAMES = 5
 
 
 class ApplicationFiles:
@@ -63,28 +56,28 @@ class ApplicationFiles:
         self._made_anew: list[str] = []  #: empty directories that stand in the place of links
         #: the image's words, with absolute paths for its programs
         self.words = [self._resolved(words, position) for position in range(len(words))]
-        self._job_paths = self._within_entries(re.findall(_PATH, " ".join(job_command)))
+        self._job_paths = self._within_entries(paths_in(" ".join(job_command)))
 
         scripts = self._scripts()
-        line, script_text = " ".join(map(_before_cd, words[1:])), "\n".join(map(_before_cd, scripts))
+        line, script_text = " ".join(map(before_cd, words[1:])), "\n".join(map(before_cd, scripts))
         text = "\n".join([*self._programs, line, script_text])
         self._commands = "\n".join([text, " ".join(job_command)])
-        arguments = [word for word in words[1:] if not _shell_script(self._find(word))]
+        arguments = [word for word in words[1:] if not read_script(self._find(word))]
         self._names_absolute_path = _names_path_below(directory, [script_text, *arguments, *job_command])
         self._code = self._code_in(f"{os.path.basename(words[0])} {text}")
 
-        sourced = [_shell_script(self._find(path)) for path in re.findall(_SOURCED, script_text)]
-        self._changes_directory = any(re.search(_CD, code) for code in [*words, *scripts, *sourced])
+        sourced = [read_script(self._find(path)) for path in sourced_files(script_text)]
+        self._changes_directory = any(map(changes_directory, [*words, *scripts, *sourced]))
         self._is_wrapper = bool(job_command) and self._wraps(job_command[0], words, scripts)
-        self._wraps_program = self._is_wrapper and _is_code(self._find(job_command[0]))
+        self._wraps_program = self._is_wrapper and is_code(self._find(job_command[0]))
         #: the job's script, if nothing shows that the entry point will run it
         self._in_doubt = [word for word in job_command[:1] if _is_executable_script(word) and not self._runs(scripts)]
         self.has_modules = bool(self._modules(text)) and not self._is_wrapper
 
         # A script's messages have many words like `data`, so a directory counts there only as a path.
-        in_scripts = [path for path in re.findall(_PATH, script_text) if "/" in path or not self._has(f"{path}/")]
-        paths = {*re.findall(_PATH, line), *in_scripts, *self._modules(text)}
-        paths.update(*map(_target_of_first_cd, [*words[1:], *scripts]))
+        in_scripts = [path for path in paths_in(script_text) if "/" in path or not self._has(f"{path}/")]
+        paths = {*paths_in(line), *in_scripts, *self._modules(text)}
+        paths.update(*map(target_of_first_cd, [*words[1:], *scripts]))
         paths |= self._code - self._programs if self._is_wrapper else self._code | self._programs
         #: the relative paths that begin with an entry of the directory
         self.named = self._within_entries(paths)
@@ -139,7 +132,7 @@ class ApplicationFiles:
 
     def _absolute_programs(self) -> set[str]:
         """Returns the entries that are programs which the words name by absolute paths, and so find from anywhere."""
-        paths = map(os.path.split, re.findall(_PATH, " ".join(self.words)))
+        paths = map(os.path.split, paths_in(" ".join(self.words)))
         return {name for parent, name in paths if parent == self._directory and self._is_program(f"./{name}")}
 
     def _within_entries(self, paths: Collection[str]) -> set[str]:
@@ -148,9 +141,9 @@ class ApplicationFiles:
 
     def _scripts(self) -> list[str]:
         """Returns the text of the shell scripts that the words name, and of those that these name by relative paths."""
-        scripts = [_shell_script(self._find(word)) for word in re.findall(_PATH, " ".join(self.words))]
-        inner = {word for script in scripts for word in re.findall(_PATH, _before_cd(script)) if self._is_program(word)}
-        return [*scripts, *(_shell_script(f"{self._directory}/{word}") for word in sorted(inner))]
+        scripts = [read_script(self._find(word)) for word in paths_in(" ".join(self.words))]
+        inner = {word for script in scripts for word in paths_in(before_cd(script)) if self._is_program(word)}
+        return [*scripts, *(read_script(f"{self._directory}/{word}") for word in sorted(inner))]
 
     def _wraps(self, first_word: str, words: list[str], scripts: list[str]) -> bool:
         """Returns whether the image's words run a command of the job that begins with this word."""
@@ -158,18 +151,16 @@ class ApplicationFiles:
         if not has_inline_code and self._code_in(" ".join(words[1:])):
             return False
         shell_code = "\n".join([*scripts, *(words if has_inline_code else [])]).strip()
-        if shell_code and all(map(self._code_in, _passing_commands(shell_code))):
+        if shell_code and all(map(self._code_in, passing_commands(shell_code))):
             return False
         # Many scripts are both: they start the application for `train`, and run `python mine.py` as it is.
         return not self._code or self._is_command(first_word, shell_code)
 
     def _runs(self, scripts: list[str]) -> bool:
         """Returns whether the image's words seem to run their arguments, rather than hand them to a tool."""
-        passing = [one for one in _passing_commands("\n".join([*scripts, *self.words])) if not re.match(_TEST, one)]
-        if not passing:
-            return not any(scripts) and self._ends_with_starter(self.words)
-        beginnings = (re.sub(_NO_PROGRAM, " ", re.split(_ARGUMENTS, command)[0]) for command in passing)
-        return all(self._ends_with_starter(re.findall(_PATH, beginning)) for beginning in beginnings)
+        if beginnings := words_before_arguments("\n".join([*scripts, *self.words])):
+            return all(map(self._ends_with_starter, beginnings))
+        return not any(scripts) and self._ends_with_starter(self.words)
 
     def _ends_with_starter(self, words: list[str]) -> bool:
         """Returns whether the next word behind these would be run as a program."""
@@ -180,12 +171,12 @@ class ApplicationFiles:
 
     def _code_in(self, text: str) -> set[str]:
         """Returns the application's programs and modules that a text names, except shell scripts and interpreters."""
-        words = re.findall(_PATH, text)
+        words = paths_in(text)
         programs = {
             os.path.normpath(word)
             for word in words
             if (word in self._programs or self._is_program(word))
-            and not _shell_script(f"{self._directory}/{word}")
+            and not read_script(f"{self._directory}/{word}")
             and not re.search("env/bin/|/bin/python", word)
         }
         programs |= set(filter(self._has, re.findall(_PYTHON_SCRIPT, text)))
@@ -194,9 +185,7 @@ class ApplicationFiles:
 
     def _is_command(self, word: str, shell_code: str) -> bool:
         """Returns whether the job's first word is a program, and no subcommand of the same name."""
-        branches = re.findall(_BRANCH, shell_code)
-        chosen = [code for labels, code in branches if labels == "*" or word in re.findall(_PATH, labels)]
-        return word != "test" and not any(map(self._code_in, chosen[:1])) and _is_code(self._find(word))
+        return word != "test" and not self._code_in(chosen_branch(shell_code, word)) and is_code(self._find(word))
 
     def _modules(self, text: str) -> set[str]:
         """Returns the files of those of the application's Python modules that a text imports or runs."""
@@ -208,7 +197,7 @@ class ApplicationFiles:
         """Returns whether a word is the relative path of a script or executable in the image's working directory."""
         path = f"{self._directory}/{word}"
         is_here = not os.path.isabs(word) and os.path.isfile(path)
-        return is_here and (word.endswith(_SCRIPT_ENDINGS) or ("/" in word and _is_code(path)))
+        return is_here and (word.endswith(_SCRIPT_ENDINGS) or ("/" in word and is_code(path)))
 
     def _has(self, path: str) -> bool:
         return os.path.exists(f"{self._directory}/{path}")
@@ -228,8 +217,7 @@ class ApplicationFiles:
             before = os.path.basename(words[position - 1])
             is_run = not position or before in SHELLS or before.startswith("python")
             return self._program(word, is_run=is_run) if position or "/" in word else word
-        text = _before_cd(word)
-        return re.sub(_PLAIN_WORD, lambda match: shlex.quote(self._program(match[0])), text) + word[len(text) :]
+        return with_words_replaced(word, self._program)
 
     def _program(self, word: str, *, is_run: bool = False) -> str:
         """Returns the absolute path of a word that names a program of the image, and notes it; else the word."""
@@ -262,7 +250,7 @@ def _entries_of(directory: str) -> set[str]:
 def _names_path_below(directory: str, words: list[str]) -> bool:
     """Returns whether an absolute path leads to an entry of the application's directory, other than its Python."""
     prefix = os.path.join(directory, "")
-    paths = [path for path in re.findall(_PATH, " ".join(words)) if path.startswith(prefix)]
+    paths = [path for path in paths_in(" ".join(words)) if path.startswith(prefix)]
     paths = [path for path in paths if not re.search(r"/bin/(activate|python[\d.]*)$", path)]
     ignored = NOT_OF_APPLICATION if directory == "/" else ()
     return any(_entry(path.removeprefix(prefix)) not in ignored for path in paths)
@@ -281,39 +269,5 @@ def _listed(names: list[str]) -> str:
     return ", ".join(names[:_MAX_NAMES]) + (f" and {len(names) - _MAX_NAMES} more" if names[_MAX_NAMES:] else "")
 
 
-def _before_cd(text: str) -> str:
-    """Returns the shell code before the first `cd` or `pushd`, after which relative paths mean other files."""
-    return re.split(_CD, text)[0]
-
-
-def _passing_commands(shell_code: str) -> list[str]:
-    return [one for one in re.split(r"[\n;]|&&|\|\|", shell_code) if re.match(_PASSES_ARGUMENTS, one)]
-
-
-def _target_of_first_cd(text: str) -> list[str]:
-    """Returns the relative path of the first `cd` in shell code, unless that is in a branch or a function."""
-    before = _before_cd(text)
-    is_conditional = len(re.findall(_BLOCK_START, before)) > len(re.findall(_BLOCK_END, before))
-    match = re.compile(_CD_TARGET).match(text, len(before))
-    return [match[1]] if match and not is_conditional else []
-
-
 def _is_executable_script(word: str) -> bool:
-    return "/" in word and os.path.isfile(word) and os.access(word, os.X_OK) and bool(_shell_script(word))
-
-
-def _head(path: str) -> str:
-    if not os.access(path, os.R_OK):
-        return ""
-    with open(path, "rb") as file:
-        return os.fsdecode(file.read(_SCRIPT_HEAD_BYTES))
-
-
-def _is_code(path: str) -> bool:
-    return _head(path).startswith(("#!", "\x7fELF"))
-
-
-def _shell_script(path: str) -> str:
-    """Returns the beginning of a shell script without its comments; an empty string for any other file."""
-    text = _head(path).replace("\\\n", "")
-    return re.sub(r"(?m)^\s*#.*", "", text) if path.endswith(".sh") or re.match(r"#!.*sh\b", text) else ""
+    return "/" in word and os.path.isfile(word) and os.access(word, os.X_OK) and bool(read_script(word))

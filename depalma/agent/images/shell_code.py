@@ -1,0 +1,98 @@
+"""Guesses from the text of an image's shell code what it does. Nothing is run, and variables are not expanded."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Callable
+
+_PATH = r"[\w./+$-]+"
+#: In shell code: a whole word without quotes, unless output is written to it.
+_PLAIN_WORD = r"(?a)(?<![^\s;&|(])(?<!>\s)[\w.][\w./+-]*(?![^\s;&|)<>])"
+_ARGUMENTS = r"\$\{?[@*]"
+#: A command that gets all of a script's arguments, and does more than print them.
+_PASSES_ARGUMENTS = rf"(?!\s*(echo|printf)\b).*{_ARGUMENTS}"
+#: What may precede the program of a shell's command: keywords, variables, and the labels of a `case`.
+_NO_PROGRAM = r"\b(?:exec|eval|if|then|else|do)\b|\w+=\S*\s|\S+\)"
+#: These commands only look at the arguments.
+_TEST = r"\s*(?:(?:el)?if\s+)?(?:\[|test\s|for\s)"
+#: That of `$(cd ... && pwd)` does not last.
+_CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
+_CD_TARGET = _CD + r"""\s*["']?([\w.][\w./+-]*)"""
+#: Of an `if`, a `case` or a function; or a test that ends the text, as in `[ "$1" = fetch ] &&`.
+_BLOCK_START = r"(?m)(?:^|[;&|])\s*(?:if|case)\s|(?:\(\)|\bfunction \w+)\s*\{|\]\s*(?:&&|\|\|)\s*\Z"
+_BLOCK_END = r"(?m)(?:^|;)\s*(?:fi\b|esac\b|\})"
+_SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
+#: Of a shell's `case`: its labels and its code.
+_BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
+_SCRIPT_HEAD_BYTES = 16 * 1024
+
+
+def read_script(path: str) -> str:
+    """Returns the beginning of a shell script without its comments; an empty string for any other file."""
+    text = _head(path).replace("\\\n", "")
+    return re.sub(r"(?m)^\s*#.*", "", text) if path.endswith(".sh") or re.match(r"#!.*sh\b", text) else ""
+
+
+def is_code(path: str) -> bool:
+    """Returns whether a file begins like a script or a compiled program."""
+    return _head(path).startswith(("#!", "\x7fELF"))
+
+
+def _head(path: str) -> str:
+    if not os.access(path, os.R_OK):
+        return ""
+    with open(path, "rb") as file:
+        return os.fsdecode(file.read(_SCRIPT_HEAD_BYTES))
+
+
+def paths_in(code: str) -> list[str]:
+    """Returns every word that could be a path or the name of a program."""
+    return re.findall(_PATH, code)
+
+
+def sourced_files(code: str) -> list[str]:
+    """Returns the absolute paths that follow `source` or `.`."""
+    return re.findall(_SOURCED, code)
+
+
+def chosen_branch(code: str, word: str) -> str:
+    """Returns the code of the first branch of a `case` that would be taken for this word; empty if there is none."""
+    branches = re.findall(_BRANCH, code)
+    return next((branch for labels, branch in branches if labels == "*" or word in paths_in(labels)), "")
+
+
+def changes_directory(code: str) -> bool:
+    """Returns whether there is a `cd` or `pushd`."""
+    return bool(re.search(_CD, code))
+
+
+def before_cd(code: str) -> str:
+    """Returns the code before the first `cd` or `pushd`, after which relative paths mean other files."""
+    return re.split(_CD, code)[0]
+
+
+def target_of_first_cd(code: str) -> list[str]:
+    """Returns the relative path of the first `cd`, unless that is in a branch or a function."""
+    before = before_cd(code)
+    is_conditional = len(re.findall(_BLOCK_START, before)) > len(re.findall(_BLOCK_END, before))
+    match = re.compile(_CD_TARGET).match(code, len(before))
+    return [match[1]] if match and not is_conditional else []
+
+
+def with_words_replaced(code: str, replace: Callable[[str], str]) -> str:
+    """Replaces each word without quotes that comes before the first `cd`, unless output is written to it."""
+    before = before_cd(code)
+    return re.sub(_PLAIN_WORD, lambda match: shlex.quote(replace(match[0])), before) + code[len(before) :]
+
+
+def passing_commands(code: str) -> list[str]:
+    """Returns the commands that get all of the script's arguments, and do more than print them."""
+    return [one for one in re.split(r"[\n;]|&&|\|\|", code) if re.match(_PASSES_ARGUMENTS, one)]
+
+
+def words_before_arguments(code: str) -> list[list[str]]:
+    """Returns, for each of `passing_commands` that is no test, its program and the words before the arguments."""
+    commands = (one for one in passing_commands(code) if not re.match(_TEST, one))
+    return [paths_in(re.sub(_NO_PROGRAM, " ", re.split(_ARGUMENTS, command)[0])) for command in commands]
