@@ -42,6 +42,8 @@ _IN_ANY_ROOT = (
 _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 #: Beside shells, these entry points are known to run their arguments.
 _STARTERS = ("env", "tini", "dumb-init", "gosu", "xvfb-run", "conda", "mamba", "micromamba", "pixi", "poetry", "uv")
+#: The words of those programs that are followed by a value, such as the name of an environment or a user.
+_TAKES_VALUE = r"-\w|gosu|--(name|prefix|environment|project|directory|cwd|python|with|extra|group|manifest-path)"
 _MAX_NAMES = 5
 
 
@@ -165,7 +167,7 @@ class ApplicationFiles:
     def _ends_with_starter(self, words: list[str]) -> bool:
         """Returns whether the next word behind these would be run as a program."""
         programs = [*words[:1], *filter(self._find, words[1:])]
-        if len(words) > 2 and not any(word.startswith("-") or word in ("run", "gosu") for word in words[-2:]):
+        if len(words) > 2 and not (re.fullmatch("-.*|run|gosu", words[-1]) or re.fullmatch(_TAKES_VALUE, words[-2])):
             programs.append(words[-1])  # The `tool` of `conda run -n lab tool` is not on PATH.
         return not programs or os.path.basename(programs[-1]) in (*SHELLS, *_STARTERS)
 

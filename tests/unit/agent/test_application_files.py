@@ -199,6 +199,11 @@ def test_the_directory_of_the_first_cd_is_linked(files_for, tmp_path, line):
         ("sh -c 'ARGS=\"$@\"; ls $ARGS' --", True),
         ('sh -c \'set -- ls "$@"; exec "$@"\' --', True),
         ("conda run -n lab unknown", True),
+        ("conda run -n lab --no-capture-output unknown", True),
+        ("conda run --no-capture-output --name lab", False),
+        ("uv run unknown", True),
+        ("uv run --frozen", False),
+        ("uv run -- unknown", True),
         ("conda run --no-capture-output -n lab bash -c", False),
     ],
 )
