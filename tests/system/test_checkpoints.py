@@ -1125,6 +1125,25 @@ def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_print
 
 @needs_exit_codes
 @pytest.mark.parametrize(
+    ("steps", "resumed"),
+    [
+        ("train; export >ckpt/model", "old"),
+        ("train; rm ckpt/model; export >ckpt/next", "old"),
+        ("train; export >ckpt/score", "whole"),
+        ("train; mv ckpt/model ckpt/best; export >ckpt/score", "whole"),
+    ],
+)
+def test_a_small_warned_save_does_not_stand_for_a_large_file_that_a_crash_has_cost(client, evict, steps, resumed):
+    show = 'if [ "$DEPALMA_ATTEMPT" != 1 ]; then cat ckpt/a; exit; fi'
+    export = shlex.join([sys.executable, "-c", FAILS_WHEN_SEEN.replace("ckpt/score", "/dev/null")])
+    line = f"{show}; printf old >ckpt/a; truncate -s 2M ckpt/model; {steps.replace('export', export)}; true"
+    job = python_in_script(client, SAVES_WHEN_WARNED, line, signal="USR1@100")
+    evict(job)
+    assert job.logs() == resumed
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(
     ("output", "state"),
     [
         (">>ckpt/log", "succeeded"),

@@ -22,7 +22,7 @@ from collections.abc import Callable
 
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable, NoRoomYet
-from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
+from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady, sizes_of
 from depalma.agent.checkpoints.script_crashes import LATE_FAILURE, CrashedSave, ScriptCrashes
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import (
@@ -160,15 +160,17 @@ class Committer(AttemptListener):
         if not self._crashes.has_failures(attempt.ref):
             return
         files = await asyncio.to_thread(directory.listing)
-        committed, present = self._staging.committed_names(attempt.ref), {file.name for file in files}
+        committed, present = self._staging.committed_sizes(attempt.ref), sizes_of(files)
         if has_succeeded:
             self._crashes.check_last_state(attempt, committed, present)
             return
         changed = self._staging.changed_names(attempt.ref, directory.name, files)
         # A write through a memory map may change neither size nor time.
-        changed |= await asyncio.to_thread(self._staging.changed_contents, attempt.ref, directory, present - changed)
-        if present < committed and not changed:  # The crash may be harmless, so it must cost nothing that was written.
-            self._crashes.check_removal(attempt.ref, min(committed - present))
+        others = present.keys() - changed
+        changed |= await asyncio.to_thread(self._staging.changed_contents, attempt.ref, directory, others)
+        # The crash may be harmless, so it must cost nothing that was written.
+        if present.keys() < committed.keys() and not changed:
+            self._crashes.check_removal(attempt.ref, min(committed.keys() - present))
         self._crashes.check_in_time(attempt)
         self._crashes.check(attempt.ref, committed, changed, present)
 
@@ -357,8 +359,8 @@ class Committer(AttemptListener):
                 if files != expected:
                     raise NotReady(f"{min(files ^ expected).name!r} does not stop changing")
                 changed = self._staging.changed_names(attempt.ref, directory.name, files)
-                committed = self._staging.committed_names(attempt.ref)
-                self._crashes.check(attempt.ref, committed, changed, {file.name for file in files})
+                committed = self._staging.committed_sizes(attempt.ref)
+                self._crashes.check(attempt.ref, committed, changed, sizes_of(files))
                 self._crashes.accept_changes(attempt.ref, is_requested=False)
             # Every member of a gang has to commit, even if one of them writes the state of all.
             all_commit = attempt.argument.gang and not attempt.job.spec.hosts

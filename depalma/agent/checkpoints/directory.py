@@ -10,7 +10,7 @@ import os
 import re
 import shutil
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -36,6 +36,8 @@ class FileState(NamedTuple):
 
 
 Listing = frozenset[FileState]
+#: The bytes of each file, by its name.
+Sizes = Mapping[str, int]
 #: The name of each file and directory, with whether its owner may write and execute it.
 Modes = frozenset[tuple[str, int]]
 
@@ -145,6 +147,11 @@ def _listing(entries: Iterable[Found]) -> Listing:
         for entry in entries
         if not entry.is_directory and not entry.problem
     )
+
+
+def sizes_of(files: Listing) -> Sizes:
+    """Returns only the names and sizes of a listing."""
+    return {file.name: file.size_bytes for file in files}
 
 
 def modes_of(entries: Iterable[Found]) -> Modes:

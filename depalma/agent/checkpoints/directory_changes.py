@@ -93,9 +93,9 @@ class DirectoryChanges:
         is_undisturbed = all(self._changed_at(path) in save for path in written)
         return is_undisturbed and any(self._changed_at(path) in save for path in present)
 
-    def has_removed(self, paths: Set[str]) -> bool:
-        """Returns whether one of these paths has been removed or moved away, even if it has come back."""
-        return any(self._entries[path].removed_at for path in paths if path in self._entries)
+    def has_removed(self, paths: Set[str], *, after: int) -> bool:
+        """Returns whether one of these paths has been removed or moved away later, even if it has come back."""
+        return any(self._entries[path].removed_at > after for path in paths if path in self._entries)
 
     def has_changed_after(self, time: int) -> bool:
         """Returns whether any path has changed later."""

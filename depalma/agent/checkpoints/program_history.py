@@ -107,7 +107,7 @@ class ProgramHistory:
         if not other.excuses(failed):
             return False
         # The output of `save >new && mv new state` is no log.
-        has_only_logged = other.has_only_printed() and not self.changes.has_removed(other.outputs)
+        has_only_logged = other.has_only_printed() and not self.changes.has_removed(other.outputs, after=other.seen_at)
         if other.seen_at < failed.ended_at or not has_only_logged:
             return True
         its_changes = range(failed.first_change, failed.last_change + 1)

@@ -10,7 +10,7 @@ from collections.abc import Set
 
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.crash_watch import CrashWatch
-from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.checkpoints.directory import CheckpointDirectory, Sizes
 from depalma.agent.checkpoints.program_history import ProgramHistory
 from depalma.agent.checkpoints.programs import ADVICE_ON_FAILURE, Program, programs_among
 from depalma.agent.checkpoints.spared_saves import Aftermath
@@ -81,14 +81,14 @@ class ScriptCrashes(AttemptListener):
         has_late_failure = any(one.has_failed() or not attempt.is_being_ended for one in history.late_failures())
         return has_late_failure or history.has_accepted_suspect()
 
-    def check(self, ref: AttemptRef, committed: Set[str], changed: Set[str], present: Set[str]) -> None:
+    def check(self, ref: AttemptRef, committed: Sizes, changed: Set[str], present: Sizes) -> None:
         """Raises CrashedSave if a crash may have left an attempt's directory half written; else warns of suspects.
 
         `committed` has the files of its last version, `changed` those written since, and `present` all that it has now.
         """
         history = self._history(ref)
         for crash in history.crashes():
-            if Aftermath(history, crash, committed, present).has_spared_warned_save():
+            if Aftermath(history, crash, committed, present).has_spared_warned_save(changed):
                 continue
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
             if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
@@ -107,7 +107,7 @@ class ScriptCrashes(AttemptListener):
         if crashes := self._history(ref).late_crashes():
             raise CrashedSave(f"{crashes[-1].end()} after {name!r} had been removed; {ADVICE_ON_FAILURE}")
 
-    def check_last_state(self, attempt: LocalAttempt, committed: Set[str], present: Set[str]) -> None:
+    def check_last_state(self, attempt: LocalAttempt, committed: Sizes, present: Sizes) -> None:
         """Raises CrashedSave if a crash has lost the last state of an attempt that has succeeded.
 
         `committed` has the files of its last version, and `present` those that it has left.

@@ -5,8 +5,12 @@ from __future__ import annotations
 from collections.abc import Set
 from dataclasses import dataclass, replace
 
+from depalma.agent.checkpoints.directory import Sizes
 from depalma.agent.checkpoints.program_history import ProgramHistory
 from depalma.agent.checkpoints.programs import Program
+
+#: A smaller file that gets a program's output is more likely a log than a saved state.
+_LARGE_FILE_BYTES = 1024 * 1024
 
 
 @dataclass(frozen=True)
@@ -15,16 +19,15 @@ class Aftermath:
 
     history: ProgramHistory
     crash: Program
-    committed: Set[str]  #: the file names of the last version
-    present: Set[str]  #: those in the directory
+    committed: Sizes  #: the files of the last version
+    present: Sizes  #: those in the directory
 
     def has_spared_state(self) -> bool:
         """Returns whether a complete saved state exists besides the files that the crash may have left half written."""
         logs = self.crash.logs
+        committed, present = self.committed.keys() - logs, self.present.keys() - logs
         changes = self.history.changes.without(logs)
-        return changes.has_whole_state(
-            self.committed - logs, self.present - logs, self._saves(), self.crash.first_change
-        )
+        return changes.has_whole_state(committed, present, self._saves(), self.crash.first_change)
 
     def has_only_logged(self) -> bool:
         """Returns whether the crash has only appended to its logs, and no state has gone, as in `rm state; save >>log`.
@@ -33,7 +36,7 @@ class Aftermath:
         """
         if not self.crash.has_only_appended():
             return False
-        if not self.history.changes.has_lost_files(self.committed, self.present):
+        if not self.history.changes.has_lost_files(self.committed.keys(), self.present.keys()):
             return True
         savers = self._savers()
         if not savers:
@@ -41,10 +44,11 @@ class Aftermath:
         saver = max(savers, key=lambda one: (one.was_ever_warned, not one.has_only_printed(), one.last_change))
         return self._has_kept_save(saver)
 
-    def has_spared_warned_save(self) -> bool:
+    def has_spared_warned_save(self, changed: Set[str]) -> bool:
         """Returns whether the crash is a step behind the save of a warned program, and has only printed into files.
 
-        A script goes on after that save, often to an evaluation that fails for lack of a final model.
+        A script goes on after that save, often to an evaluation that fails for lack of a final model. `changed` has
+        the files that were written since the last version.
         """
         crash = self.crash
         # A launcher catches the warning only to pass it on.
@@ -57,18 +61,30 @@ class Aftermath:
             return True
         # Steps may run side by side, and a launcher may open the output of its program.
         printed = {name for one in self.history.ended if one.seen_at >= savers[-1].ended_at for name in one.outputs}
-        if not crash.has_only_changed(crash.outputs | printed):
+        if not crash.has_only_changed(crash.outputs | printed) or self._has_cost_large_file(changed):
             return False
         if self._has_kept_save(savers[-1]):
             return True
         # A further program has changed that save. Without the committed files, only a new one can count as the state.
-        return replace(self, committed=set()).has_spared_state()
+        return replace(self, committed={}).has_spared_state()
+
+    def _has_cost_large_file(self, changed: Set[str]) -> bool:
+        """Returns whether a large file is gone or overwritten, and the new files are too small to take its place.
+
+        That tells `train; export >ckpt/model` from `train; evaluate >ckpt/log`. Saves of one state differ in size, so
+        half of it is enough.
+        """
+        outputs = self.crash.outputs
+        spared = self.present.keys() - (outputs - self.crash.logs)
+        lost_bytes = max((size for name, size in self.committed.items() if name not in spared), default=0)
+        new_bytes = sum(self.present[name] for name in changed - outputs)
+        return lost_bytes >= _LARGE_FILE_BYTES and new_bytes < lost_bytes / 2
 
     def _has_kept_save(self, saver: Program) -> bool:
         """Returns whether the files of `saver` are as it has left them. Output and logs do not count."""
         save = range(saver.first_change, saver.last_change + 1)
         changes = self.history.changes.without(self.crash.logs | saver.outputs)
-        return changes.has_kept(save, self.present - saver.outputs)
+        return changes.has_kept(save, self.present.keys() - saver.outputs)
 
     def _savers(self) -> list[Program]:
         """Returns the programs that wrote and succeeded before the crash, and after the last commit."""

@@ -158,10 +158,10 @@ class StagingDirectory:
         """Notes that an ended attempt has no uncommitted files, so that they are not read again. Does not block."""
         self._committed[ref] = self._committed.get(ref, _NOTHING_COMMITTED)._replace(hashes={})
 
-    def committed_names(self, ref: AttemptRef) -> set[str]:
-        """Returns the files of an attempt's last checkpoint, within its directory; none if they are not known."""
+    def committed_sizes(self, ref: AttemptRef) -> dict[str, int]:
+        """Returns the bytes of each file of an attempt's last checkpoint; no files if they are not known."""
         committed = self._committed.get(ref, _NOTHING_COMMITTED)
-        return {name.removeprefix(f"{committed.directory}/") for name, *_ in committed.versions}
+        return {name.removeprefix(f"{committed.directory}/"): size for name, size, *_ in committed.versions}
 
     def changed_names(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> set[str]:
         """Returns the files that are new since an attempt's last checkpoint, or have another size or time."""

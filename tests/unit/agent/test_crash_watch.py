@@ -11,7 +11,7 @@ import pytest
 
 from depalma.agent.checkpoints import crash_watch, program_history
 from depalma.agent.checkpoints.crash_watch import CrashWatch
-from depalma.agent.checkpoints.directory import CheckpointDirectory
+from depalma.agent.checkpoints.directory import CheckpointDirectory, sizes_of
 from depalma.agent.checkpoints.programs import Program, programs_among
 from depalma.agent.checkpoints.spared_saves import Aftermath
 from depalma.agent.images import tools
@@ -78,9 +78,9 @@ def watch_after(line, directory):
 
 def problem_after(line, directory, *, has_succeeded=False, with_warnings=False):
     with watch_after(line, directory) as watch:
-        present = {file.name for file in CheckpointDirectory(str(directory), "ckpt").listing()}
+        present = sizes_of(CheckpointDirectory(str(directory), "ckpt").listing())
         for crash in watch.history().suspects() if with_warnings else watch.history().crashes():
-            if not (has_succeeded and Aftermath(watch.history(), crash, {"old"}, present).has_spared_state()):
+            if not (has_succeeded and Aftermath(watch.history(), crash, {"old": 0}, present).has_spared_state()):
                 return crash.problem()
         return ""
 
@@ -342,6 +342,8 @@ def test_a_filter_that_starts_after_the_first_sample_is_found():
     [
         ("old", "./run /dev/null 0 >ckpt/log", True),
         ("old", piped(0, "grep -v -f up >ckpt/log"), True),
+        ("old", "rm ckpt/first; ./run /dev/null 0 >>ckpt/first", True),
+        ("old", "mv ckpt/first earlier; ./run /dev/null 0 >ckpt/first", True),
         ("old", "./run /dev/null 0 >ckpt/old", False),
         ("old", "./run /dev/null 0 >ckpt/new; mv ckpt/new ckpt/state", False),
         ("old", "./run ckpt/a 0 >ckpt/log", False),
@@ -380,9 +382,9 @@ def test_a_step_that_only_logs_is_excused_if_the_last_save_is_in_place(saved, st
     # The second program makes the watch read the events of the first.
     line = f"./run ckpt/{saved} 0; ./run /dev/null 0; {steps}; ./run /dev/null 3 >>ckpt/log"
     with watch_after(line, tmp_path) as watch:
-        present = {file.name for file in CheckpointDirectory(str(tmp_path), "ckpt").listing()}
+        present = sizes_of(CheckpointDirectory(str(tmp_path), "ckpt").listing())
         (crash,) = watch.history().crashes()
-        assert Aftermath(watch.history(), crash, {"old"}, present).has_only_logged() == is_excused
+        assert Aftermath(watch.history(), crash, {"old": 0}, present).has_only_logged() == is_excused
 
 
 def test_a_sample_from_before_its_end_does_not_make_a_program_fail_twice():
