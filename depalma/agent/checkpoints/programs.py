@@ -19,7 +19,6 @@ _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
 _STDOUT, _STDERR = 1, 2
 _OUTPUTS = (_STDOUT, _STDERR)
 _MOST_OUTPUTS = 8
-_SHELL_SIGNAL_BASE = 128
 _TIMEOUT_HAS_EXPIRED = 124
 #: These wait or watch. Their exit codes say nothing about a save.
 _BYSTANDERS = frozenset(
@@ -75,9 +74,8 @@ class Program:
 
     @property
     def fatal_signal(self) -> int:
-        """The signal that killed the program or, by an exit code of 128 + n, a launcher's child; 0 for none."""
-        code = self.exit_code or 0
-        return -code if code < 0 else max(code - _SHELL_SIGNAL_BASE, 0)
+        """The signal that killed the program or, by its exit code, a launcher's child; 0 for none."""
+        return process_roles.signal_behind(self.exit_code or 0, may_be_launcher=self.is_launcher)
 
     def has_failed(self) -> bool:
         """Returns whether the program ended with an error, rather than by a deliberate stop such as `kill $!`."""

@@ -29,8 +29,6 @@ _SCRIPT_WAS_LATE = (
     "the script still ran when SIGTERM followed its warning, and its trap may have hidden an unfinished save; "
     "if the script has a part in the save, give it more time with --signal"
 )
-#: A trap passes SIGTERM on with `kill $$` or `exit 143`.
-_CODES_OF_SIGTERM = (-signal.SIGTERM, 128 + signal.SIGTERM)
 #: Searching the text of more scripts would hold up the monitor.
 _MOST_SCRIPTS = 4
 
@@ -58,7 +56,8 @@ class CheckpointWriters:
         names = ", ".join(sorted(self._doubtful))
         parts = [f"files in the checkpoint directory may be half written: {names} could not finish"] if names else []
         code = os.waitstatus_to_exitcode(main_status)
-        if any(code in _CODES_OF_SIGTERM or not script.handles_signal for script in self._scripts):
+        has_passed_sigterm_on = process_roles.signal_behind(code) == signal.SIGTERM  # as by `kill $$` or `exit 143`
+        if any(has_passed_sigterm_on or not script.handles_signal for script in self._scripts):
             parts.append(_SCRIPT_WAS_ENDED)
         if any(code == -signal.SIGTERM or not script.handles_signal for script in self._with_exit_trap):
             parts.append(_EXIT_TRAP_IS_UNCHECKED)

@@ -34,6 +34,11 @@ _COMPRESSORS = frozenset(["gzip", "pigz", "bgzip", "bzip2", "pbzip2", "lbzip2", 
 #: wherever that is, even in the middle of a save.
 DATA_WORKER_NAME = "pt_data_worker"
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
+#: A shell exits with the first plus the number of the signal that has killed its child. `conda run`, like many
+#: programs in Python, exits with the negative number, which arrives as the second minus the signal's.
+_SHELL_SIGNAL_BASE, _EXIT_CODES = 128, 256
+#: Below these, a negative exit code is more often the program's own, as in `exit(-1)`.
+_PASSED_SIGNALS = range(signal.SIGQUIT, signal.SIGSYS + 1)
 
 
 class Role(enum.Enum):
@@ -244,6 +249,13 @@ def _compressors_fed_by(writers: Iterable[TaskProcess], candidates: list[TaskPro
     if pipes:
         pipes &= {pipe for writer in writers for pipe in writer.output_pipes()}
     return [one for one in candidates if one.input_pipe() in pipes]
+
+
+def signal_behind(code: int, *, may_be_launcher: bool = True) -> int:
+    """Returns the signal that has killed a process or, by its exit code, its child; 0 for none."""
+    if may_be_launcher and _EXIT_CODES - code in _PASSED_SIGNALS:
+        return _EXIT_CODES - code
+    return -code if code < 0 else max(code - _SHELL_SIGNAL_BASE, 0)
 
 
 def is_launcher(process: TaskProcess) -> bool:

@@ -17,11 +17,9 @@ import signal
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.messages import OWN_REQUEUE
-from depalma.agent.monitor.process_roles import Role, TaskProcess, requeuers
+from depalma.agent.monitor.process_roles import Role, TaskProcess, requeuers, signal_behind
 from depalma.agent.monitor.script_pauses import ScriptPauses
 
-#: A shell exits with this plus the number of the signal that has interrupted it.
-_SHELL_SIGNAL_BASE = 128
 #: The monitor needs its descriptors for other tasks too.
 _MOST_PIDFDS = 32
 
@@ -161,9 +159,8 @@ class SaveWatch:
         return False
 
     def _was_interrupted(self, process: TaskProcess) -> bool:
-        """Returns whether a process died of a signal that was sent, or exited with 128 plus that signal's number."""
-        code = self._code(process)
-        return -code in self._signals or code - _SHELL_SIGNAL_BASE in self._signals
+        """Returns whether a process died of a signal that was sent, or has passed it on by its exit code."""
+        return signal_behind(self._code(process)) in self._signals
 
     def _code(self, process: TaskProcess) -> int:
         """Returns the exit code of a process or, if only its parent was told that, the exit code of its parent."""

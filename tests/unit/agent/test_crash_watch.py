@@ -49,13 +49,18 @@ import os, sys
 for command in sys.argv[1:]:
     os.system(f"exec {command}")
 """
+#: `./conda WORD...` runs a command, and passes its death by a signal on as `conda run` does.
+CONDA = """
+import subprocess, sys
+sys.exit(subprocess.call(sys.argv[1:], close_fds=False))
+"""
 
 
 @contextlib.contextmanager
 def watch_after(line, directory):
     (directory / "ckpt/deep").mkdir(parents=True)
     (directory / "ckpt/old").touch()
-    for name, text in {"run": PROGRAM, "helper": HELPER, "parent": PARENT}.items():
+    for name, text in {"run": PROGRAM, "helper": HELPER, "parent": PARENT, "conda": CONDA}.items():
         (directory / name).write_text(f"#!{sys.executable} -S{text}")
         (directory / name).chmod(0o755)
     for name in ("up", "stop"):
@@ -135,6 +140,7 @@ def test_a_filter_that_may_only_have_missed_another_file_gives_a_mere_warning(tm
         "./run ckpt/a -15",
         "./run ckpt/a 3 || ./run ckpt/a 0",
         "./run ckpt/a 0; ./run plot 3",
+        "./conda ./run ckpt/a -15",
         "for step in 1 2 3; do ./run result 3; echo $step >ckpt/step; done",
         "./helper 0 & : <up; ./run log 0; echo >ckpt/a; kill -9 $!; wait",
         "./helper 1 | { : <up; ./run ckpt/a 0; : >stop; }",

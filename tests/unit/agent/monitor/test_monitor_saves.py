@@ -119,6 +119,19 @@ def test_a_program_gets_one_signal_and_time_to_save(monitor, line, message):
     assert (monitor.root / "output/1.out").read_text() == "signals: 1\n"
 
 
+@pytest.mark.parametrize(("code", "unclean"), [(0, []), (3, [("train", 3)])])
+@pytest.mark.parametrize("line", ["exec ./conda", "trap : TERM; ./conda"])
+def test_a_launcher_in_python_may_pass_on_the_death_of_its_shell(monitor, line, code, unclean):
+    """`conda run` has a script of its own, and exits with -15 if SIGTERM kills that, which arrives as 241."""
+    conda = "import subprocess, sys; sys.exit(subprocess.call(['bash', '-c', './train; true']))"
+    (monitor.root / "conda").write_text(f"#!{sys.executable} -S\n{conda}")
+    (monitor.root / "conda").chmod(0o755)
+    start(monitor, line, code)
+    interrupt(monitor, TERMINATE)
+    finish_save(monitor)
+    assert unclean_exits(monitor) == unclean
+
+
 @pytest.mark.parametrize("message", [TERMINATE, WARN], ids=["TERM", "USR1"])
 def test_a_pipe_does_not_hide_a_failed_save(monitor, message):
     start(monitor, "./train | tee log", code=3)
