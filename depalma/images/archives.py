@@ -98,10 +98,14 @@ class _OciLayout(ImageOrigin):
 
     def pin(self) -> str:
         """Returns the digest of the layout's only image, or of its index if that lists one image for each platform."""
-        entries = {entry.digest: entry.platform for entry in decode(self._index, Manifest).images}
+        images = decode(self._index, Manifest).images
+        entries = {entry.digest: entry.platform for entry in images}
         machines = {platform.machine for platform in entries.values() if platform is not None}
         if len(machines) == len(entries) > 1:  # It is one image for several platforms.
             return digest_of(self._index)
+        # When skopeo writes a tag anew, it leaves the former image in the index, without a name.
+        if images and images[-1].is_tagged:
+            entries = {entry.digest: entry.platform for entry in images if entry.is_tagged}
         self._files.require_one_image(len(entries))
         return next(iter(entries))
 
