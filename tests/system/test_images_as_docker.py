@@ -57,7 +57,7 @@ SCRIPTS = {
     "app/main.sh": "cat model table >results/sum",
 }
 FILES = (
-    *(member(name, mode=0o777) for name in ("./", "app/", "app/results/", "data/")),
+    *(member(name, mode=0o777) for name in ("./", "app/", "app/results/", "data/", "mnt/")),
     *(member(name, f"#!/bin/sh\n{text}\n".encode(), mode=0o755) for name, text in SCRIPTS.items()),
     member("app/model", b"model\n"),
     member("app/sample.csv", b"sample\n"),
@@ -783,6 +783,21 @@ def test_empty_directories_caches_and_absolute_links_are_kept_but_no_mount_point
     found = {str(path.relative_to(tmp_path / "got")) for path in (tmp_path / "got").rglob("*")}
     assert found == {"hits", "repo", "repo/refs", ".cache", ".cache/x", "e9", "best"}
     assert (tmp_path / "got/best").read_text() == "9\n"
+
+
+def test_links_to_what_only_the_host_has_are_named(client, image, tmp_path):
+    for name in ("work/inner", "elsewhere"):
+        (tmp_path / name).mkdir(parents=True)
+    links = {"near": "../elsewhere", "covered": "/data", "own": "inner", "latest": "missing", "null": "/dev/null"}
+    for name, target in links.items():
+        (tmp_path / "work" / name).symlink_to(target)
+    job = client.command(["true"], image=image(), cwd=os.path.relpath(tmp_path / "work")).wait(100)
+    assert "do not lead to the host's files in an image: covered, near;" in job.logs(stream="stderr")
+
+
+def test_a_task_says_that_the_hosts_directory_stands_for_an_empty_one_of_the_image(client, image):
+    job = client.command(["true"], image=image("workingdir=/app"), cwd="/mnt").wait(100)
+    assert "the image's /mnt is empty, so the task starts in the host's" in job.logs(stream="stderr")
 
 
 def test_an_entry_point_that_is_an_interpreter_is_not_given_the_shell_of_a_script(ctl, image, tmp_path):

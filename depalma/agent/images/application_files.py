@@ -129,7 +129,7 @@ class ApplicationFiles:
             "the entry point may change its directory, and relative paths then miss the job's files in {}": left,
         }
         return [
-            sentence.format(_listed(names), directory=self._directory) for sentence, names in sentences.items() if names
+            sentence.format(listed(names), directory=self._directory) for sentence, names in sentences.items() if names
         ]
 
     def _absolute_programs(self) -> set[str]:
@@ -234,7 +234,7 @@ class ApplicationFiles:
 
 def left_behind(directory: str, host_paths: Collection[str]) -> str:
     """Lists the application's entries for a warning; empty if there are none."""
-    return _listed(_telling_first(_own_entries(directory, host_paths)))
+    return listed(_telling_first(_own_entries(directory, host_paths)))
 
 
 def _own_entries(directory: str, host_paths: Collection[str]) -> set[str]:
@@ -267,7 +267,8 @@ def _telling_first(names: Collection[str]) -> list[str]:
     return sorted(names, key=lambda name: (not name[0].islower(), name))
 
 
-def _listed(names: list[str]) -> str:
+def listed(names: list[str]) -> str:
+    """Returns the first names, for a warning."""
     return ", ".join(names[:_MAX_NAMES]) + (f" and {len(names) - _MAX_NAMES} more" if names[_MAX_NAMES:] else "")
 
 

@@ -19,10 +19,11 @@ import sys
 import time
 import warnings  # noqa: F401  # `os.execvpe` would import it too late.
 from collections.abc import Sequence
+from itertools import islice
 from typing import NamedTuple, NoReturn
 
 from depalma.agent.images import entry_point
-from depalma.agent.images.application_files import ApplicationFiles, left_behind
+from depalma.agent.images.application_files import ApplicationFiles, left_behind, listed
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.images.rival_modules import rival_warning, search_path_of
 from depalma.agent.monitor import namespaces, scratch_links
@@ -31,6 +32,7 @@ from depalma.agent.monitor.image_roots import (
     KEPT_NOTE,
     LAUNCH,
     LINKED_NOTE,
+    MAX_ENTRIES,
     MOUNT_POINT_TIME,
     OUTSIDE,
     OWN_DIRECTORY,
@@ -181,6 +183,28 @@ def _warn_of_covered_directories(launch: Launch, shared: list[str], start: str) 
             )
         elif directory == start != launch.working_directory and _has_entries(directory):
             _warn(f"{problem}, so the task does not find the image's files there")
+        elif directory == launch.cwd and not launch.prefers_host_cwd and _is_empty(directory):
+            _warn(f"the image's {directory} is empty, so the task starts in the host's")
+
+
+def _warn_of_links_to_host() -> None:
+    """Names the links in a working directory of the host that lead to a directory of the image, or to nothing there."""
+    if _is_in_image(".") or not os.access(".", os.R_OK):
+        return
+    with os.scandir() as entries:
+        links = sorted(entry.name for entry in islice(entries, MAX_ENTRIES) if entry.is_symlink())
+    if lost := list(filter(_leads_into_image, links)):
+        _warn(
+            f"these links do not lead to the host's files in an image: {listed(lost)}; the task sees only its own "
+            "directory, its data sets and the cluster's shared_folders"
+        )
+
+
+def _leads_into_image(link: str) -> bool:
+    target = os.path.realpath(link)
+    while not os.path.exists(target):
+        target = os.path.dirname(target)
+    return os.path.isdir(target) and _is_in_image(target)
 
 
 def _mount(source: int, path: str, access: str) -> None:
@@ -217,6 +241,10 @@ def _outside_directories(launch: Launch, shared: list[str]) -> dict[str, str]:
 
 def _has_entries(directory: str) -> bool:
     return os.path.isdir(directory) and bool(os.listdir(directory))
+
+
+def _is_empty(directory: str) -> bool:
+    return os.path.isdir(directory) and not os.listdir(directory)
 
 
 def _is_within(path: str, directories: list[str]) -> bool:
@@ -409,6 +437,7 @@ def main(command: list[str]) -> NoReturn:
                 _warn_of_rival_modules(launch, command, variables)
             if launch.is_command:
                 _warn_of_dropped_variables(command, variables)
+                _warn_of_links_to_host()
             if launch.entry_point:
                 _note_command(launch, command)
             command = _with_entry_point(launch, command, variables)

@@ -17,7 +17,7 @@ from depalma.agent.monitor.image_roots import MAX_ENTRIES, OUTSIDE, SYSTEM_DIREC
 _MAX_NAMES = 5
 _UNSEARCHED = f"any beyond the {MAX_ENTRIES:,} new entries that were searched"
 _TEMPORARY = {"/tmp", "/var/tmp"}
-_OF_PYTHON = ("__pycache__", "site-packages")
+_OF_PYTHON = ("__pycache__", "site-packages", "conda-meta")
 _OF_PREFIX = {"bin", "etc", "games", "include", "lib", "lib32", "lib64", "libexec", "man", "sbin", "share"}
 #: By directory, the entries that belong to the system. Applications often live beside them, as in /usr/src/app.
 _OF_SYSTEM = {
