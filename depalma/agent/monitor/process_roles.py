@@ -22,6 +22,7 @@ _LAUNCHERS = frozenset(
     [
         "uv", "pixi", "pdm", "conda", "mamba", "micromamba", "time", "timeout", "flock", "srun",
         "torchrun", "torch.distributed.run", "torch.distributed.launch", "accelerate", "tini", "dumb-init",
+        "deepspeed", "deepspeed.launcher.launch", "fabric",
     ]
 )  # fmt: skip
 #: These run commands as a script does. Unlike a launcher, they go on with the next one, and so must get SIGTERM.
@@ -33,6 +34,8 @@ _COMPRESSORS = frozenset(["gzip", "pigz", "bgzip", "bzip2", "pbzip2", "lbzip2", 
 #: The name that PyTorch gives the workers of a DataLoader. If one of them dies, an exception is raised in the training
 #: wherever that is, even in the middle of a save.
 DATA_WORKER_NAME = "pt_data_worker"
+#: PyTorch's `torch_shm_manager`, without which a training aborts. It outlives the worker that has started it.
+_MEMORY_MANAGER_NAME = "torch_shm_manag"
 _STDIN, _STDOUT, _STDERR = 0, 1, 2
 #: A shell exits with the first plus the number of the signal that has killed its child. `conda run`, like many
 #: programs in Python, exits with the negative number, which arrives as the second minus the signal's.
@@ -48,7 +51,7 @@ class Role(enum.Enum):
     SCRIPT = enum.auto()  #: It is a shell above a saver.
     LAUNCHER = enum.auto()  #: It is one of `_LAUNCHERS` above a saver.
     READER = enum.auto()  #: It reads the output of a saver, whose next `print` would fail without it.
-    DATA_WORKER = enum.auto()  #: It loads data for a saver.
+    DATA_WORKER = enum.auto()  #: It loads or shares data for a saver.
     OTHER = enum.auto()
 
 
@@ -172,7 +175,8 @@ def survey(pids: Iterable[int], number: int, *, ends_scripts: bool = False) -> l
     for reader in (*fed, *readers_of(writers + fed, others)):
         reader.role = Role.READER
     for process in processes:
-        if process.name == DATA_WORKER_NAME and any(above.role is Role.SAVER for above in process.ancestors()):
+        served = {DATA_WORKER_NAME: process.ancestors(), _MEMORY_MANAGER_NAME: processes}.get(process.name, ())
+        if any(one.role is Role.SAVER for one in served):
             process.role = Role.DATA_WORKER
     return processes
 

@@ -119,7 +119,7 @@ class SaveWatch:
         if process.role is Role.READER:
             # After a mere signal of its user, it has been given no time to finish.
             return self.is_of_ending_command and not self._is_end_accepted(process)
-        if process.role is Role.LAUNCHER or self._is_answered_for(process):
+        if process.role in (Role.LAUNCHER, Role.DATA_WORKER) or self._is_answered_for(process):
             return False
         if self._had_to_save_first(process):
             is_writing = self._requeuers[process]

@@ -132,6 +132,28 @@ def test_a_launcher_in_python_may_pass_on_the_death_of_its_shell(monitor, line, 
     assert unclean_exits(monitor) == unclean
 
 
+@pytest.mark.parametrize("name", ["deepspeed", "fabric"])
+def test_a_launcher_of_ranks_gets_no_sigterm(monitor, name):
+    launcher = "import signal, subprocess; signal.signal(15, lambda *_: exit(1)); exit(subprocess.call('./train'))"
+    (monitor.root / name).write_text(launcher)
+    start(monitor, f"exec {sys.executable} {name}")
+    interrupt(monitor, TERMINATE)
+    finish_save(monitor)
+    assert unclean_exits(monitor) == []
+
+
+def test_the_manager_of_pytorchs_shared_memory_outlives_a_save(monitor):
+    """A worker of the DataLoader starts it, and may have ended since."""
+    manager = "import os, time\nwhile not os.path.exists('go'): time.sleep(0.01)"
+    (monitor.root / "torch_shm_manager").write_text(f"#!{sys.executable} -S\n{manager}")
+    (monitor.root / "torch_shm_manager").chmod(0o755)
+    start(monitor, "(./torch_shm_manager &); ./train; true")
+    monitor.listen(lambda: named(monitor.below(), "torch_shm_manag"), "manager")
+    interrupt(monitor, TERMINATE)
+    finish_save(monitor)
+    assert unclean_exits(monitor) == []
+
+
 @pytest.mark.parametrize("message", [TERMINATE, WARN], ids=["TERM", "USR1"])
 def test_a_pipe_does_not_hide_a_failed_save(monitor, message):
     start(monitor, "./train | tee log", code=3)
