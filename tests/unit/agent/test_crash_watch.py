@@ -3,6 +3,7 @@
 import contextlib
 import os
 import select
+import shlex
 import signal
 import subprocess
 import sys
@@ -284,6 +285,35 @@ def test_many_later_writers_do_not_displace_a_warning(tmp_path, monkeypatch):
     monkeypatch.setattr(program_history, "_MOST_ENDED", 2)
     line = "./run ckpt/old 3; for each in 1 2 3; do ./run ckpt/plot 0; done"
     assert "exited with 3" in problem_after(line, tmp_path, with_warnings=True)
+
+
+#: It runs each argument, is seen after each, and dies of SIGTERM.
+STOPPED = """
+import os, signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+for code in ("", *sys.argv[1:]):
+    exec(code)
+    os.write(3, b"%d\\n" % os.getpid())
+    signal.sigwait([signal.SIGUSR1])
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
+signal.raise_signal(signal.SIGTERM)
+"""
+SAVE, BEGIN = "open('ckpt/old', 'w').close()", "file = open('ckpt/old', 'w')"
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_crash"),
+    [
+        ([SAVE, BEGIN], True),
+        ([SAVE, BEGIN, "file.close()"], False),
+        ([BEGIN, "open('ckpt/state', 'w').close()"], False),  # a log
+        ([SAVE, "os.rename('ckpt/old', 'ckpt/state')", BEGIN], False),
+        ([SAVE, "signal.signal(signal.SIGTERM, print)", BEGIN], False),  # Its handler may finish the save.
+    ],
+)
+def test_a_program_that_is_stopped_while_it_overwrites_its_last_save_has_crashed(steps, is_crash, tmp_path):
+    line = shlex.join(["timeout", "100", sys.executable, "-Sc", STOPPED, *steps])
+    assert ("died of signal 15" in problem_after(line, tmp_path)) == is_crash
 
 
 @pytest.mark.parametrize("has_written", [False, True])
