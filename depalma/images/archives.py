@@ -87,7 +87,7 @@ class _Files:
 
     def require_one_image(self, count: int) -> None:
         if count != 1:
-            raise ImageError(f"{self.path} holds {count} images; save exactly one")
+            raise ImageError(f"{self.path} holds {count} images; save exactly one, to a new file or directory")
 
 
 class _OciLayout(ImageOrigin):
@@ -98,14 +98,10 @@ class _OciLayout(ImageOrigin):
 
     def pin(self) -> str:
         """Returns the digest of the layout's only image, or of its index if that lists one image for each platform."""
-        images = decode(self._index, Manifest).images
-        entries = {entry.digest: entry.platform for entry in images}
+        entries = {entry.digest: entry.platform for entry in decode(self._index, Manifest).images}
         machines = {platform.machine for platform in entries.values() if platform is not None}
         if len(machines) == len(entries) > 1:  # It is one image for several platforms.
             return digest_of(self._index)
-        # When skopeo writes a tag anew, it leaves the former image in the index, without a name.
-        if images and images[-1].is_tagged:
-            entries = {entry.digest: entry.platform for entry in images if entry.is_tagged}
         self._files.require_one_image(len(entries))
         return next(iter(entries))
 

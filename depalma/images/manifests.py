@@ -50,11 +50,6 @@ class _Descriptor(Struct):
     annotations: dict[str, object] | None = None
 
     @property
-    def is_tagged(self) -> bool:
-        """Whether this entry of a layout's `index.json` has a name."""
-        return "org.opencontainers.image.ref.name" in (self.annotations or ())
-
-    @property
     def needs_newer_processor(self) -> bool:
         """Whether this entry of an index is for a later level of its architecture, which some hosts may lack."""
         return self.platform is not None and self.platform.variant in ("v2", "v3", "v4", "v9")

@@ -306,22 +306,6 @@ def test_signatures_and_attestations_in_an_archive_are_not_images(tmp_path, arch
         assert len(archive.describe(archive.pin(), []).platforms) == len(architectures)
 
 
-@pytest.mark.parametrize(
-    ("tags", "is_taken"), [(["", "latest"], True), (["latest", ""], False), (["a", "b"], False), (["", ""], False)]
-)
-def test_the_former_image_of_a_tag_that_was_written_anew_does_not_count(tmp_path, tags, is_taken):
-    entries = [{"digest": f"sha256:{number:064}", "size": 1} for number in range(2)]
-    for entry, tag in zip(entries, tags, strict=True):
-        entry["annotations"] = {"org.opencontainers.image.ref.name": tag} if tag else {}
-    (tmp_path / "image.tar").write_bytes(tar_of(member("index.json", json.dumps({"manifests": entries}).encode())))
-    with open_archive(tmp_path / "image.tar") as archive:
-        if is_taken:
-            assert archive.pin() == entries[-1]["digest"]
-        else:
-            with pytest.raises(ImageError, match="holds 2 images"):
-                archive.pin()
-
-
 def test_a_file_of_apptainer_is_not_looked_for_in_a_registry(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("tool.sif").write_bytes(b"#!/usr/bin/env run-singularity\n")
