@@ -785,6 +785,13 @@ def test_empty_directories_caches_and_absolute_links_are_kept_but_no_mount_point
     assert (tmp_path / "got/best").read_text() == "9\n"
 
 
+@pytest.mark.parametrize("settings", [(), ("workingdir=/app",)])
+def test_a_script_that_only_the_host_has_is_not_swallowed_in_silence(client, image, settings):
+    for entry_point, is_warned in (("words.sh", True), ("activate", False)):
+        job = client.command(["../lib/job.sh"], image=image(*settings, entrypoint=[entry_point])).wait(100)
+        assert ("may not run its argument ../lib/job.sh" in job.logs(stream="stderr")) == is_warned
+
+
 def test_links_to_what_only_the_host_has_are_named(client, image, tmp_path):
     for name in ("work/inner", "elsewhere"):
         (tmp_path / name).mkdir(parents=True)

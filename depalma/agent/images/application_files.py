@@ -17,6 +17,7 @@ from depalma.agent.images.empty_directories import fails_with_link, is_empty_tre
 from depalma.agent.images.entry_point import SHELLS, text_position
 from depalma.agent.images.shell_code import (
     before_cd,
+    calls_chdir,
     changes_directory,
     chosen_branch,
     is_code,
@@ -45,6 +46,7 @@ _STARTERS = ("env", "tini", "dumb-init", "gosu", "xvfb-run", "conda", "mamba", "
 #: The words of those programs that are followed by a value, such as the name of an environment or a user.
 _TAKES_VALUE = r"-\w|gosu|--(name|prefix|environment|project|directory|cwd|python|with|extra|group|manifest-path)"
 _MAX_NAMES = 5
+MAY_SWALLOW = "the entry point may not run its argument {}; to run that script, give --entrypoint ''"
 
 
 class ApplicationFiles:
@@ -70,10 +72,11 @@ class ApplicationFiles:
 
         sourced = [read_script(self._find(path)) for path in sourced_files(script_text)]
         self._changes_directory = any(map(changes_directory, [*words, *scripts, *sourced]))
+        self._changes_directory |= any(calls_chdir(self._find(word)) for word in paths_in(" ".join(words)))
         self._is_wrapper = bool(job_command) and self._wraps(job_command[0], words, scripts)
         self._wraps_program = self._is_wrapper and is_code(self._find(job_command[0]))
         #: the job's script, if nothing shows that the entry point will run it
-        self._in_doubt = [word for word in job_command[:1] if _is_executable_script(word) and not self._runs(scripts)]
+        self.in_doubt = [word for word in job_command[:1] if is_script_path(word) and not self._runs(scripts)]
         self.has_modules = bool(self._modules(text)) and not self._is_wrapper
 
         # A script's messages have many words like `data`, so a directory counts there only as a path.
@@ -120,7 +123,7 @@ class ApplicationFiles:
         left = [os.getcwd()] if self._changes_directory else []
         directories = list(filter(os.path.isdir, self._links))
         sentences = {
-            "the entry point may not run its argument {}; to run that script, give --entrypoint ''": self._in_doubt,
+            MAY_SWALLOW: self.in_doubt,
             "beside the job's files, the task sees the image's {}": self._links,
             "these directories are symbolic links, so tar, find, cp -r, mv and rm miss their files: {}": directories,
             "these directories are new, so their files are not those in the image's {directory}: {}": self._made_anew,
@@ -272,5 +275,10 @@ def listed(names: list[str]) -> str:
     return ", ".join(names[:_MAX_NAMES]) + (f" and {len(names) - _MAX_NAMES} more" if names[_MAX_NAMES:] else "")
 
 
-def _is_executable_script(word: str) -> bool:
-    return "/" in word and os.path.isfile(word) and os.access(word, os.X_OK) and bool(read_script(word))
+def is_script_path(word: str) -> bool:
+    """Returns whether a word is the path of an executable shell script, or seems that of one which the image lacks."""
+    if "/" not in word:
+        return False
+    if not os.path.isfile(word):
+        return word.endswith(".sh")
+    return os.access(word, os.X_OK) and bool(read_script(word))

@@ -23,7 +23,7 @@ from itertools import islice
 from typing import NamedTuple, NoReturn
 
 from depalma.agent.images import entry_point
-from depalma.agent.images.application_files import ApplicationFiles, left_behind, listed
+from depalma.agent.images.application_files import MAY_SWALLOW, ApplicationFiles, is_script_path, left_behind, listed
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.images.rival_modules import rival_warning, search_path_of
 from depalma.agent.monitor import namespaces, scratch_links
@@ -325,6 +325,9 @@ def _with_application_files(
     directory = _application_directory(launch)
     here, scratch = os.getcwd(), os.path.realpath(launch.changes.removesuffix(ROOT_SUFFIX))
     if here == directory:  # crun too starts `./start.sh` by an absolute path, which the script finds in $0.
+        if job_command and is_script_path(job_command[0]):
+            for script in ApplicationFiles(directory, os.get_exec_path(variables), words, job_command).in_doubt:
+                _warn(MAY_SWALLOW.format(script))
         return [os.path.join(here, words[0]), *words[1:]] if "/" in words[0] else words
     files = ApplicationFiles(directory, os.get_exec_path(variables), words, job_command)
     if files.may_be_written and not os.path.islink(f"{launch.changes}/{KEPT_NOTE}"):

@@ -40,6 +40,11 @@ def is_code(path: str) -> bool:
     return _head(path).startswith(("#!", "\x7fELF"))
 
 
+def calls_chdir(path: str) -> bool:
+    """Returns whether a script in another language, such as Python or R, has a call that changes its directory."""
+    return bool(re.search(r"\b(chdir|setwd)\(", _head(path)))
+
+
 def _head(path: str) -> str:
     if not os.access(path, os.R_OK):
         return ""

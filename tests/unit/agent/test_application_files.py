@@ -212,3 +212,10 @@ def test_a_script_that_is_only_an_argument_is_warned_of(files_for, tmp_path, lin
     (tmp_path / "job/job.sh").write_text("#!/bin/sh\n")
     (tmp_path / "job/job.sh").chmod(0o755)
     assert ("may not run its argument ./job.sh" in "".join(files_for(line, "./job.sh").warnings())) == is_warned
+
+
+@pytest.mark.parametrize("call", ["os.chdir(os.path.dirname(__file__))", "print('chdir')"])
+def test_a_program_that_changes_its_directory_may_write_into_the_images(files_for, tmp_path, call):
+    (tmp_path / "app/main.py").write_text(f"import os\n{call}")
+    files = files_for(f"python {tmp_path}/app/main.py")
+    assert files.may_be_written == ("may change its directory" in "".join(files.warnings())) == call.startswith("os")
