@@ -1130,6 +1130,7 @@ def test_a_failure_behind_a_warned_save_costs_that_save_unless_it_has_only_print
         ("train; export >ckpt/model", "old"),
         ("train; rm ckpt/model; export >ckpt/next", "old"),
         ("train; export >ckpt/score", "whole"),
+        ("rm ckpt/model; train; export >ckpt/score", "whole"),
         ("train; mv ckpt/model ckpt/best; export >ckpt/score", "whole"),
     ],
 )
@@ -1140,6 +1141,26 @@ def test_a_small_warned_save_does_not_stand_for_a_large_file_that_a_crash_has_co
     job = python_in_script(client, SAVES_WHEN_WARNED, line, signal="USR1@100")
     evict(job)
     assert job.logs() == resumed
+
+
+#: It commits a large state, and is stopped as by `timeout` while it writes the next one.
+STOPPED_IN_SAVE = """
+import pathlib, signal, depalma
+pathlib.Path("ckpt/state").write_bytes(bytes(2**21))
+depalma.checkpoint()
+with open("ckpt/FILE", "wb", buffering=0) as file:
+    file.write(b"half")
+    signal.raise_signal(signal.SIGTERM)
+"""
+
+
+@needs_exit_codes
+@pytest.mark.filterwarnings("ignore:.*half written")
+@pytest.mark.parametrize(("file", "state"), [("state", "failed"), ("state.new", "succeeded")])
+def test_a_stop_in_the_middle_of_a_save_does_not_cost_the_last_version(client, file, state, tmp_path):
+    job = python_in_script(client, STOPPED_IN_SAVE.replace("FILE", file), "train; true").wait(60)
+    assert job.state == state
+    assert (job.checkpoint(tmp_path / "got") / "state").read_bytes() == bytes(2**21)
 
 
 @needs_exit_codes

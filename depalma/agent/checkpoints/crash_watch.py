@@ -11,7 +11,7 @@ import contextlib
 import os
 import select
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from depalma.agent.checkpoints.directory_changes import Change, DirectoryChanges
 from depalma.agent.checkpoints.directory_watch import DirectoryWatch
@@ -65,11 +65,10 @@ class CrashWatch:
             if shells and not program.is_child:
                 self.script = shells[-1]
             if followed := known.get(program.process):
-                followed.holds_files, followed.own_files = program.holds_files, program.own_files
-                followed.overwritten_files, followed.is_warned = program.overwritten_files, program.is_warned
+                followed.is_warned = program.is_warned
                 followed.was_ever_warned |= program.was_ever_warned
                 followed.handled_signals |= program.handled_signals
-                followed.unclosed_files = program.unclosed_files
+                followed.take_open_files(program)
                 followed.take_outputs(program)
                 followed.is_child &= program.is_child  # A launcher is not recognised while it waits for a disk.
             elif program.process not in self._gone and self._has_room_for(program):
@@ -136,7 +135,7 @@ class CrashWatch:
             self._events, taken = self._events + 2, count
         self._attribute(changes[taken:])
 
-    def _attribute(self, changes: Sequence[tuple[str, Change]]) -> None:
+    def _attribute(self, changes: Iterable[tuple[str, Change]]) -> None:
         """Records changes under the present number, and attributes them to every program that is running."""
         paths = set()
         for path, change in changes:
@@ -147,7 +146,6 @@ class CrashWatch:
         for program in running:
             program.first_change = program.first_change or self._events
             program.last_change = self._events
-            program.note_saves(changes)
             program.note_changes(paths)
         # A write gives an event only when the file's last holder closes it, and forked workers may outlive a crash.
         for program in (*self._history.ended, *self._by_pidfd.values()):

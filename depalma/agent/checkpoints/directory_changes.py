@@ -63,7 +63,7 @@ class DirectoryChanges:
         `committed` has the files of the last version, if they are known, and `present` those of now. `saves` are the
         times in which earlier programs wrote that then succeeded.
         """
-        if any(self._changed_at(path) >= began for path in committed):
+        if any(self.changed_at(path) >= began for path in committed):
             return False
         if committed and committed <= present:
             return True
@@ -72,7 +72,7 @@ class DirectoryChanges:
         def is_in_save(time: int) -> bool:
             return any(time in save for save in saves)
 
-        if not any(is_in_save(self._changed_at(path)) for path in present):
+        if not any(is_in_save(self.changed_at(path)) for path in present):
             return False
         for path in committed - present:
             if not any(entry.removed_at and is_in_save(entry.removed_at) for entry in self._along(path)):
@@ -90,8 +90,8 @@ class DirectoryChanges:
     def has_kept(self, save: range, present: Set[str]) -> bool:
         """Returns whether the files that were written in the time of a `save` are still there, as they were."""
         written = [path for path, one in self._entries.items() if one.first_change in save or one.changed_at in save]
-        is_undisturbed = all(self._changed_at(path) in save for path in written)
-        return is_undisturbed and any(self._changed_at(path) in save for path in present)
+        is_undisturbed = all(self.changed_at(path) in save for path in written)
+        return is_undisturbed and any(self.changed_at(path) in save for path in present)
 
     def has_removed(self, paths: Set[str], *, after: int) -> bool:
         """Returns whether one of these paths has been removed or moved away later, even if it has come back."""
@@ -107,7 +107,7 @@ class DirectoryChanges:
         others._entries = {path: entry for path, entry in self._entries.items() if path not in paths}
         return others
 
-    def _changed_at(self, path: str) -> int:
+    def changed_at(self, path: str) -> int:
         """Returns the number of the last event that changed a path or a directory above it; 0 for none."""
         return max((entry.changed_at for entry in self._along(path)), default=0)
 

@@ -123,6 +123,19 @@ class ProgramHistory:
         writers = (one for one in in_foreground if self.accepted_change < one.last_change and self._wrote_last(one))
         return next(writers, None)
 
+    def cut_files(self) -> dict[str, Program]:
+        """Returns the files that a program was writing when a signal killed it, and that nothing has changed since.
+
+        A program with a handler is left out, since that may finish its save and raise the signal again at once.
+        """
+        killed = (one for one in self.ended if one.fatal_signal and one.fatal_signal not in one.handled_signals)
+        return {
+            name: program
+            for program in killed
+            for name in program.files_at_death
+            if self.accepted_change < self.changes.changed_at(name) <= program.last_change
+        }
+
     def _is_suspect(self, program: Program) -> bool:
         """Returns whether a program ended early, and the checkpoint directory changed during or after its run.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Sequence, Set
 from contextlib import suppress
 
 from depalma.agent.checkpoints.directory_changes import Change
@@ -18,7 +18,7 @@ _MOST_CHILDREN = 32
 _STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGTERM)
 _STDOUT, _STDERR = 1, 2
 _OUTPUTS = (_STDOUT, _STDERR)
-_MOST_OUTPUTS, _MOST_SAVED_FILES = 8, 1000
+_MOST_OUTPUTS = 8
 _TIMEOUT_HAS_EXPIRED = 124
 #: These wait or watch. Their exit codes say nothing about a save.
 _BYSTANDERS = frozenset(
@@ -49,8 +49,8 @@ class Program:
         self.changed_paths: set[str] | None = set()  #: while it ran; None if they are more than it can have outputs
         #: The files that it had opened itself at the last sample, not to append, and has not been seen to close since.
         self.unclosed_files: set[str] = set()
-        self._saved_files: set[str] = set()  #: those that were closed while it ran, and are still there
-        self._has_died_in_save = False  #: Its end has closed one of these, which it had opened again.
+        self._lasting_files: set[str] = set()  #: those of them that have stayed open while others changed, as logs do
+        self.files_at_death: set[str] = set()  #: any others but its outputs that were closed when it was dying
         self.handled_signals = process_tree.signals_in(process.pid, b"SigCgt")  #: at any sample
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
         self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
@@ -81,17 +81,11 @@ class Program:
         return process_roles.signal_behind(self.exit_code or 0, may_be_launcher=self.is_launcher)
 
     def has_failed(self) -> bool:
-        """Returns whether the program ended with an error, rather than by a deliberate stop such as `kill $!`.
-
-        A stop counts too if it has cut a save short, as that of `timeout` may.
-        """
+        """Returns whether the program ended with an error, rather than by a deliberate stop such as `kill $!`."""
         code = self.exit_code
-        if not code or (self.process.name, code) == ("timeout", _TIMEOUT_HAS_EXPIRED):
+        if not code or (self.is_launcher and code == _TIMEOUT_HAS_EXPIRED):  # `srun timeout` passes it on.
             return False
         number = self.fatal_signal
-        # A handler may finish its save, and raise the signal again at once.
-        if self._has_died_in_save and number not in self.handled_signals and not self.is_helper:
-            return True
         may_be_killed_by_script = self.is_in_background and not self.is_child
         return not (number in _STOP_SIGNALS or (number == signal.SIGKILL and may_be_killed_by_script))
 
@@ -120,22 +114,19 @@ class Program:
         self.logs |= sample.logs
         self.own_outputs |= sample.own_outputs
 
-    def note_saves(self, changes: Iterable[tuple[str, Change]]) -> None:
-        """Notices if the program dies while it overwrites one of its earlier saves. Call this before `note_changes`.
-
-        Only a file that it has written before counts, since a log is open at any death.
-        """
-        for path, change in changes:
-            if change != "written":
-                self._saved_files.discard(path)
-            elif path in self._saved_files and path in self.unclosed_files:
-                self._has_died_in_save |= not self.process.is_alive()
-            elif len(self._saved_files) < _MOST_SAVED_FILES:
-                self._saved_files.add(path)
+    def take_open_files(self, sample: Program) -> None:
+        """Takes over what a later sample has found of the files that the program is writing."""
+        self.holds_files, self.own_files = sample.holds_files, sample.own_files
+        self.overwritten_files = sample.overwritten_files
+        self.unclosed_files = sample.unclosed_files
 
     def note_changes(self, paths: Set[str]) -> None:
         """Notes paths of the checkpoint directory that have changed while the program runs."""
         self.unclosed_files -= paths
+        if self.is_child or self.is_launcher or self.process.is_alive():
+            self._lasting_files = set(self.unclosed_files)
+        else:
+            self.files_at_death |= paths - self._lasting_files - self.outputs
         if self.changed_paths is not None:
             self.changed_paths |= paths
             if len(self.changed_paths) > _MOST_OUTPUTS:

@@ -13,7 +13,7 @@ from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Sizes
 from depalma.agent.checkpoints.program_history import ProgramHistory
 from depalma.agent.checkpoints.programs import ADVICE_ON_FAILURE, Program, programs_among
-from depalma.agent.checkpoints.spared_saves import Aftermath
+from depalma.agent.checkpoints.spared_saves import Aftermath, stopped_in_save
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LocalAttempt, WarnUser
 from depalma.agent.core.warnings import has_died_of_own_requeue
@@ -87,6 +87,7 @@ class ScriptCrashes(AttemptListener):
         `committed` has the files of its last version, `changed` those written since, and `present` all that it has now.
         """
         history = self._history(ref)
+        _check_stops(history, committed, present)
         for crash in history.crashes():
             if Aftermath(history, crash, committed, present).has_spared_warned_save(changed):
                 continue
@@ -113,6 +114,7 @@ class ScriptCrashes(AttemptListener):
         `committed` has the files of its last version, and `present` those that it has left.
         """
         history = self._history(attempt.ref)
+        _check_stops(history, committed, present)
         for crash in history.crashes():
             if crash.is_child:
                 continue  # Its parent has succeeded, and may have saved a whole state by itself.
@@ -237,6 +239,12 @@ class ScriptCrashes(AttemptListener):
             else:
                 asyncio.get_running_loop().add_reader(watch, watch.take_events)
         return self._watches.get(attempt.ref)
+
+
+def _check_stops(history: ProgramHistory, committed: Sizes, present: Sizes) -> None:
+    """Raises CrashedSave if a signal has cut a save short."""
+    if program := stopped_in_save(history, committed, present):
+        raise CrashedSave(f"{program.failure()}; let it save to another name and then rename the file")
 
 
 def _is_followed(attempt: LocalAttempt) -> bool:

@@ -1,4 +1,4 @@
-"""Decides whether a whole save lies beside the files of a crashed program, so that the commit need not be refused."""
+"""Decides whether a whole save lies beside the files of a program that has crashed or was stopped."""
 
 from __future__ import annotations
 
@@ -9,8 +9,23 @@ from depalma.agent.checkpoints.directory import Sizes
 from depalma.agent.checkpoints.program_history import ProgramHistory
 from depalma.agent.checkpoints.programs import Program
 
-#: A smaller file that gets a program's output is more likely a log than a saved state.
+#: A smaller file that a program leaves unfinished is more likely a log than a saved state.
 _LARGE_FILE_BYTES = 1024 * 1024
+
+
+def stopped_in_save(history: ProgramHistory, committed: Sizes, present: Sizes) -> Program | None:
+    """Returns a program that a signal has killed while it overwrote one of the main files of the last version.
+
+    A stop, as by `timeout`, is mostly harmless, and a refusal would cost all saves of the attempt. So a file that is
+    small, or small beside another one, is taken for a log or a report. One that has not shrunk may be a database or a
+    map, which is open at any time.
+    """
+    least_bytes = max(_LARGE_FILE_BYTES, max(committed.values(), default=0) // 4)
+    for name, program in history.cut_files().items():
+        former_bytes = committed.get(name, 0)
+        if former_bytes >= least_bytes and present.get(name, former_bytes) < former_bytes:
+            return program
+    return None
 
 
 @dataclass(frozen=True)
@@ -61,22 +76,23 @@ class Aftermath:
             return True
         # Steps may run side by side, and a launcher may open the output of its program.
         printed = {name for one in self.history.ended if one.seen_at >= savers[-1].ended_at for name in one.outputs}
-        if not crash.has_only_changed(crash.outputs | printed) or self._has_cost_large_file(changed):
+        if not crash.has_only_changed(crash.outputs | printed) or self._has_cost_large_file(savers[-1], changed):
             return False
         if self._has_kept_save(savers[-1]):
             return True
         # A further program has changed that save. Without the committed files, only a new one can count as the state.
         return replace(self, committed={}).has_spared_state()
 
-    def _has_cost_large_file(self, changed: Set[str]) -> bool:
-        """Returns whether a large file is gone or overwritten, and the new files are too small to take its place.
+    def _has_cost_large_file(self, saver: Program, changed: Set[str]) -> bool:
+        """Returns whether a large file was removed or overwritten after `saver`, and the new files cannot replace it.
 
         That tells `train; export >ckpt/model` from `train; evaluate >ckpt/log`. Saves of one state differ in size, so
         half of it is enough.
         """
-        outputs = self.crash.outputs
+        outputs, changed_at = self.crash.outputs, self.history.changes.changed_at
         spared = self.present.keys() - (outputs - self.crash.logs)
-        lost_bytes = max((size for name, size in self.committed.items() if name not in spared), default=0)
+        lost = (name for name in self.committed.keys() - spared if changed_at(name) > saver.last_change)
+        lost_bytes = max((self.committed[name] for name in lost), default=0)
         new_bytes = sum(self.present[name] for name in changed - outputs)
         return lost_bytes >= _LARGE_FILE_BYTES and new_bytes < lost_bytes / 2
 

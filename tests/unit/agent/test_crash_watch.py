@@ -14,7 +14,7 @@ from depalma.agent.checkpoints import crash_watch, program_history
 from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory, sizes_of
 from depalma.agent.checkpoints.programs import Program, programs_among
-from depalma.agent.checkpoints.spared_saves import Aftermath
+from depalma.agent.checkpoints.spared_saves import Aftermath, stopped_in_save
 from depalma.agent.images import tools
 from depalma.agent.monitor import process_roles, process_tree
 
@@ -142,6 +142,7 @@ def test_a_filter_that_may_only_have_missed_another_file_gives_a_mere_warning(tm
         "./run ckpt/a 3 || ./run ckpt/a 0",
         "./run ckpt/a 0; ./run plot 3",
         "./conda ./run ckpt/a -15",
+        "flock lock bash -c './run ckpt/a 0; exit 124'",  # as `timeout` does after a save
         "for step in 1 2 3; do ./run result 3; echo $step >ckpt/step; done",
         "./helper 0 & : <up; ./run log 0; echo >ckpt/a; kill -9 $!; wait",
         "./helper 1 | { : <up; ./run ckpt/a 0; : >stop; }",
@@ -298,22 +299,35 @@ for code in ("", *sys.argv[1:]):
 signal.signal(signal.SIGTERM, signal.SIG_DFL)
 signal.raise_signal(signal.SIGTERM)
 """
-SAVE, BEGIN = "open('ckpt/old', 'w').close()", "file = open('ckpt/old', 'w')"
+SAVE, BEGIN = "open('ckpt/other', 'w').close()", "file = open('ckpt/old', 'w')"
+LARGE = {"old": 2**20}
 
 
 @pytest.mark.parametrize(
-    ("steps", "is_crash"),
+    ("steps", "later", "committed", "is_crash"),
     [
-        ([SAVE, BEGIN], True),
-        ([SAVE, BEGIN, "file.close()"], False),
-        ([BEGIN, "open('ckpt/state', 'w').close()"], False),  # a log
-        ([SAVE, "os.rename('ckpt/old', 'ckpt/state')", BEGIN], False),
-        ([SAVE, "signal.signal(signal.SIGTERM, print)", BEGIN], False),  # Its handler may finish the save.
+        ([BEGIN], "true", LARGE, True),
+        ([SAVE, BEGIN], "./run ckpt/plot 0", LARGE, True),
+        ([BEGIN, SAVE, "file.close()", BEGIN], "true", LARGE, True),
+        (["os.remove('ckpt/old')", BEGIN], "true", LARGE, True),
+        ([f"{BEGIN}; signal.raise_signal(signal.SIGTERM)"], "true", LARGE, True),  # No sample has seen the file.
+        ([BEGIN], "./run ckpt/old 0", LARGE, False),
+        ([BEGIN, "file.close()"], "true", LARGE, False),
+        ([BEGIN, SAVE], "true", LARGE, False),  # a log
+        (["os.dup2(os.open('ckpt/old', os.O_WRONLY), 2)"], "true", LARGE, False),  # its stderr
+        ([BEGIN], "true", {"old": 1000}, False),
+        ([BEGIN], "true", LARGE | {"model": 2**30}, False),
+        (["file = open('ckpt/old', 'r+'); file.truncate(2**20)"], "true", LARGE, False),  # a database or a map
+        (["file = open('ckpt/new', 'w')"], "true", LARGE, False),
+        (["signal.signal(signal.SIGTERM, print)", BEGIN], "true", LARGE, False),
     ],
 )
-def test_a_program_that_is_stopped_while_it_overwrites_its_last_save_has_crashed(steps, is_crash, tmp_path):
+def test_a_stop_counts_as_a_crash_only_while_the_state_is_overwritten(steps, later, committed, is_crash, tmp_path):
     line = shlex.join(["timeout", "100", sys.executable, "-Sc", STOPPED, *steps])
-    assert ("died of signal 15" in problem_after(line, tmp_path)) == is_crash
+    with watch_after(f"{line}; {later}", tmp_path) as watch:
+        assert not watch.history().crashes()
+        present = sizes_of(CheckpointDirectory(str(tmp_path), "ckpt").listing())
+        assert bool(stopped_in_save(watch.history(), committed, present)) == is_crash
 
 
 @pytest.mark.parametrize("has_written", [False, True])
