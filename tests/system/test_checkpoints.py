@@ -1143,13 +1143,15 @@ def test_a_small_warned_save_does_not_stand_for_a_large_file_that_a_crash_has_co
     assert job.logs() == resumed
 
 
-#: It commits a large state, and is stopped as by `timeout` while it writes the next one.
+#: It commits a large state, writes the next one for long enough to be seen, and is stopped as by `timeout`.
 STOPPED_IN_SAVE = """
-import pathlib, signal, depalma
+import pathlib, signal, time, depalma
 pathlib.Path("ckpt/state").write_bytes(bytes(2**21))
 depalma.checkpoint()
 with open("ckpt/FILE", "wb", buffering=0) as file:
-    file.write(b"half")
+    for _ in range(40):
+        file.write(b"half")
+        time.sleep(0.1)
     signal.raise_signal(signal.SIGTERM)
 """
 

@@ -50,7 +50,7 @@ class Program:
         #: The files that it had opened itself at the last sample, not to append, and has not been seen to close since.
         self.unclosed_files: set[str] = set()
         self._lasting_files: set[str] = set()  #: those of them that have stayed open while others changed, as logs do
-        self.files_at_death: set[str] = set()  #: any others but its outputs that were closed when it was dying
+        self.files_at_death: set[str] = set()  #: those of the others that were closed when it was dying
         self.handled_signals = process_tree.signals_in(process.pid, b"SigCgt")  #: at any sample
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
         self.own_files: set[str] = set()  #: those of them that it has not merely inherited, as it would a log
@@ -122,11 +122,12 @@ class Program:
 
     def note_changes(self, paths: Set[str]) -> None:
         """Notes paths of the checkpoint directory that have changed while the program runs."""
+        closed = (self.unclosed_files & paths) - self._lasting_files - self.outputs
         self.unclosed_files -= paths
-        if self.is_child or self.is_launcher or self.process.is_alive():
+        if closed and not self.process.is_alive():
+            self.files_at_death |= closed
+        elif not self.files_at_death:
             self._lasting_files = set(self.unclosed_files)
-        else:
-            self.files_at_death |= paths - self._lasting_files - self.outputs
         if self.changed_paths is not None:
             self.changed_paths |= paths
             if len(self.changed_paths) > _MOST_OUTPUTS:

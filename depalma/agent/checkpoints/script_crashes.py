@@ -13,7 +13,7 @@ from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Sizes
 from depalma.agent.checkpoints.program_history import ProgramHistory
 from depalma.agent.checkpoints.programs import ADVICE_ON_FAILURE, Program, programs_among
-from depalma.agent.checkpoints.spared_saves import Aftermath, stopped_in_save
+from depalma.agent.checkpoints.spared_saves import Aftermath, cut_state_file
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, EARLIER_FAILURE, LocalAttempt, WarnUser
 from depalma.agent.core.warnings import has_died_of_own_requeue
@@ -56,7 +56,7 @@ class ScriptCrashes(AttemptListener):
     def has_failures(self, ref: AttemptRef) -> bool:
         """Returns whether a program of an attempt has failed in a way that may concern its checkpoint."""
         history = self._history(ref)
-        return bool(history.suspects() or history.late_failures())
+        return bool(history.suspects() or history.late_failures() or history.cut_files())
 
     def has_failed_last(self, ref: AttemptRef) -> bool:
         """Returns whether a program of an attempt has failed, and its directory has not changed since."""
@@ -243,8 +243,9 @@ class ScriptCrashes(AttemptListener):
 
 def _check_stops(history: ProgramHistory, committed: Sizes, present: Sizes) -> None:
     """Raises CrashedSave if a signal has cut a save short."""
-    if program := stopped_in_save(history, committed, present):
-        raise CrashedSave(f"{program.failure()}; let it save to another name and then rename the file")
+    if name := cut_state_file(history, committed, present):
+        end = history.cut_files()[name].end()
+        raise CrashedSave(f"{end} while it was overwriting {name!r}; let it save to another name and then rename that")
 
 
 def _is_followed(attempt: LocalAttempt) -> bool:

@@ -13,19 +13,20 @@ from depalma.agent.checkpoints.programs import Program
 _LARGE_FILE_BYTES = 1024 * 1024
 
 
-def stopped_in_save(history: ProgramHistory, committed: Sizes, present: Sizes) -> Program | None:
-    """Returns a program that a signal has killed while it overwrote one of the main files of the last version.
+def cut_state_file(history: ProgramHistory, committed: Sizes, present: Sizes) -> str:
+    """Returns a main file of the last version that a signal has left cut short; empty if there is none.
 
-    A stop, as by `timeout`, is mostly harmless, and a refusal would cost all saves of the attempt. So a file that is
-    small, or small beside another one, is taken for a log or a report. One that has not shrunk may be a database or a
-    map, which is open at any time.
+    A stop, as by `timeout`, is mostly harmless, and a refusal costs all saves of the attempt. So a file that is small,
+    or small beside another one, is taken for a log or a report. One that has not shrunk may be a database or a map,
+    which is open at any time. And any other large file that is new may be the state.
     """
+    cut = history.cut_files()
+    others = (size for name, size in present.items() if name not in cut and history.changes.changed_at(name))
+    if not cut or max(others, default=0) >= _LARGE_FILE_BYTES:
+        return ""
     least_bytes = max(_LARGE_FILE_BYTES, max(committed.values(), default=0) // 4)
-    for name, program in history.cut_files().items():
-        former_bytes = committed.get(name, 0)
-        if former_bytes >= least_bytes and present.get(name, former_bytes) < former_bytes:
-            return program
-    return None
+    main_files = (name for name in cut if name in present and committed.get(name, 0) >= least_bytes)
+    return next((name for name in main_files if present[name] < committed[name]), "")
 
 
 @dataclass(frozen=True)

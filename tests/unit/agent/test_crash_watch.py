@@ -14,7 +14,7 @@ from depalma.agent.checkpoints import crash_watch, program_history
 from depalma.agent.checkpoints.crash_watch import CrashWatch
 from depalma.agent.checkpoints.directory import CheckpointDirectory, sizes_of
 from depalma.agent.checkpoints.programs import Program, programs_among
-from depalma.agent.checkpoints.spared_saves import Aftermath, stopped_in_save
+from depalma.agent.checkpoints.spared_saves import Aftermath, cut_state_file
 from depalma.agent.images import tools
 from depalma.agent.monitor import process_roles, process_tree
 
@@ -310,7 +310,9 @@ LARGE = {"old": 2**20}
         ([SAVE, BEGIN], "./run ckpt/plot 0", LARGE, True),
         ([BEGIN, SAVE, "file.close()", BEGIN], "true", LARGE, True),
         (["os.remove('ckpt/old')", BEGIN], "true", LARGE, True),
-        ([f"{BEGIN}; signal.raise_signal(signal.SIGTERM)"], "true", LARGE, True),  # No sample has seen the file.
+        (["open('ckpt/new', 'w').truncate(2**20)", BEGIN], "true", LARGE, False),  # The refusal would cost a state.
+        # The script's next line may come while the program is still dying.
+        (["os.rename('run', 'ckpt/old'); signal.raise_signal(signal.SIGTERM)"], "true", LARGE, False),
         ([BEGIN], "./run ckpt/old 0", LARGE, False),
         ([BEGIN, "file.close()"], "true", LARGE, False),
         ([BEGIN, SAVE], "true", LARGE, False),  # a log
@@ -327,7 +329,7 @@ def test_a_stop_counts_as_a_crash_only_while_the_state_is_overwritten(steps, lat
     with watch_after(f"{line}; {later}", tmp_path) as watch:
         assert not watch.history().crashes()
         present = sizes_of(CheckpointDirectory(str(tmp_path), "ckpt").listing())
-        assert bool(stopped_in_save(watch.history(), committed, present)) == is_crash
+        assert bool(cut_state_file(watch.history(), committed, present)) == is_crash
 
 
 @pytest.mark.parametrize("has_written", [False, True])
