@@ -299,7 +299,8 @@ class Runner:
             error = error or (f"killed by {signal_name(-code)}" if code < 0 else self._exit_error(ref, code))
         exit_code, number = (None, -code) if code < 0 else (code, None)
         # These are a shell's codes for a program that cannot be started. If a shell has run, the words are its own.
-        was_not_started = code in (126, 127) and end.error and not (end.wrote or end.error_code)
+        has_run = end.wrote or end.error_code or end.error.startswith(msg.SKIPPED_COMMAND)
+        was_not_started = code in (126, 127) and end.error and not has_run
         fault = Fault(faults.NOT_STARTED) if was_not_started else None
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
         if end.left_running and outcome == "succeeded":

@@ -47,6 +47,13 @@ class ExecRequest(NamedTuple):
 
 #: In `ProcessExit.error`, a warning for the user follows this. An agent before 0.6 shows both as one text.
 BEFORE_WARNING = "\nwarning: "
+#: The one error that comes with the exit code 126 although a program has run.
+SKIPPED_COMMAND = (
+    "the image's entry point has ended without running the script or shell line; "
+    "if stderr names no other cause, leave the entry point out with --entrypoint '', "
+    "or give it plain arguments after -- (a single one with spaces or a shell's signs counts as a shell line); "
+    "with sbatch and srun, drop --container-entrypoint"
+)
 
 
 class ProcessExit(NamedTuple):

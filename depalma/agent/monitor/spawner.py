@@ -37,7 +37,7 @@ from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.monitor.lifeline import DEADLINE
-from depalma.agent.monitor.messages import ExecRequest, SpawnRequest
+from depalma.agent.monitor.messages import SKIPPED_COMMAND, ExecRequest, SpawnRequest
 from depalma.agent.monitor.mounts import MayHang
 from depalma.agent.monitor.output_pipes import OutputPipe
 from depalma.agent.monitor.process_tree import MARKER
@@ -61,12 +61,6 @@ HELPER = -4
 NO_TASKS = (FORK_SERVER, SANDBOX, HELPER)
 _helper_keys = itertools.count(-(1 << 50), -1)  # far from all keys of the agent
 _REPORT_FD = b"DEPALMA_REPORT_FD"
-_SKIPPED_COMMAND = (
-    "the image's entry point has ended without running the script or shell line; "
-    "if stderr names no other cause, leave the entry point out with --entrypoint '', "
-    "or give it plain arguments after -- (a single one with spaces or a shell's signs counts as a shell line); "
-    "with sbatch and srun, drop --container-entrypoint"
-)
 _SETTLED_S = 0.5
 _PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact
 
@@ -317,7 +311,7 @@ class SlotDirectories:
             output_pipes.add_to_stderr(os.fsencode(f"depalma: {warning}\n"), process.pipes)
         if changes.has_skipped_command() and process.status is not None and os.WIFEXITED(process.status):
             process.status = process.status or 126 << 8
-            return _SKIPPED_COMMAND, warning
+            return SKIPPED_COMMAND, warning
         return "", warning
 
     def finish(self, process: SpawnedProcess) -> str:
