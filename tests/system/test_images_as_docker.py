@@ -619,6 +619,12 @@ def test_sruns_streams_may_name_a_task_or_lead_up_from_a_link(ctl, image, tmp_pa
     assert (tmp_path / "disk/err").read_text() == "two\n"
 
 
+def test_a_slurm_job_knows_its_user(ctl, image):
+    line, ann = shell("echo $USER $LOGNAME"), {"LOGNAME": "ann"}
+    assert ctl("srun", f"--container-image={image()}", *line, env=ann).stdout == "ann ann\n"
+    assert ctl("srun", f"--container-image={image(env=['USER=app'])}", *line, env=ann).stdout == "app app\n"
+
+
 def test_sbatch_in_an_image_says_that_its_job_runs_outside(ctl, image):
     done = ctl("run", "--image", image(), "--", "depalmactl", "sbatch", "--test-only", "--wrap", "true")
     assert "does not run in this task's image" in done.stderr

@@ -99,11 +99,11 @@ def test_pipes_functions_and_srun_from_a_shell(bash):
 def test_variables_of_slurm_that_are_not_read_are_named(bash):
     said = bash(
         "SLURM_NPROCS=2 SLURM_TASK_PROLOG=x SLURM_TIMELIMIT=5 SLURM_LABELIO=1 depalmactl srun true < /dev/null 2>&1\n"
-        "SLURM_UMASK=0077 depalmactl sbatch --wait --wrap true 2>&1\n"
+        "SLURM_UMASK=0077 PYXIS_CONTAINER_IMAGE=debian depalmactl sbatch --wait --wrap true 2>&1\n"
         "SRUN_EXPORT_ENV=NONE SLURM_EXPORT_ENV=ALL depalmactl srun true < /dev/null 2>&1\n"
         "SLURM_CLUSTERS=other SQUEUE_LICENSES=matlab depalmactl squeue 2>&1\n"
     )
-    of_jobs = ["SLURM_NPROCS", "SLURM_TASK_PROLOG", "SLURM_UMASK", "SRUN_EXPORT_ENV"]
+    of_jobs = ["SLURM_NPROCS", "SLURM_TASK_PROLOG", "SLURM_UMASK", "PYXIS_CONTAINER_IMAGE", "SRUN_EXPORT_ENV"]
     assert re.findall(r"(\S+) is ignored", said) == [*of_jobs, "--clusters=other", "SQUEUE_LICENSES"]
 
 

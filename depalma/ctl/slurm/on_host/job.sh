@@ -30,6 +30,8 @@ begin_job() {
         SLURMD_NODENAME="$_d_machine" SLURM_NODELIST="$_d_machine" SLURM_JOB_NODELIST="$_d_machine" \
         SLURM_NNODES="$2" SLURM_JOB_NUM_NODES="$2" SLURM_NODEID=0 SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_GTIDS=0 \
         SLURM_TASK_PID=$$ SLURM_TMPDIR="$DEPALMA_SCRATCH" SLURM_JOB_START_TIME="$(date +%s)"
+    export USER="${USER:-$SLURM_JOB_USER}" # An image gets none of the host's variables.
+    export LOGNAME="${LOGNAME:-$USER}"
     _d_user=$(id -u 2>/dev/null) && export SLURM_JOB_UID="$_d_user" SLURM_JOB_GID="$(id -g)"
     if ! command -v bash >/dev/null || [ ! -x /usr/bin/env ]; then PATH=$_d_bin/without-bash:$PATH; fi
     [ "$1" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + $1))
