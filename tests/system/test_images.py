@@ -211,6 +211,28 @@ def test_the_root_is_writable_counted_and_thrown_away(ann, app, cluster):
     assert job.wait(60).tasks()[0].error_code == "scratch_limit"
 
 
+@pytest.mark.parametrize(
+    ("line", "age"),
+    [("export PYTHONPATH=/code:$PYTHONPATH", "old"), ('export PYTHONPATH="${PYTHONPATH}:/code"', "new")],
+)
+def test_a_copy_that_the_entry_point_puts_first_is_named(ctl, layout, registry, tmp_path, line, age):
+    start = member("start", f'#!/bin/sh\n{line}\nexec "$@"'.encode(), mode=0o755)
+    layer = tar_of(start, member("code/lab.py", b"print('old')"))
+    layout.add(f"entry-{age}", layer, base="debian", config=("entrypoint=/start",))
+    (tmp_path / "src").mkdir()
+    (tmp_path / "src/lab.py").write_text("print('new')")
+    image = registry.push(layout, f"entry-{age}")
+    done = ctl("run", "--image", image, "--project", ".", "--", "python3", "-c", "import lab")
+    assert (done.stdout, "/code/lab.py for src/lab.py" in done.stderr) == (f"{age}\n", age == "old")
+
+
+def test_a_silent_entry_point_that_skips_the_line_is_not_run_again(ann, layout, registry):
+    layout.add("silent", base="debian", config=("entrypoint=true",))
+    job = ann.command(["sh", "-c", "true"], image=registry.push(layout, "silent"), restartable=False)
+    (task,) = job.wait(120).tasks()
+    assert (task.exit_code, job.logs(stream="stderr"), len(task.attempts)) == (126, "", 1)
+
+
 def test_an_older_copy_of_the_project_in_the_image_is_named(ctl, ann, layout, registry, tmp_path, caplog):
     modules = "model.py", "src/lab.py"
     older = tar_of(*(member(f"code/{path}", b"def age(): return 'old'") for path in modules))

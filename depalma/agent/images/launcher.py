@@ -26,6 +26,7 @@ from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import MAY_SWALLOW, ApplicationFiles, is_script_path, left_behind, listed
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.images.rival_modules import rival_warning, search_path_of
+from depalma.agent.images.shell_code import paths_after, read_script
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
@@ -357,6 +358,10 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
     """Warns a command if the image has modules of the same names as its project."""
     scratch = launch.changes.removesuffix(ROOT_SUFFIX)
     of_entry_point = _application_directory(launch) if launch.entry_point else ""
+    places = [of_entry_point, *os.get_exec_path(variables)]
+    scripts = [read_script(os.path.join(place, word)) for word in launch.entry_point for place in places]
+    code = "\n".join([*launch.entry_point, *dict.fromkeys(scripts)])
+    variables = variables | {"PYTHONPATH": paths_after(code, "PYTHONPATH", variables.get("PYTHONPATH", ""))}
     search_path = search_path_of(command[0] if command else "", variables, of_entry_point)
     if warning := rival_warning(launch.project_snapshot, [scratch], search_path):
         _warn(warning)

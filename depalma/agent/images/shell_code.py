@@ -46,7 +46,7 @@ def calls_chdir(path: str) -> bool:
 
 
 def _head(path: str) -> str:
-    if not os.access(path, os.R_OK):
+    if not (os.path.isfile(path) and os.access(path, os.R_OK)):
         return ""
     with open(path, "rb") as file:
         return os.fsdecode(file.read(_SCRIPT_HEAD_BYTES))
@@ -60,6 +60,15 @@ def paths_in(code: str) -> list[str]:
 def sourced_files(code: str) -> list[str]:
     """Returns the absolute paths that follow `source` or `.`."""
     return re.findall(_SOURCED, code)
+
+
+def paths_after(code: str, name: str, value: str) -> str:
+    """Returns a variable with a list of paths after all lines that assign or unset it, reached or not."""
+    for assigned in re.findall(rf"\b{name}=([^\s;]*)|\bunset +{name}\b", code):
+        around_former = re.split(rf"\$\{{{name}[^}}]*\}}|\${name}\b", assigned.replace('"', ""))
+        paths = f":{value}:".join(around_former).split(":")  # `${NAME:+:$NAME}` brings its own colon.
+        value = ":".join(filter(None, paths))
+    return value
 
 
 def chosen_branch(code: str, word: str) -> str:
