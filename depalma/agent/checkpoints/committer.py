@@ -324,8 +324,7 @@ class Committer(AttemptListener):
             return False
         if time.monotonic() >= commits.compare_at_s:
             if not await asyncio.to_thread(self._staging.is_committed, attempt.ref, directory, files):
-                # This spares further comparisons.
-                self._staging.note_committed(attempt.ref, directory.name, (), {}, frozenset())
+                self._staging.note_changed(attempt.ref)
                 return False
             commits.compare_at_s = time.monotonic() + attempt.job.spec.checkpoint_every_s
         return True

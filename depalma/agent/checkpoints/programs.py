@@ -49,7 +49,8 @@ class Program:
         self.changed_paths: set[str] | None = set()  #: while it ran; None if they are more than it can have outputs
         #: The files that it had opened itself at the last sample, not to append, and has not been seen to close since.
         self.unclosed_files: set[str] = set()
-        self._lasting_files: set[str] = set()  #: those of them that have stayed open while others changed, as logs do
+        self.updated_files: set[str] = set()  #: those of them that it can read too, such as a database or a map
+        self._lasting_files: set[str] = set()  #: those that have stayed open while others changed, as logs do
         self.files_at_death: set[str] = set()  #: those of the others that were closed when it was dying
         self.handled_signals = process_tree.signals_in(process.pid, b"SigCgt")  #: at any sample
         self.holds_files = False  #: At the last sample, this child had files of the checkpoint open for writing.
@@ -118,11 +119,11 @@ class Program:
         """Takes over what a later sample has found of the files that the program is writing."""
         self.holds_files, self.own_files = sample.holds_files, sample.own_files
         self.overwritten_files = sample.overwritten_files
-        self.unclosed_files = sample.unclosed_files
+        self.unclosed_files, self.updated_files = sample.unclosed_files, sample.updated_files
 
     def note_changes(self, paths: Set[str]) -> None:
         """Notes paths of the checkpoint directory that have changed while the program runs."""
-        closed = (self.unclosed_files & paths) - self._lasting_files - self.outputs
+        closed = (self.unclosed_files & paths) - self.updated_files - self._lasting_files - self.outputs
         self.unclosed_files -= paths
         if closed and not self.process.is_alive():
             self.files_at_death |= closed
@@ -262,6 +263,8 @@ def _find_unclosed_files(program: Program, directory_name: str) -> None:
             of_ancestors = (process_tree.link(above.pid, f"fd/{fd}") for above in program.process.ancestors())
             if not (fd in _OUTPUTS or path in of_ancestors or process_tree.is_appending(pid, fd)):
                 program.unclosed_files.add(_name_in(directory_name, path))
+                if not process_tree.is_write_only(pid, fd):
+                    program.updated_files.add(_name_in(directory_name, path))
 
 
 def _name_in(directory_name: str, path: str) -> str:

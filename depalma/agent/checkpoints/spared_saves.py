@@ -17,8 +17,8 @@ def cut_state_file(history: ProgramHistory, committed: Sizes, present: Sizes) ->
     """Returns a main file of the last version that a signal has left cut short; empty if there is none.
 
     A stop, as by `timeout`, is mostly harmless, and a refusal costs all saves of the attempt. So a file that is small,
-    or small beside another one, is taken for a log or a report. One that has not shrunk may be a database or a map,
-    which is open at any time. And any other large file that is new may be the state.
+    or small beside another one, is taken for a log or a report. One that has not shrunk may be whole, and any other
+    large file that is new may be the state.
     """
     cut = history.cut_files()
     others = (size for name, size in present.items() if name not in cut and history.changes.changed_at(name))

@@ -157,8 +157,17 @@ def _open_for(access: int, pid: int, part: str) -> dict[int, str]:
 
 def is_appending(pid: int, fd: int) -> bool:
     """Returns whether a process has opened a descriptor for appending; False if either is gone."""
+    return bool(_open_flags(pid, fd) & os.O_APPEND)
+
+
+def is_write_only(pid: int, fd: int) -> bool:
+    """Returns whether a process has opened a descriptor for writing, and not for reading; False if either is gone."""
+    return _open_flags(pid, fd) & os.O_ACCMODE == os.O_WRONLY
+
+
+def _open_flags(pid: int, fd: int) -> int:
     flags = read(f"/proc/{pid}/fdinfo/{fd}").partition(b"flags:")[2].partition(b"\n")[0]
-    return bool(int(flags or b"0", 8) & os.O_APPEND)
+    return int(flags or b"0", 8)
 
 
 def may_write_in(pid: int, directory_name: str) -> bool:

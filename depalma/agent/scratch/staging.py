@@ -154,6 +154,15 @@ class StagingDirectory:
         """Notes the files of the last checkpoint, which need not be kept as leftover files. Does not block."""
         self._committed[ref] = _Committed(name, _versions(name, files), hashes, modes)
 
+    def note_changed(self, ref: AttemptRef) -> None:
+        """Makes all files count as changed, which spares further comparisons. Does not block.
+
+        The names and sizes of the last checkpoint stay known, since a crash is judged by them.
+        """
+        committed = self._committed.get(ref, _NOTHING_COMMITTED)
+        without_times = {(name, size_bytes, 0, 0) for name, size_bytes, *_ in committed.versions}
+        self._committed[ref] = _Committed(committed.directory, without_times, {})
+
     def note_verified(self, ref: AttemptRef) -> None:
         """Notes that an ended attempt has no uncommitted files, so that they are not read again. Does not block."""
         self._committed[ref] = self._committed.get(ref, _NOTHING_COMMITTED)._replace(hashes={})

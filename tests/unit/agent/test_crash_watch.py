@@ -319,7 +319,8 @@ LARGE = {"old": 2**20}
         (["os.dup2(os.open('ckpt/old', os.O_WRONLY), 2)"], "true", LARGE, False),  # its stderr
         ([BEGIN], "true", {"old": 1000}, False),
         ([BEGIN], "true", LARGE | {"model": 2**30}, False),
-        (["file = open('ckpt/old', 'r+'); file.truncate(2**20)"], "true", LARGE, False),  # a database or a map
+        (["file = open('ckpt/old', 'r+')"], "true", LARGE, False),  # a database, its journal, or a map
+        ([BEGIN, "file.truncate(2**20)"], "true", LARGE, False),
         (["file = open('ckpt/new', 'w')"], "true", LARGE, False),
         (["signal.signal(signal.SIGTERM, print)", BEGIN], "true", LARGE, False),
     ],
