@@ -1102,6 +1102,7 @@ signal.pause()
         ("train; evaluate /dev/null | tee ckpt/score", "whole"),
         ("train; evaluate /dev/null | grep -v Warning >ckpt/score", "whole"),
         ("train; evaluate /dev/null >ckpt/log", "whole"),
+        ("mkdir -p ckpt/v0/ckpt; train; evaluate /dev/null >ckpt/v0/ckpt/log", "whole"),
         ("train; evaluate /dev/null >ckpt/first & evaluate /dev/null >ckpt/second & wait", "whole"),
         ("train; mv ckpt/a raw; evaluate /dev/null >>ckpt/log", "old"),
         ("train; launch evaluate /dev/null >ckpt/score", "whole"),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from collections.abc import Sequence, Set
 from contextlib import suppress
@@ -161,10 +160,6 @@ class Program:
         """Returns whether it has only added its output to logs. `save 2>>log | xz >state` has done more."""
         return self.outputs == self.logs and self.has_only_changed(self.logs)
 
-    def was_overwriting(self, name: str) -> bool:
-        """Returns whether one of `overwritten_files` has this name within the checkpoint directory."""
-        return any(path.endswith(f"/{name}") for path in self.overwritten_files)
-
     def end(self) -> str:
         """Returns a phrase such as `train.py exited with 1`, for a message."""
         code = self.exit_code or 0
@@ -208,14 +203,13 @@ class Program:
         return self.last_change > failed.last_change
 
 
-def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | None = None) -> list[Program]:
+def programs_among(pids: Sequence[int], mark: str, script: TaskProcess | None = None) -> list[Program]:
     """Returns the programs of a task's scripts, and the newest children of its programs, except bystanders. Blocks.
 
     The main process is the first of `pids`. The outermost `script` counts once it has become a program, as `bash -c`
-    does for its last command.
+    does for its last command. `mark` is the `directory_mark` of the checkpoint.
     """
     programs, children = [], []
-    directory_name = os.path.basename(os.path.normpath(checkpoint))
     processes = process_roles.look_at(pids)
     for one in processes:
         if one.is_shell or _is_among(one, _BYSTANDERS):
@@ -228,12 +222,12 @@ def programs_among(pids: Sequence[int], checkpoint: str, script: TaskProcess | N
     filters = [one for one in newest if _is_among(one, _FILTERS)]
     filters += [one for one in processes if _is_among(one, _LINE_PICKERS)][-_MOST_CHILDREN:]
     for program in programs:
-        _find_outputs(program, filters, directory_name)
-        _find_unclosed_files(program, directory_name)
-    return programs + [_child(one, pids[0], directory_name) for one in newest]
+        _find_outputs(program, filters, mark)
+        _find_unclosed_files(program, mark)
+    return programs + [_child(one, pids[0], mark) for one in newest]
 
 
-def _find_outputs(program: Program, filters: Sequence[TaskProcess], directory_name: str) -> None:
+def _find_outputs(program: Program, filters: Sequence[TaskProcess], mark: str) -> None:
     """Notes the files of the checkpoint that get a program's stdout or stderr, directly or through `filters`."""
     readers = {one.input_pipe(): one for one in filters if one.input_pipe()}
     shells = [above for above in program.process.ancestors() if above.is_shell]
@@ -245,9 +239,9 @@ def _find_outputs(program: Program, filters: Sequence[TaskProcess], directory_na
         path = process_tree.link(pid, f"fd/{fd}")
         if reader := readers.pop(path, None):
             with suppress(OSError):  # It has ended, or belongs to another account.
-                written = {_STDOUT, *process_tree.files_written_in(reader.pid, directory_name)}
+                written = {_STDOUT, *process_tree.open_for_writing(reader.pid, mark)}
                 descriptors += [(reader.pid, number, is_own) for number in written]
-        elif name := _name_in(directory_name, path):
+        elif name := _name_in(mark, path):
             program.outputs.add(name)
             if is_own:
                 program.own_outputs.add(name)
@@ -255,38 +249,37 @@ def _find_outputs(program: Program, filters: Sequence[TaskProcess], directory_na
                 program.logs.add(name)
 
 
-def _find_unclosed_files(program: Program, directory_name: str) -> None:
+def _find_unclosed_files(program: Program, mark: str) -> None:
     """Notes the files of the checkpoint that a program is overwriting, except those that were opened for it."""
     pid = program.process.pid
     with suppress(OSError):  # It has ended, or belongs to another account.
-        for fd, path in process_tree.files_written_in(pid, directory_name).items():
+        for fd, path in process_tree.open_for_writing(pid, mark).items():
             of_ancestors = (process_tree.link(above.pid, f"fd/{fd}") for above in program.process.ancestors())
             if not (fd in _OUTPUTS or path in of_ancestors or process_tree.is_appending(pid, fd)):
-                program.unclosed_files.add(_name_in(directory_name, path))
+                program.unclosed_files.add(_name_in(mark, path))
                 if not process_tree.is_write_only(pid, fd):
-                    program.updated_files.add(_name_in(directory_name, path))
+                    program.updated_files.add(_name_in(mark, path))
 
 
-def _name_in(directory_name: str, path: str) -> str:
-    """Returns the part of a path below a directory of that name; empty if it lies elsewhere."""
-    _, directory, name = path.rpartition(f"/{directory_name}/")
-    return name if directory else ""
+def _name_in(mark: str, path: str) -> str:
+    """Returns the part of a path below the checkpoint directory; empty if it lies elsewhere."""
+    return path.partition(mark)[2]
 
 
 def _is_among(process: TaskProcess, names: frozenset[str]) -> bool:
     return process.name in names or process.executable in names
 
 
-def _child(process: TaskProcess, main_pid: int, directory_name: str) -> Program:
+def _child(process: TaskProcess, main_pid: int, mark: str) -> Program:
     """Returns a child with the files of the checkpoint that it has open for writing."""
     child = Program(process, is_child=True)
     # A shell does not count as the parent, since dash opens the file of `program >state` itself.
     parent = next((above.pid for above in process.ancestors() if not above.is_shell), main_pid)
     with suppress(OSError):  # One of them has ended, or belongs to another account.
-        if files := process_tree.files_written_in(process.pid, directory_name):
+        if files := process_tree.open_for_writing(process.pid, mark):
             child.holds_files = True
-            inherited = process_tree.files_written_in(parent, directory_name)
-            own = {fd: path for fd, path in files.items() if inherited.get(fd) != path}
+            inherited = process_tree.open_for_writing(parent, mark)
+            own = {fd: _name_in(mark, path) for fd, path in files.items() if inherited.get(fd) != path}
             child.own_files = set(own.values())
             child.overwritten_files = {own[fd] for fd in own if not process_tree.is_appending(process.pid, fd)}
     return child

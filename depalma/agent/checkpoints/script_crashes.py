@@ -92,7 +92,7 @@ class ScriptCrashes(AttemptListener):
             if Aftermath(history, crash, committed, present).has_spared_warned_save(changed):
                 continue
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
-            if not crash.is_child or (changed and all(map(crash.was_overwriting, changed))):
+            if not crash.is_child or (changed and changed <= crash.overwritten_files):
                 raise CrashedSave(crash.problem())
         self.warn_of_suspects(ref)
 
@@ -213,9 +213,12 @@ class ScriptCrashes(AttemptListener):
     async def _follow(self, attempt: LocalAttempt, pids: list[int]) -> None:
         """Adds the programs among `pids` to the attempt's crash watch, and has it watch any new directories."""
         script = self._watches[attempt.ref].script if attempt.ref in self._watches else None
-        programs = await asyncio.to_thread(programs_among, pids, attempt.job.spec.checkpoint, script)
+        if not (scratch := self._runner.scratch_of(attempt)):
+            return
+        mark = process_tree.directory_mark(scratch, attempt.job.spec.checkpoint)
+        programs = await asyncio.to_thread(programs_among, pids, mark, script)
         async with self._in_thread:
-            scratch = self._runner.scratch_of(attempt)
+            scratch = self._runner.scratch_of(attempt)  # It may have ended meanwhile.
             if not (programs and scratch and (watch := self._watch_of(attempt, main_pid=pids[0]))):
                 return
             for program in programs:

@@ -40,8 +40,8 @@ class CheckpointWriters:
     prevents the commit. Any other writer may be a helper with a log, so its death only gives a warning.
     """
 
-    def __init__(self, directory_name: str) -> None:
-        self._directory_name = directory_name  #: only the last part, since the rest may lead through links
+    def __init__(self, mark: str) -> None:
+        self.mark = mark  #: the `directory_mark` of the checkpoint
         self._awaited: set[TaskProcess] = set()
         self._last_awaited_s = 0.0  #: how long after the command's end one of these was last seen alive
         self._doubtful: set[str] = set()
@@ -139,14 +139,15 @@ class CheckpointWriters:
         if script.stat.state == "D":  # Reading from a process that waits for a file server might hang.
             return False
         text = shell_traps.script_text(script.pid)
-        return script_moves.moves_into(text, self._directory_name, runs_traps=script.catches_signal)
+        name = os.path.basename(self.mark.rstrip("/"))
+        return script_moves.moves_into(text, name, runs_traps=script.catches_signal)
 
     def _saving(self, draining: list[TaskProcess]) -> list[TaskProcess]:
         return [one for one in draining if one.is_compressor and self._files_of(one)]
 
     def _files_of(self, process: TaskProcess) -> dict[int, str]:
         try:
-            return process_tree.files_written_in(process.pid, self._directory_name)
+            return process_tree.open_for_writing(process.pid, self.mark)
         except OSError:  # It has ended, or belongs to another account.
             return {}
 

@@ -272,18 +272,17 @@ def is_step_daemon(process: TaskProcess) -> bool:
     return process.python_program() == "stepd"
 
 
-def requeuers(process: TaskProcess) -> dict[TaskProcess, bool]:
+def requeuers(process: TaskProcess, mark: str) -> dict[TaskProcess, bool]:
     """Returns Depalma's own `scontrol requeue` and the processes that wait for it; nothing for any other process.
 
     Each comes with whether it is writing to the checkpoint: it may have asked from a signal handler, within a save.
+    `mark` is the checkpoint's `directory_mark`, or empty if there is none.
     """
     if process.python_program() not in ("depalma.ctl", "depalmactl"):
         return {}
     if not {b"scontrol", b"requeue"} <= set(process_tree.read(f"/proc/{process.pid}/cmdline").split(b"\0")):
         return {}
-    # The rest of the path may lead through links of a sandbox.
-    name = os.path.basename(process_tree.environment_value(process.pid, "DEPALMA_CHECKPOINT"))
-    return {one: not name or process_tree.may_write_in(one.pid, name) for one in (process, *process.ancestors())}
+    return {one: not mark or process_tree.may_write_in(one.pid, mark) for one in (process, *process.ancestors())}
 
 
 def _executable(pid: int, stat: process_tree.ProcessStat) -> str:

@@ -134,9 +134,13 @@ def link(pid: int, entry: str) -> str:
         return ""
 
 
-def files_written_in(pid: int, directory_name: str) -> dict[int, str]:
-    """Returns, by descriptor, what a process has open for writing below any directory of this name. Errors: OSError."""
-    return open_for_writing(pid, f"/{directory_name}/")
+def directory_mark(scratch: str, directory: str) -> str:
+    """Returns the text, such as `/scratch/3/ckpt/`, by which `/proc` shows the files of a task's directory.
+
+    The start of the path is left out, since an image or a sandbox may have other links there than the host.
+    """
+    *_, above, slot = os.path.realpath(scratch).split("/")
+    return f"/{above}/{slot}/{os.path.normpath(directory)}/"
 
 
 def open_for_writing(pid: int, part: str) -> dict[int, str]:
@@ -170,10 +174,10 @@ def _open_flags(pid: int, fd: int) -> int:
     return int(flags or b"0", 8)
 
 
-def may_write_in(pid: int, directory_name: str) -> bool:
-    """Returns whether a process has a file open for writing below any directory of this name; True if in doubt."""
+def may_write_in(pid: int, mark: str) -> bool:
+    """Returns whether a process has a file open for writing below a `directory_mark`; True if in doubt."""
     try:
-        return bool(files_written_in(pid, directory_name))
+        return bool(open_for_writing(pid, mark))
     except OSError:
         return True
 

@@ -27,8 +27,9 @@ _MOST_PIDFDS = 32
 class SaveWatch:
     """The processes that one command had at its warning and at its SIGTERM, or else at the last signal of its user."""
 
-    def __init__(self, main_pid: int) -> None:
+    def __init__(self, main_pid: int, checkpoint_mark: str) -> None:
         self._main_pid = main_pid
+        self._checkpoint_mark = checkpoint_mark
         self._processes: dict[int, TaskProcess] = {}
         self._awaited: list[TaskProcess] = []
         self._requeuers: dict[TaskProcess, bool] = {}  #: those that have asked for the signal; True if they write
@@ -46,7 +47,7 @@ class SaveWatch:
         self._awaited += awaited
         for process in processes:
             self._processes[process.pid] = process
-            self._requeuers.update(requeuers(process))
+            self._requeuers.update(requeuers(process, self._checkpoint_mark))
         savers = [one for one in processes if one.role is Role.SAVER]
         readers = [one for one in awaited if one.role is Role.READER]
         inner_scripts = [one for one in processes if one.role is Role.SCRIPT and one.pid != self._main_pid]

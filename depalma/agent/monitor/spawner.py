@@ -417,7 +417,9 @@ class Spawner:
         process.keep_scratch = request.keep_scratch
         process.in_image = LAUNCH.encode() in request.variables
         if slot >= 0 and (checkpoint := request.variables.get(b"DEPALMA_CHECKPOINT")):
-            process.checkpoint_writers = CheckpointWriters(os.fsdecode(os.path.basename(os.path.normpath(checkpoint))))
+            top = os.fsdecode(request.variables[b"DEPALMA_SCRATCH"])
+            mark = process_tree.directory_mark(top, os.fsdecode(checkpoint).removeprefix(f"{top}/"))
+            process.checkpoint_writers = CheckpointWriters(mark)
         environment = self._environment(request)
         if slot < 0:
             environment[GROUPS.encode()] = self.groups.shared().encode()

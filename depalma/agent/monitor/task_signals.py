@@ -152,7 +152,7 @@ def _watch(task: SpawnedProcess, processes: list[TaskProcess], number: int, awai
     if task.save_watch is None or not task.save_watch.is_of_ending_command:
         if task.save_watch is not None:
             task.save_watch.close()  # The signal before this one may be days old.
-        task.save_watch = SaveWatch(task.pid)
+        task.save_watch = SaveWatch(task.pid, task.checkpoint_writers.mark if task.checkpoint_writers else "")
     elif not awaited:
         return  # A signal of the user does not change who is saving.
     # Beside a script, the step daemon ignores signals and is always killed in the end. That says nothing about a save.

@@ -74,7 +74,7 @@ def watch_after(line, directory):
         watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
         for waiting in script.stdout:
             pids = [script.pid, *(pid for pid, _ in process_tree.descendants(script.pid))]
-            watch.add(programs_among(pids, "ckpt", watch.script))
+            watch.add(programs_among(pids, process_tree.directory_mark(str(directory), "ckpt"), watch.script))
             if watch.directories.has_new_directories:
                 watch.directories.watch(CheckpointDirectory(str(directory), "ckpt").directories())
             os.kill(int(waiting), signal.SIGUSR1)
@@ -333,6 +333,21 @@ def test_a_stop_counts_as_a_crash_only_while_the_state_is_overwritten(steps, lat
         assert bool(cut_state_file(watch.history(), committed, present)) == is_crash
 
 
+@pytest.mark.parametrize(
+    ("log", "outputs"),
+    [("state/log", {"log"}), ("state/v0/state/log", {"v0/state/log"}), ("log", set()), ("runs/state/log", set())],
+)
+def test_only_files_of_the_checkpoint_count_whatever_other_directories_are_called(tmp_path, log, outputs):
+    scratch = tmp_path / ".local/state/scratch/0"
+    (scratch / log).parent.mkdir(parents=True)
+    (tmp_path / "link").symlink_to(scratch.parent)
+    line = f"{sys.executable} -Suc 'import os; print(os.getpid()); input()' 2>{log}; true"
+    with subprocess.Popen(["bash", "-c", line], cwd=scratch, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as script:
+        mark = process_tree.directory_mark(str(tmp_path / "link/0"), "state")
+        (program,) = programs_among([script.pid, int(script.stdout.readline())], mark)
+    assert program.outputs == outputs
+
+
 @pytest.mark.parametrize("has_written", [False, True])
 def test_a_writer_that_is_killed_after_its_script_is_a_suspect(tmp_path, has_written):
     (tmp_path / "ckpt").mkdir()
@@ -342,7 +357,8 @@ def test_a_writer_that_is_killed_after_its_script_is_a_suspect(tmp_path, has_wri
         contextlib.closing(CrashWatch(script.pid, checkpoint_exit_code=0)) as watch,
     ):
         watch.directories.watch(CheckpointDirectory(str(tmp_path), "ckpt").directories())
-        (program,) = programs_among([script.pid, int(script.stdout.readline())], "ckpt")
+        mark = process_tree.directory_mark(str(tmp_path), "ckpt")
+        (program,) = programs_among([script.pid, int(script.stdout.readline())], mark)
         watch.add([program])
         if has_written:
             (tmp_path / "ckpt/half").touch()
