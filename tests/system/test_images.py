@@ -213,17 +213,44 @@ def test_the_root_is_writable_counted_and_thrown_away(ann, app, cluster):
 
 @pytest.mark.parametrize(
     ("line", "age"),
-    [("export PYTHONPATH=/code:$PYTHONPATH", "old"), ('export PYTHONPATH="${PYTHONPATH}:/code"', "new")],
+    [
+        ("export PYTHONPATH=/code:$PYTHONPATH", "old"),
+        ("cd /code; export PYTHONPATH=$(pwd):$PYTHONPATH; cd $OLDPWD", "old"),
+        ('export PYTHONPATH="$(dirname "$0")/code:$PYTHONPATH"', "old"),
+        ('export PYTHONPATH="${PYTHONPATH}:/code"', "new"),
+    ],
 )
 def test_a_copy_that_the_entry_point_puts_first_is_named(ctl, layout, registry, tmp_path, line, age):
     start = member("start", f'#!/bin/sh\n{line}\nexec "$@"'.encode(), mode=0o755)
     layer = tar_of(start, member("code/lab.py", b"print('old')"))
-    layout.add(f"entry-{age}", layer, base="debian", config=("entrypoint=/start",))
+    layout.add(tmp_path.name, layer, base="debian", config=("entrypoint=/start",))
     (tmp_path / "src").mkdir()
     (tmp_path / "src/lab.py").write_text("print('new')")
-    image = registry.push(layout, f"entry-{age}")
+    image = registry.push(layout, tmp_path.name)
     done = ctl("run", "--image", image, "--project", ".", "--", "python3", "-c", "import lab")
     assert (done.stdout, "/code/lab.py for src/lab.py" in done.stderr) == (f"{age}\n", age == "old")
+
+
+def test_an_assignment_that_the_entry_point_skips_does_not_end_that_warning(ctl, layout, registry, tmp_path):
+    start = member("start", b'#!/bin/sh\n[ -n "$PYTHONPATH" ] || export PYTHONPATH=/opt\nexec "$@"', mode=0o755)
+    layer = tar_of(start, member("code/lab.py", b"print('old')"))
+    layout.add("default-path", layer, base="debian", config=("entrypoint=/start", "env=PYTHONPATH=/code"))
+    (tmp_path / "src").mkdir()
+    (tmp_path / "src/lab.py").write_text("print('new')")
+    image = registry.push(layout, "default-path")
+    done = ctl("run", "--image", image, "--project", ".", "--", "python3", "-c", "import lab")
+    assert (done.stdout, "/code/lab.py for src/lab.py" in done.stderr) == ("old\n", True)
+
+
+def test_a_script_fails_at_once_behind_an_entry_point_that_clears_the_variables(ctl, ann, layout, registry, tmp_path):
+    start = member("start", b'#!/bin/sh\nexec env -i PATH=/usr/bin "$@"', mode=0o755)
+    layout.add("clears", tar_of(start), base="debian", config=("entrypoint=/start",))
+    (tmp_path / "job.sh").write_text("#!/bin/sh\necho ran")
+    number = ctl("submit", "-q", "--timeout", "30s", "--image", registry.push(layout, "clears"), "job.sh").stdout
+    job = ann.job(int(number)).wait(120)
+    (task,) = job.tasks()
+    assert (task.exit_code, len(task.attempts)) == (126, 1)
+    assert "the entry point has cleared the task's variables" in job.logs(stream="stderr")
 
 
 def test_a_silent_entry_point_that_skips_the_line_is_not_run_again(ann, layout, registry):

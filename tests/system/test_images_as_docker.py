@@ -625,6 +625,13 @@ def test_a_slurm_job_knows_its_user(ctl, image):
     assert ctl("srun", f"--container-image={image(env=['USER=app'])}", *line, env=ann).stdout == "app app\n"
 
 
+def test_an_entry_point_that_reads_slurms_variables_too_early_is_named(ctl, image):
+    entry = ["sh", "-c", 'echo "$SLURM_JOB_NAME ${SLURM_PROCID:-none} $USER"; exec "$@"', "entry"]
+    done = ctl("srun", "-Jfit", f"--container-image={image(entrypoint=entry)}", "--container-entrypoint", "true")
+    assert done.stdout == "fit none \n"
+    assert "the entry point does not get SLURM_PROCID, USER, since" in done.stderr
+
+
 def test_sbatch_in_an_image_says_that_its_job_runs_outside(ctl, image):
     done = ctl("run", "--image", image(), "--", "depalmactl", "sbatch", "--test-only", "--wrap", "true")
     assert "does not run in this task's image" in done.stderr

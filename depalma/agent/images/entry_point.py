@@ -17,6 +17,14 @@ _OPTION_WITH_VALUE = re.compile("[-+][a-zA-Z]*[oO][a-zA-Z]*|--rcfile|--init-file
 _PLAIN_WORD = re.compile(r"[\w@%+=:,./-]+")
 #: Interpreters that take their first argument for a program in their own language.
 _INTERPRETER = re.compile(r"(python|pypy)[\d.]*|Rscript|julia|node|ruby")
+#: How a line names the files of a sent script. Without the variable, it would start the starter again, for ever.
+_SENT_FILES = "$DEPALMA_SCRATCH/.depalma/"
+_REQUIRE_SCRATCH = """if [ -z "${DEPALMA_SCRATCH-}" ]; then
+    echo "depalma: the entry point has cleared the task's variables, so the script cannot start;" \\
+        "leave the entry point out with --entrypoint ''" >&2
+    exit 126
+fi
+"""
 
 
 def text_position(words: list[str]) -> int | None:
@@ -97,5 +105,6 @@ def _write_starter(line: str) -> None:
 
     No rule can tell whether an entry point runs its arguments, so the monitor looks for the mark.
     """
+    check = _REQUIRE_SCRATCH if _SENT_FILES in line else ""
     with open(STARTER, "wb") as starter:
-        starter.write(os.fsencode(f"echo $$ >{STARTED}\n{DEFINE_EXEC}\n{EXEC} {line}\n"))
+        starter.write(os.fsencode(f"echo $$ >{STARTED}\n{check}{DEFINE_EXEC}\n{EXEC} {line}\n"))

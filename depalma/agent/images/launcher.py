@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import sys
 import time
@@ -55,6 +56,9 @@ _WARNINGS = f"{OWN_DIRECTORY}/warnings"
 _COMMAND_NOTE = "command"
 #: The end of the shell line that starts a sent script. Importing `SCRIPT_START` would delay every start.
 _STARTS_SCRIPT = '/.depalma/start"'
+#: Every job of a Slurm script has this variable. It gets others only from ctl/slurm/prologue.py.
+_SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
+_OF_SLURM_PROLOGUE = r"\b(?:SLURMD?_\w+|USER|LOGNAME)\b"
 #: The exit codes of `docker run`.
 CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
@@ -358,13 +362,32 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
     """Warns a command if the image has modules of the same names as its project."""
     scratch = launch.changes.removesuffix(ROOT_SUFFIX)
     of_entry_point = _application_directory(launch) if launch.entry_point else ""
-    places = [of_entry_point, *os.get_exec_path(variables)]
-    scripts = [read_script(os.path.join(place, word)) for word in launch.entry_point for place in places]
-    code = "\n".join([*launch.entry_point, *dict.fromkeys(scripts)])
-    variables = variables | {"PYTHONPATH": paths_after(code, "PYTHONPATH", variables.get("PYTHONPATH", ""))}
-    search_path = search_path_of(command[0] if command else "", variables, of_entry_point)
-    if warning := rival_warning(launch.project_snapshot, [scratch], search_path):
-        _warn(warning)
+    code, homes = _code_of_entry_point(launch, variables)
+    guessed = variables | {"PYTHONPATH": paths_after(code, "PYTHONPATH", variables, homes)}
+    # The entry point may not reach its assignments, so the path without them counts too.
+    for possible in (variables, guessed) if "PYTHONPATH" in code else (variables,):
+        search_path = search_path_of(command[0] if command else "", possible, of_entry_point)
+        if warning := rival_warning(launch.project_snapshot, [scratch], search_path):
+            _warn(warning)
+            return
+
+
+def _warn_of_slurm_variables(launch: Launch, variables: dict[str, str]) -> None:
+    """Warns if the entry point of a Slurm job names a variable that only the script's prologue sets."""
+    code, _ = _code_of_entry_point(launch, variables)
+    if missing := sorted(set(re.findall(_OF_SLURM_PROLOGUE, code)) - variables.keys()):
+        _warn(
+            f"the entry point does not get {listed(missing)}, since it runs once on each host, before the job begins; "
+            "read such variables in the job's script instead"
+        )
+
+
+def _code_of_entry_point(launch: Launch, variables: dict[str, str]) -> tuple[str, list[str]]:
+    """Returns the entry point's words together with the shell scripts that they name, and the directories of those."""
+    places = [_application_directory(launch), *os.get_exec_path(variables)]
+    paths = dict.fromkeys(os.path.join(place, word) for word in launch.entry_point for place in places)
+    scripts = {code: os.path.dirname(path) for path in paths if (code := read_script(path))}
+    return "\n".join([*launch.entry_point, *scripts]), list(scripts.values())
 
 
 def _warn_of_dropped_variables(command: list[str], variables: dict[str, str]) -> None:
@@ -448,6 +471,8 @@ def main(command: list[str]) -> NoReturn:
                 _warn_of_links_to_host()
             if launch.entry_point:
                 _note_command(launch, command)
+                if _SIGN_OF_SLURM in variables:
+                    _warn_of_slurm_variables(launch, variables)
             command = _with_entry_point(launch, command, variables)
             _note(launch, WORKDIR_NOTE, os.path.realpath(launch.working_directory))
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))

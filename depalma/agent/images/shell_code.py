@@ -1,11 +1,11 @@
-"""Guesses from the text of an image's shell code what it does. Nothing is run, and variables are not expanded."""
+"""Guesses from the text of an image's shell code what it does. Nothing is run."""
 
 from __future__ import annotations
 
 import os
 import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 
 _PATH = r"[\w./+$-]+"
 #: In shell code: a whole word without quotes, unless output is written to it.
@@ -20,6 +20,13 @@ _TEST = r"\s*(?:(?:el)?if\s+)?(?:\[|test\s|for\s)"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
 _CD_TARGET = _CD + r"""\s*["']?([\w.][\w./+-]*)"""
+_ABSOLUTE_CD_TARGET = _CD + r"""\s*["']?(/[\w./+-]*)"""
+_ASSIGNMENT = r"\b(\w+)=([^\s;]*)|\bunset +(\w+)"
+_VARIABLE = r"\$(?P<bare>\w+)|\$\{(?P<name>\w+)(?::?[-=](?P<default>[^}]*))?\}"
+#: As in `/code${PYTHONPATH:+:$PYTHONPATH}`, which brings its own colon.
+_IF_SET = r"\$\{(\w+):?\+(?:\$\{\w+\}|[^}])*\}"
+_COMPUTED = r"\$\(.*\)|`.*`|\$PWD\b|\$\{PWD\}"
+_SOME_DIRECTORY = "<computed>"
 #: Of an `if`, a `case` or a function; or a test that ends the text, as in `[ "$1" = fetch ] &&`.
 _BLOCK_START = r"(?m)(?:^|[;&|])\s*(?:if|case)\s|(?:\(\)|\bfunction \w+)\s*\{|\]\s*(?:&&|\|\|)\s*\Z"
 _BLOCK_END = r"(?m)(?:^|;)\s*(?:fi\b|esac\b|\})"
@@ -62,13 +69,28 @@ def sourced_files(code: str) -> list[str]:
     return re.findall(_SOURCED, code)
 
 
-def paths_after(code: str, name: str, value: str) -> str:
-    """Returns a variable with a list of paths after all lines that assign or unset it, reached or not."""
-    for assigned in re.findall(rf"\b{name}=([^\s;]*)|\bunset +{name}\b", code):
-        around_former = re.split(rf"\$\{{{name}[^}}]*\}}|\${name}\b", assigned.replace('"', ""))
-        paths = f":{value}:".join(around_former).split(":")  # `${NAME:+:$NAME}` brings its own colon.
-        value = ":".join(filter(None, paths))
-    return value
+def paths_after(code: str, name: str, variables: Mapping[str, str], homes: Sequence[str]) -> str:
+    """Returns a variable with a list of paths after all lines that assign or unset it, reached or not.
+
+    A part that the code computes, as `$(pwd)` does, may be any of the `homes` of its scripts, or the target of a `cd`.
+    """
+    values = dict(variables)
+    for assigned, word, unset in re.findall(_ASSIGNMENT, re.sub(_COMPUTED, _SOME_DIRECTORY, code)):
+        values[assigned or unset] = _expanded(word, values)
+    paths: list[str] = []
+    for path in filter(None, values.get(name, "").split(":")):
+        if _SOME_DIRECTORY in path:
+            directories = [*homes, *re.findall(_ABSOLUTE_CD_TARGET, code)]
+            paths += [path.replace(_SOME_DIRECTORY, directory) for directory in directories]
+        else:
+            paths.append(path)
+    return ":".join(paths)
+
+
+def _expanded(word: str, values: Mapping[str, str]) -> str:
+    """Returns a word without its quotes, and with the values of its variables."""
+    plain = re.sub(_IF_SET, r":$\1:", re.sub("[\"']", "", word))
+    return re.sub(_VARIABLE, lambda found: values.get(found["bare"] or found["name"]) or found["default"] or "", plain)
 
 
 def chosen_branch(code: str, word: str) -> str:
