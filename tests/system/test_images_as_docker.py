@@ -9,6 +9,7 @@ import random
 import re
 import shlex
 import shutil
+import signal
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -626,10 +627,21 @@ def test_a_slurm_job_knows_its_user(ctl, image):
 
 
 def test_an_entry_point_that_reads_slurms_variables_too_early_is_named(ctl, image):
-    entry = ["sh", "-c", 'echo "$SLURM_JOB_NAME ${SLURM_PROCID:-none} $USER"; exec "$@"', "entry"]
+    entry = ["sh", "-c", 'echo "$SLURM_JOB_NAME ${SLURM_PROCID:-none} $USER"; LOGNAME=app exec "$@"', "entry"]
     done = ctl("srun", "-Jfit", f"--container-image={image(entrypoint=entry)}", "--container-entrypoint", "true")
     assert done.stdout == "fit none \n"
     assert "the entry point does not get SLURM_PROCID, USER, since" in done.stderr
+
+
+def test_a_host_may_have_its_scratch_directories_behind_a_link(fresh_cluster, image, tmp_path):
+    own = fresh_cluster(masters=1, agents=1)
+    own.kill("h1", signal.SIGTERM)
+    scratch = Path(next(each.dir for each in own.processes if each.id == "h1"), "scratch")
+    scratch.symlink_to(shutil.move(scratch, tmp_path / "large disk"))
+    own.restart("h1")
+    with own.client() as client:
+        job = client.command(shell("echo done >$DEPALMA_SCRATCH/out"), image=image("workingdir=/app"))
+        assert files_of(job, tmp_path) == {"out": "done\n"}
 
 
 def test_sbatch_in_an_image_says_that_its_job_runs_outside(ctl, image):

@@ -27,7 +27,7 @@ from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import MAY_SWALLOW, ApplicationFiles, is_script_path, left_behind, listed
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.images.rival_modules import rival_warning, search_path_of
-from depalma.agent.images.shell_code import paths_after, read_script
+from depalma.agent.images.shell_code import possible_paths, read_script
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
     HOME_NOTE,
@@ -58,7 +58,7 @@ _COMMAND_NOTE = "command"
 _STARTS_SCRIPT = '/.depalma/start"'
 #: Every job of a Slurm script has this variable. It gets others only from ctl/slurm/prologue.py.
 _SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
-_OF_SLURM_PROLOGUE = r"\b(?:SLURMD?_\w+|USER|LOGNAME)\b"
+_OF_SLURM_PROLOGUE = r"\$\{?(SLURMD?_\w+|USER|LOGNAME)\b"
 #: The exit codes of `docker run`.
 CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
@@ -362,10 +362,10 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
     """Warns a command if the image has modules of the same names as its project."""
     scratch = launch.changes.removesuffix(ROOT_SUFFIX)
     of_entry_point = _application_directory(launch) if launch.entry_point else ""
-    code, homes = _code_of_entry_point(launch, variables)
-    guessed = variables | {"PYTHONPATH": paths_after(code, "PYTHONPATH", variables, homes)}
-    # The entry point may not reach its assignments, so the path without them counts too.
-    for possible in (variables, guessed) if "PYTHONPATH" in code else (variables,):
+    code, directories = _code_of_entry_point(launch, variables)
+    homes = [*directories, *map(os.path.dirname, directories)]  # Such a script often lies in `docker/` or `bin/`.
+    for python_path in dict.fromkeys(possible_paths(code, "PYTHONPATH", variables, homes)):
+        possible = variables | {"PYTHONPATH": python_path}
         search_path = search_path_of(command[0] if command else "", possible, of_entry_point)
         if warning := rival_warning(launch.project_snapshot, [scratch], search_path):
             _warn(warning)
@@ -373,7 +373,7 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
 
 
 def _warn_of_slurm_variables(launch: Launch, variables: dict[str, str]) -> None:
-    """Warns if the entry point of a Slurm job names a variable that only the script's prologue sets."""
+    """Warns if the entry point of a Slurm job reads a variable that only the script's prologue sets."""
     code, _ = _code_of_entry_point(launch, variables)
     if missing := sorted(set(re.findall(_OF_SLURM_PROLOGUE, code)) - variables.keys()):
         _warn(

@@ -27,6 +27,8 @@ class ImageRuntime:
         self._root = root
         self._directory = ImageDirectory(root)
         self._shared = [str(root), *(os.path.abspath(os.path.expanduser(path)) for path in shared_directories)]
+        # People move these to a larger disk, and leave a link.
+        self._shared += filter(os.path.islink, (f"{root}/scratch", f"{root}/spool"))
         self._lent: dict[str, str] = {}
 
     def launch(self, image: Image, user: str, scratch: str, passed_on: Iterable[str]) -> Launch:

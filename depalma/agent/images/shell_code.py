@@ -25,7 +25,7 @@ _ASSIGNMENT = r"\b(\w+)=([^\s;]*)|\bunset +(\w+)"
 _VARIABLE = r"\$(?P<bare>\w+)|\$\{(?P<name>\w+)(?::?[-=](?P<default>[^}]*))?\}"
 #: As in `/code${PYTHONPATH:+:$PYTHONPATH}`, which brings its own colon.
 _IF_SET = r"\$\{(\w+):?\+(?:\$\{\w+\}|[^}])*\}"
-_COMPUTED = r"\$\(.*\)|`.*`|\$PWD\b|\$\{PWD\}"
+_COMPUTED = r"\$\([^()\n]*\)|`[^`\n]*`|\$PWD\b|\$\{PWD\}"
 _SOME_DIRECTORY = "<computed>"
 #: Of an `if`, a `case` or a function; or a test that ends the text, as in `[ "$1" = fetch ] &&`.
 _BLOCK_START = r"(?m)(?:^|[;&|])\s*(?:if|case)\s|(?:\(\)|\bfunction \w+)\s*\{|\]\s*(?:&&|\|\|)\s*\Z"
@@ -69,22 +69,25 @@ def sourced_files(code: str) -> list[str]:
     return re.findall(_SOURCED, code)
 
 
-def paths_after(code: str, name: str, variables: Mapping[str, str], homes: Sequence[str]) -> str:
-    """Returns a variable with a list of paths after all lines that assign or unset it, reached or not.
+def possible_paths(code: str, name: str, variables: Mapping[str, str], homes: Sequence[str]) -> list[str]:
+    """Returns a variable with a list of paths as it is now, and after each line that assigns or unsets it.
 
     A part that the code computes, as `$(pwd)` does, may be any of the `homes` of its scripts, or the target of a `cd`.
     """
-    values = dict(variables)
-    for assigned, word, unset in re.findall(_ASSIGNMENT, re.sub(_COMPUTED, _SOME_DIRECTORY, code)):
-        values[assigned or unset] = _expanded(word, values)
-    paths: list[str] = []
-    for path in filter(None, values.get(name, "").split(":")):
-        if _SOME_DIRECTORY in path:
-            directories = [*homes, *re.findall(_ABSOLUTE_CD_TARGET, code)]
-            paths += [path.replace(_SOME_DIRECTORY, directory) for directory in directories]
-        else:
-            paths.append(path)
-    return ":".join(paths)
+    directories = [*homes, *re.findall(_ABSOLUTE_CD_TARGET, code)]
+    values, found = dict(variables), [variables.get(name, "")]
+    while re.search(_COMPUTED, code):  # Inner substitutions go first.
+        code = re.sub(_COMPUTED, _SOME_DIRECTORY, code)
+    for assigned, word, unset in re.findall(_ASSIGNMENT, code):
+        values[assigned or unset] = value = _expanded(word, values)
+        if name in (assigned, unset):
+            paths = (one for path in value.split(":") if path for one in _candidates(path, directories))
+            found.append(":".join(paths))
+    return found
+
+
+def _candidates(path: str, directories: Sequence[str]) -> list[str]:
+    return [path.replace(_SOME_DIRECTORY, one) for one in directories] if _SOME_DIRECTORY in path else [path]
 
 
 def _expanded(word: str, values: Mapping[str, str]) -> str:
