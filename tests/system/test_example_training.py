@@ -26,7 +26,8 @@ runpy.run_path({str(ROOT / "examples/train.py")!r}, run_name="__main__")
 @pytest.mark.timeout(400)
 def test_the_training_ends_with_the_same_weights_after_an_eviction_and_a_lost_host(fresh_cluster, wait_until, tmp_path):
     argv, env = [PYTHON, "-c", PACED, "--steps", "1000", "--commit-every", "40"], {"PYTHONPATH": str(ROOT)}
-    undisturbed = subprocess.run(argv, env=env, cwd=tmp_path, capture_output=True, text=True, check=True).stdout
+    # Tasks inherit the host's variables, and some change the rounding, such as OPENBLAS_CORETYPE.
+    undisturbed = subprocess.check_output(argv, env=os.environ | env, cwd=tmp_path, text=True)
     cluster = fresh_cluster(masters=1, agents=3)
     with cluster.client() as client:
         job = client.command(argv, env=env, checkpoint="ckpt")

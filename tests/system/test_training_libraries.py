@@ -65,7 +65,8 @@ def training(request, tmp_path_factory):
         "HF_HUB_DISABLE_TELEMETRY": "1",
     }
     script = str(SCRIPTS / f"with_{library}.py")
-    output = subprocess.check_output([PYTHON, script], env=env, cwd=directory, text=True)
+    # Tasks inherit the host's variables, and some change the rounding, such as OPENBLAS_CORETYPE.
+    output = subprocess.check_output([PYTHON, script], env=os.environ | env, cwd=directory, text=True)
     return Training(script, ATTEMPTS[library], {"env": env, **WARNINGS[library]}, output)
 
 
