@@ -627,9 +627,9 @@ def test_a_slurm_job_knows_its_user(ctl, image):
 
 
 def test_an_entry_point_that_reads_slurms_variables_too_early_is_named(ctl, image):
-    entry = ["sh", "-c", 'echo "$SLURM_JOB_NAME ${SLURM_PROCID:-none} $USER"; LOGNAME=app exec "$@"', "entry"]
+    entry = ["sh", "-c", 'echo "$SLURM_JOB_NAME $((SLURM_PROCID + 7)) $USER"; LOGNAME=app exec "$@"', "entry"]
     done = ctl("srun", "-Jfit", f"--container-image={image(entrypoint=entry)}", "--container-entrypoint", "true")
-    assert done.stdout == "fit none \n"
+    assert done.stdout == "fit 7 \n"
     assert "the entry point does not get SLURM_PROCID, USER, since" in done.stderr
 
 
@@ -637,11 +637,13 @@ def test_a_host_may_have_its_scratch_directories_behind_a_link(fresh_cluster, im
     own = fresh_cluster(masters=1, agents=1)
     own.kill("h1", signal.SIGTERM)
     scratch = Path(next(each.dir for each in own.processes if each.id == "h1"), "scratch")
-    scratch.symlink_to(shutil.move(scratch, tmp_path / "large disk"))
+    scratch.symlink_to(shutil.move(scratch, tmp_path / "moved"))
     own.restart("h1")
     with own.client() as client:
-        job = client.command(shell("echo done >$DEPALMA_SCRATCH/out"), image=image("workingdir=/app"))
+        covered = image("workingdir=/app", env=[f"HOME={tmp_path}/moved/home"])
+        job = client.command(shell("echo done >$DEPALMA_SCRATCH/out"), image=covered)
         assert files_of(job, tmp_path) == {"out": "done\n"}
+        assert f"the host's {tmp_path}/moved covers the image's" in job.logs(stream="stderr")
 
 
 def test_sbatch_in_an_image_says_that_its_job_runs_outside(ctl, image):
@@ -821,10 +823,10 @@ def test_links_to_what_only_the_host_has_are_named(client, image, tmp_path):
     for name in ("work/inner", "elsewhere"):
         (tmp_path / name).mkdir(parents=True)
     links = {"near": "../elsewhere", "covered": "/data", "own": "inner", "latest": "missing", "null": "/dev/null"}
-    for name, target in links.items():
+    for name, target in (links | {"fast": "/dev/shm/data set"}).items():
         (tmp_path / "work" / name).symlink_to(target)
     job = client.command(["true"], image=image(), cwd=os.path.relpath(tmp_path / "work")).wait(100)
-    assert "do not lead to the host's files in an image: covered, near;" in job.logs(stream="stderr")
+    assert "do not lead to the host's files in an image: covered, fast, near;" in job.logs(stream="stderr")
 
 
 def test_a_task_says_that_the_hosts_directory_stands_for_an_empty_one_of_the_image(client, image):

@@ -58,7 +58,7 @@ _COMMAND_NOTE = "command"
 _STARTS_SCRIPT = '/.depalma/start"'
 #: Every job of a Slurm script has this variable. It gets others only from ctl/slurm/prologue.py.
 _SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
-_OF_SLURM_PROLOGUE = r"\$\{?(SLURMD?_\w+|USER|LOGNAME)\b"
+_OF_SLURM_PROLOGUE = r"\b(SLURMD?_\w+|USER|LOGNAME)\b(?!=)"
 #: The exit codes of `docker run`.
 CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
@@ -209,7 +209,8 @@ def _leads_into_image(link: str) -> bool:
     target = os.path.realpath(link)
     while not os.path.exists(target):
         target = os.path.dirname(target)
-    return os.path.isdir(target) and _is_in_image(target)
+    own_devices = [os.stat(path).st_dev for path in ("/", _SHARED_MEMORY) if os.path.isdir(path)]
+    return os.path.isdir(target) and os.stat(target).st_dev in own_devices
 
 
 def _mount(source: int, path: str, access: str) -> None:

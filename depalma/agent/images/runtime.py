@@ -18,6 +18,8 @@ from depalma.model.images import Image, PlatformImage
 from depalma.model.jobs import JobSpec
 
 _DOCKER_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+#: Parts of the agent's directory. If somebody has replaced one by a link, tasks need its target too.
+_USED_BY_TASKS = ("scratch", "spool", "trees")
 
 
 class ImageRuntime:
@@ -27,8 +29,8 @@ class ImageRuntime:
         self._root = root
         self._directory = ImageDirectory(root)
         self._shared = [str(root), *(os.path.abspath(os.path.expanduser(path)) for path in shared_directories)]
-        # People move these to a larger disk, and leave a link.
-        self._shared += filter(os.path.islink, (f"{root}/scratch", f"{root}/spool"))
+        links = (root / name for name in _USED_BY_TASKS if (root / name).is_symlink())
+        self._shared += (os.path.normpath(root / link.readlink()) for link in links)
         self._lent: dict[str, str] = {}
 
     def launch(self, image: Image, user: str, scratch: str, passed_on: Iterable[str]) -> Launch:

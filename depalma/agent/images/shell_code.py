@@ -25,7 +25,8 @@ _ASSIGNMENT = r"\b(\w+)=([^\s;]*)|\bunset +(\w+)"
 _VARIABLE = r"\$(?P<bare>\w+)|\$\{(?P<name>\w+)(?::?[-=](?P<default>[^}]*))?\}"
 #: As in `/code${PYTHONPATH:+:$PYTHONPATH}`, which brings its own colon.
 _IF_SET = r"\$\{(\w+):?\+(?:\$\{\w+\}|[^}])*\}"
-_COMPUTED = r"\$\([^()\n]*\)|`[^`\n]*`|\$PWD\b|\$\{PWD\}"
+#: Besides `$(...)`, these compute a directory.
+_COMPUTED = r"`[^`\n]*`|\$PWD\b|\$\{PWD\}|\$\{(?:0|BASH_SOURCE(?:\[0\])?)%/\*\}"
 _SOME_DIRECTORY = "<computed>"
 #: Of an `if`, a `case` or a function; or a test that ends the text, as in `[ "$1" = fetch ] &&`.
 _BLOCK_START = r"(?m)(?:^|[;&|])\s*(?:if|case)\s|(?:\(\)|\bfunction \w+)\s*\{|\]\s*(?:&&|\|\|)\s*\Z"
@@ -76,14 +77,27 @@ def possible_paths(code: str, name: str, variables: Mapping[str, str], homes: Se
     """
     directories = [*homes, *re.findall(_ABSOLUTE_CD_TARGET, code)]
     values, found = dict(variables), [variables.get(name, "")]
-    while re.search(_COMPUTED, code):  # Inner substitutions go first.
-        code = re.sub(_COMPUTED, _SOME_DIRECTORY, code)
-    for assigned, word, unset in re.findall(_ASSIGNMENT, code):
+    for assigned, word, unset in re.findall(_ASSIGNMENT, _without_computed_parts(code)):
         values[assigned or unset] = value = _expanded(word, values)
         if name in (assigned, unset):
             paths = (one for path in value.split(":") if path for one in _candidates(path, directories))
             found.append(":".join(paths))
     return found
+
+
+def _without_computed_parts(code: str) -> str:
+    """Puts `_SOME_DIRECTORY` in place of each command substitution and its like. None is followed beyond its line."""
+    kept, depth = [], 0
+    for piece in re.split(r"(\$\(|[()\n])", re.sub(_COMPUTED, _SOME_DIRECTORY, code)):
+        if depth and piece != "\n":
+            depth += {"$(": 1, "(": 1, ")": -1}.get(piece, 0)
+        elif piece == "$(":
+            kept.append(_SOME_DIRECTORY)
+            depth = 1
+        else:
+            kept.append(piece)
+            depth = 0
+    return "".join(kept)
 
 
 def _candidates(path: str, directories: Sequence[str]) -> list[str]:

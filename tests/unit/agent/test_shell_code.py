@@ -24,6 +24,7 @@ from depalma.agent.images.shell_code import possible_paths
         "cd /usr; LIST=$(pwd)/src:$LIST",
         'cd "/usr" && LIST="$PWD:$LIST"',
         "cd /usr; LIST=$(pwd):`pwd`/lib:$(echo $(pwd))/src:`pwd`/more",
+        "cd /usr; LIST=$(echo 'print(f()[0])' >/dev/null; pwd):/code:$LIST",
         'eval "$(true)" && export LIST=/code:$LIST && N=$(id -u)',
     ],
 )
