@@ -225,7 +225,8 @@ def test_a_grace_is_given_and_ends(monitor) -> None:
     monitor.lease()
     monitor.spawn(1, "sh", "-c", "trap 'exit 7' TERM; sleep 3000 & wait; exec sleep 3000", slot=0)
     monitor.spawn(2, "sh", "-c", "trap '' TERM; sleep 3000 & wait; exec sleep 3000", slot=1)
-    monitor.listen(lambda: len(monitor.below()) >= 4, "both")
+    # Until its exec, a child has the shell's handler. It would lose the signal, and live for all of the grace time.
+    monitor.listen(lambda: monitor.sleeping() == 2, "both")
     begun = time.monotonic()
     monitor.say(("kill", 1, 30.0), ("kill", 2, 0.5))
 
