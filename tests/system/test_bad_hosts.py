@@ -143,6 +143,27 @@ def test_a_full_disk_is_known_before_and_shown_everywhere(h1: BadHost, client: C
     assert hosts_of(pinned) == {"h1"}
 
 
+@pytest.mark.parametrize("how", ["link", "bind mount"])
+def test_a_host_whose_scratch_cannot_be_moved_gets_no_work(h1: BadHost, client: Client, ctl: Ctl, how: str) -> None:
+    scratch, elsewhere = h1.disk / "scratch", h1.home / "large disk"
+    h1.stop()
+    with contextlib.ExitStack() as repairs:
+        if how == "link":
+            scratch.symlink_to(shutil.move(scratch, elsewhere))
+            repairs.callback(shutil.move, elsewhere, scratch)
+            repairs.callback(scratch.unlink)
+        else:
+            run("mount", "--bind", scratch, scratch)
+            repairs.callback(run, "umount", "-l", scratch)
+        h1.start()
+        h1.becomes("suspect", "unhealthy (disk)", f"{scratch} is on another file system")
+        assert hosts_of(client.command(["sh", "-c", "echo a > f"], array=4)) == {"h2"}
+        assert "another file system" in ctl("doctor", code=1).stdout
+        h1.stop()
+    h1.start()
+    assert hosts_of(client.command(["sh", "-c", "echo a > f"], on_host="h1")) == {"h1"}
+
+
 def test_an_agent_starts_without_inodes_and_says_so(h1: BadHost) -> None:
     _wait_until((h1.disk / "reserve/15").exists)
     h1.stop()

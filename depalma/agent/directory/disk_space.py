@@ -1,4 +1,4 @@
-"""Knows whether the agent's disk is about to be full or cannot be written, and keeps a reserve on it."""
+"""Knows whether the agent's disk is about to be full or cannot be used, and keeps a reserve on it."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ DISK_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO})
 #: A disk with less than this counts as full; a small one with less than a fiftieth.
 _LEAST_BYTES, _LEAST_INODES, _SMALL = 256 * 1024**2, 1000, 50
 _BALLAST_FILES, _BALLAST_FILE_BYTES = 16, 64 * 1024
+#: When a task ends, what it has written is renamed from the first two into the others.
+_RENAMED_BETWEEN = ("scratch", "spool", "output", "trash")
 
 
 def shortage(directory: Path | str, margin: float = 1.0) -> str:
@@ -40,6 +42,28 @@ def write_problem(directory: Path) -> str:
     except OSError as error:
         return f"{directory} cannot be written: {error.strerror}" if error.errno != errno.EMFILE else ""
     return ""
+
+
+def layout_problem(root: Path) -> str:
+    """Returns a message if a link or a mount keeps tasks' files from moving within the agent's directory."""
+    parts = [root / name for name in _RENAMED_BETWEEN if (root / name).is_dir()]
+    if all(_can_rename(parts[0], part) for part in parts[1:]):
+        return ""
+    moved = next((part for part in parts if not _can_rename(root, part)), parts[0])
+    return (
+        f"{moved} is on another file system or mount than {root}, so tasks would lose their files; "
+        "undo that, set the host's `dir` to the other disk instead, and restart the agent"
+    )
+
+
+def _can_rename(source: Path, target: Path) -> bool:
+    """Returns whether files can be renamed from one directory into another. Nothing is written."""
+    try:
+        os.rename(source / ".missing", target / ".missing")
+    except OSError as error:
+        if error.errno == errno.EXDEV:  # Linux compares the mounts before it looks for the file.
+            return False
+    return source.stat().st_dev == target.stat().st_dev  # Subvolumes of Btrfs share a mount.
 
 
 class Ballast:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 
-from depalma.agent.directory.disk_space import Ballast, shortage, write_problem
+from depalma.agent.directory.disk_space import Ballast, layout_problem, shortage, write_problem
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.mounts import MayHang, Mounts
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 #: Multiples of the minimum free space. Below the first, files are removed. Above the second, a full disk counts as
 #: recovered.
 _CLEAN_MARGIN, _RECOVER_MARGIN = 2.0, 1.5
-_WRITING = "disk", ""
+_WRITING, _LAYOUT = ("disk", ""), ("disk", "layout")
 _LOOK_S = 1.0
 _CLEAN_S = 10.0
 _FIRST_ANSWER_S = 5.0
@@ -85,6 +85,7 @@ class HealthChecks:
 
     async def start(self, spawn: Callable[[Coroutine[None, None, None]], object]) -> None:
         """Starts the check programs, and briefly awaits their first results, so that a bad host gets no task at all."""
+        self._note(_LAYOUT, layout_problem(self._root))
         self._look(writes=True)
         for key in self._programs:
             spawn(self._watch_program(key))
