@@ -39,8 +39,8 @@ _MAX_PAUSES_IN_OUTAGE = 1
 
 
 class _Token(Struct):
-    token: str = ""
-    access_token: str = ""
+    token: str | None = None
+    access_token: str | None = None
 
 
 class Registry(ImageOrigin):
@@ -203,7 +203,7 @@ class Registry(ImageOrigin):
             if refusal.status in _DENIALS:
                 raise self._denial() from None
             raise
-        return token.token or token.access_token
+        return token.token or token.access_token or ""
 
     @contextmanager
     def _explained(self) -> Iterator[None]:

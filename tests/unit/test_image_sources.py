@@ -117,7 +117,7 @@ class Hub(BaseHTTPRequestHandler):
     def do_POST(self):
         form = self.rfile.read(int(self.headers["Content-Length"]))
         is_form = self.headers["Content-Type"] == "application/x-www-form-urlencoded"
-        self.answer(200 if is_form and b"&refresh_token=r&" in form else 401, b'{"access_token": "t"}')
+        self.answer(200 if is_form and b"&refresh_token=r&" in form else 401, b'{"token": null, "access_token": "t"}')
 
     def answer(self, status, body, header=("Server", "hub")):
         self.send_response_only(status)
