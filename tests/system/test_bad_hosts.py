@@ -143,20 +143,21 @@ def test_a_full_disk_is_known_before_and_shown_everywhere(h1: BadHost, client: C
     assert hosts_of(pinned) == {"h1"}
 
 
-@pytest.mark.parametrize("how", ["link", "bind mount"])
-def test_a_host_whose_scratch_cannot_be_moved_gets_no_work(h1: BadHost, client: Client, ctl: Ctl, how: str) -> None:
-    scratch, elsewhere = h1.disk / "scratch", h1.home / "large disk"
+@pytest.mark.parametrize(("name", "how"), [("scratch", "link"), ("staged", "bind mount")])
+def test_a_host_whose_files_cannot_be_renamed_gets_no_work(h1: BadHost, client: Client, ctl: Ctl, name, how) -> None:
+    part, elsewhere = h1.disk / name, h1.home / "large disk"
     h1.stop()
+    part.mkdir(exist_ok=True)
     with contextlib.ExitStack() as repairs:
         if how == "link":
-            scratch.symlink_to(shutil.move(scratch, elsewhere))
-            repairs.callback(shutil.move, elsewhere, scratch)
-            repairs.callback(scratch.unlink)
+            part.symlink_to(shutil.move(part, elsewhere))
+            repairs.callback(shutil.move, elsewhere, part)
+            repairs.callback(part.unlink)
         else:
-            run("mount", "--bind", scratch, scratch)
-            repairs.callback(run, "umount", "-l", scratch)
+            run("mount", "--bind", part, part)
+            repairs.callback(run, "umount", "-l", part)
         h1.start()
-        h1.becomes("suspect", "unhealthy (disk)", f"{scratch} is on another file system")
+        h1.becomes("suspect", "unhealthy (disk)", f"{part} is on another file system")
         assert hosts_of(client.command(["sh", "-c", "echo a > f"], array=4)) == {"h2"}
         assert "another file system" in ctl("doctor", code=1).stdout
         h1.stop()

@@ -15,8 +15,8 @@ DISK_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO})
 #: A disk with less than this counts as full; a small one with less than a fiftieth.
 _LEAST_BYTES, _LEAST_INODES, _SMALL = 256 * 1024**2, 1000, 50
 _BALLAST_FILES, _BALLAST_FILE_BYTES = 16, 64 * 1024
-#: When a task ends, what it has written is renamed from the first two into the others.
-_RENAMED_BETWEEN = ("scratch", "spool", "output", "trash")
+#: The files of tasks are renamed between these parts of the agent's directory.
+_RENAMED_BETWEEN = ("scratch", "spool", "staged", "output", "trash")
 
 
 def shortage(directory: Path | str, margin: float = 1.0) -> str:
@@ -46,14 +46,13 @@ def write_problem(directory: Path) -> str:
 
 def layout_problem(root: Path) -> str:
     """Returns a message if a link or a mount keeps tasks' files from moving within the agent's directory."""
-    parts = [root / name for name in _RENAMED_BETWEEN if (root / name).is_dir()]
-    if all(_can_rename(parts[0], part) for part in parts[1:]):
-        return ""
-    moved = next((part for part in parts if not _can_rename(root, part)), parts[0])
-    return (
-        f"{moved} is on another file system or mount than {root}, so tasks would lose their files; "
-        "undo that, set the host's `dir` to the other disk instead, and restart the agent"
-    )
+    for part in (root / name for name in _RENAMED_BETWEEN):
+        if part.is_dir() and not _can_rename(root, part):
+            return (
+                f"{part} is on another file system or mount than {root}, so tasks would lose their files; "
+                "undo that, set the host's `dir` to the other disk instead, and restart the agent"
+            )
+    return ""
 
 
 def _can_rename(source: Path, target: Path) -> bool:
