@@ -93,7 +93,8 @@ class SaveWatch:
             return ()
         self._reaped[self._main_pid] = main_status
         innermost_first = reversed(self._processes.values())  # The failure of a program explains that of its script.
-        exits = [(one.name, self._code(one)) for one in innermost_first if self._decides(one)]
+        deciding = sorted(filter(self._decides, innermost_first), key=self._is_killed_reader)
+        exits = [(one.name, self._code(one)) for one in deciding]
         if any(self._had_to_save_first(one) and self._was_interrupted(one) for one in self._processes.values()):
             exits.append(OWN_REQUEUE)
         return tuple(dict.fromkeys(exits))
@@ -130,6 +131,10 @@ class SaveWatch:
         # A process that the signal has killed may be the one that wrote the files, and the saver a mere logger beside
         # it. Only a command that exits with 0 all the same shows that the death was expected.
         return process.role is Role.SAVER or self._reaped[self._main_pid] != 0
+
+    def _is_killed_reader(self, process: TaskProcess) -> bool:
+        """Returns whether a reader has run out of time. Mostly, it has only waited for a writer that has done so."""
+        return process.role is Role.READER and self._code(process) == -signal.SIGKILL
 
     def _is_end_accepted(self, reader: TaskProcess) -> bool:
         """Returns whether the command has reaped a reader and then chosen its own exit code, which counts instead.

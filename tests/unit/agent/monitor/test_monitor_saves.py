@@ -119,6 +119,12 @@ def test_a_program_gets_one_signal_and_time_to_save(monitor, line, message):
     assert (monitor.root / "output/1.out").read_text() == "signals: 1\n"
 
 
+def test_a_save_that_takes_too_long_is_named_before_its_reader(monitor):
+    start(monitor, "./train | tee log")
+    monitor.say(("kill", 1, 0.2))
+    assert unclean_exits(monitor)[0] == ("train", -signal.SIGKILL)
+
+
 @pytest.mark.parametrize(("code", "unclean"), [(0, []), (3, [("train", 3)])])
 @pytest.mark.parametrize("line", ["exec ./conda", "trap : TERM; ./conda"])
 def test_a_launcher_in_python_may_pass_on_the_death_of_its_shell(monitor, line, code, unclean):
