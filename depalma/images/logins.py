@@ -6,6 +6,7 @@ import base64
 import os
 import shlex
 import subprocess
+from codecs import BOM_UTF8
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -43,10 +44,10 @@ class Login(NamedTuple):
 
 
 class _Entry(Struct):
-    auth: str = ""
-    username: str = ""
-    password: str = ""
-    identitytoken: str = ""
+    auth: str | None = None
+    username: str | None = None
+    password: str | None = None
+    identitytoken: str | None = None
 
 
 class _LoginFile(Struct, rename="camel"):
@@ -67,7 +68,7 @@ def find_login(reference: Reference, note_failure: Callable[[str], None] = lambd
     """
     for path in _login_files():
         try:
-            file = msgspec.json.decode(path.read_bytes().strip() or b"{}", type=_LoginFile)
+            file = msgspec.json.decode(path.read_bytes().removeprefix(BOM_UTF8).strip() or b"{}", type=_LoginFile)
             login = _from_helper(file, reference.registry, note_failure)
             login = login or _from_entries(file.auths or {}, reference)
         except OSError:
@@ -157,5 +158,5 @@ def _from_entries(entries: dict[str, _Entry], reference: Reference) -> Login | N
             user, _, password = base64.b64decode(entry.auth).decode().partition(":")
             return Login(user, password)
         if entry.password:
-            return Login(entry.username, entry.password)
+            return Login(entry.username or "", entry.password)
     return None

@@ -31,6 +31,8 @@ _CERTIFICATE_DIRECTORIES = ("~/.config/containers", "~/.docker", "/etc/container
 _LOOPBACK = r"(localhost|127(\.[0-9]+){3}|\[::1\])(:[0-9]+)?"
 #: OpenSSL's words for it. Trust would not mend a certificate that has expired, or that is for another name.
 _UNKNOWN_AUTHORITY = "self.signed certificate|unable to get (local )?issuer certificate"
+#: Of a challenge. By RFC 9110, the case of its name does not matter, and its value may lack quotes.
+_PARAMETER = r'(\w+)\s*=\s*(?:"([^"]*)"|([^\s,]*))'
 _DENIALS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 #: A new token may expire too. Those that do so in a pause which the registry asks for have a limit of their own.
 _MAX_TOKENS_PER_REQUEST, _MAX_PAUSES_PER_REQUEST = 2, 7
@@ -167,8 +169,7 @@ class Registry(ImageOrigin):
         if self._challenge is None:
             if refusal.status != HTTPStatus.UNAUTHORIZED:
                 return False
-            challenges = refusal.headers.getlist("WWW-Authenticate")
-            self._challenge = next((each for each in challenges if each.lower().startswith("bearer")), "")
+            self._challenge = _bearer_challenge(refusal.headers.getlist("WWW-Authenticate"))
         refused = self._authorization
         basic = self._login.header if self._login else ""
         self._authorization = f"Bearer {self._new_token(self._challenge)}" if self._challenge else basic
@@ -179,7 +180,8 @@ class Registry(ImageOrigin):
 
         The login, if there is one, goes only to that URL, and over plain HTTP only if the registry itself uses that.
         """
-        fields = dict(re.findall(r'(\w+)="([^"]*)"', challenge))
+        # The first of each name counts, since the challenge of another scheme may follow.
+        fields = {name.lower(): quoted or bare for name, quoted, bare in reversed(re.findall(_PARAMETER, challenge))}
         realm, login = fields.get("realm", ""), self._login
         if not realm.startswith(("https://", f"{self._scheme}://")):
             raise ImageError(f"{self._server} asks for a login at {realm[:200]!r}, which is not an https address")
@@ -237,6 +239,12 @@ class Registry(ImageOrigin):
         advice = f"; try `docker login {registry}` or `podman login {registry}`" if self._may_log_in else ""
         failures = "".join(f"; {failure}" for failure in sorted(self._helper_failures))
         return AccessDenied(f"the image {self.name} does not exist, or {why}{failures}{advice}")
+
+
+def _bearer_challenge(headers: list[str]) -> str:
+    """Returns the `WWW-Authenticate` header that asks for a token, from that scheme on; empty if there is none."""
+    matches = (re.search(r"(?i)(?:^|,)\s*(bearer\b.*)", header) for header in headers)
+    return next((match[1] for match in matches if match), "")
 
 
 def _authorities(registry: str) -> list[str]:

@@ -78,6 +78,12 @@ def test_an_empty_helper_exempts_a_registry_from_the_store(tmp_path):
     assert find_login(parse_reference("a.example/x")) == Login("a", "1")
 
 
+def test_a_login_file_may_have_nulls_and_a_byte_order_mark(tmp_path):
+    entry = {"auth": None, "identitytoken": None, "username": "ann", "password": "secret"}
+    (tmp_path / "config.json").write_text(json.dumps({"auths": {"a.example": entry}}), encoding="utf-8-sig")
+    assert find_login(parse_reference("a.example/x")) == Login("ann", "secret")
+
+
 HUB_KEY = "https://index.docker.io/v1/"
 
 
@@ -108,7 +114,7 @@ class Hub(BaseHTTPRequestHandler):
         elif self.path.startswith("/storage/"):
             self.answer(400 if given else 200, self.server.files[name])
         elif given != "Bearer t":
-            self.answer(401, b"", ("WWW-Authenticate", f'Bearer realm="{self.server.url}/token",service="hub"'))
+            self.answer(401, b"", ("WWW-Authenticate", self.server.challenge.format(f"{self.server.url}/token")))
         else:
             self.answer(307, b"", ("Location", f"/storage/{name}"))
 
@@ -136,6 +142,7 @@ def hub(tmp_path):
         address = f"127.0.0.1:{server.server_port}"
         server.socket = context.wrap_socket(server.socket, server_side=True)
         server.url, server.files = f"https://{address}", {}
+        server.challenge = 'Bearer realm="{}",service="hub"'
         (tmp_path / ".docker/certs.d" / address).mkdir(parents=True)
         authority.cert_pem.write_to_path(tmp_path / ".docker/certs.d" / address / "ca.crt")
         (tmp_path / "auth.json").write_text(json.dumps({"auths": {address: {"auth": "YTox"}}}))
@@ -156,6 +163,20 @@ def add_image(hub, architecture, **of_layer):
     platform = {"os": "linux", "architecture": architecture}
     manifest = {"config": add(hub, platform), "layers": [add(hub, architecture) | of_layer]}
     return add(hub, manifest) | {"platform": platform}
+
+
+@pytest.mark.parametrize(
+    "challenge",
+    [
+        "Bearer realm={}, service=hub",
+        'bearer Realm="{}", Service = "hub"',
+        'Basic realm="lab", Bearer realm="{}",service="hub"',
+        'Bearer realm="{}",service="hub",scope="repository:lab:pull,push", Basic realm="lab"',
+    ],
+)
+def test_a_challenge_may_have_any_spelling_of_the_standard(hub, challenge):
+    hub.challenge, digest = challenge, add_image(hub, "amd64")["digest"]
+    assert Registry(f"{hub.url}/lab", may_log_in=True).pin() == digest
 
 
 def test_a_tag_is_pinned_for_each_platform_of_the_cluster(hub):
