@@ -370,6 +370,43 @@ def test_written_files_are_kept_or_named(client, image, tmp_path):
     assert many.wait(100).tasks()[0].left_files.count == 2100
 
 
+def test_written_directories_join_those_of_the_job(client, image, tmp_path):
+    (tmp_path / "results/plots").mkdir(parents=True)
+    (tmp_path / "results/plots/style").write_text("old\n")
+    line = "cd /app/results; mkdir plots; echo new | tee model plots/loss plots/style"
+    app = image("workingdir=/app", cmd=shell(line))
+    job = client.command([IMAGE_COMMAND], image=app, inputs=[tmp_path / "results"], outputs=["results"]).wait(100)
+    job.outputs(tmp_path / "out")
+    kept = {"results/model": "new\n", "results/plots/loss": "new\n"}
+    assert files_below(tmp_path / "out") == kept
+    assert files_of(job, tmp_path) == kept | {"image-files/results/plots/style": "new\n"}
+    assert "these are in image-files/" in job.logs(stream="stderr")
+    assert job.logs(stream="stderr").endswith(": results/plots/style\n")
+
+
+def test_a_save_that_has_missed_the_checkpoint_directory_is_named(client, image, tmp_path):
+    line = "echo old >$DEPALMA_CHECKPOINT/a; cd /app; echo new >saved/b"
+    job = client.command([IMAGE_COMMAND], image=image("workingdir=/app", cmd=shell(line)), checkpoint="saved")
+    with pytest.warns(UserWarning, match="in no checkpoint: saved$"):
+        assert files_of(job, tmp_path) == {"saved/a": "old\n", "image-files/saved/b": "new\n"}
+    assert job.logs(stream="stderr").endswith("in no checkpoint: saved\n")
+
+
+@pytest.mark.parametrize("directory", ["/tmp", "/var/lib/app"])
+def test_files_are_named_where_the_entry_point_has_taken_the_command(client, image, directory):
+    entry = ["sh", "-c", f'mkdir -p {directory}; cd {directory}; exec "$@"', "entry"]
+    job = client.command(shell("echo 1 >score"), image=image("workingdir=/app", entrypoint=entry))
+    assert f"are not kept: {directory}/score;" in job.wait(100).logs(stream="stderr")
+
+
+def test_in_scratch_says_if_a_command_starts_in_the_image_all_the_same(ctl, image):
+    app = image("workingdir=/app")
+    done = ctl("run", "--image", app, "--in-scratch", "pwd")
+    assert done.stdout == "/app\n"
+    assert "despite --in-scratch" in done.stderr
+    assert "despite" not in ctl("run", "--image", app, "--in-scratch", "--output", "*.csv", "pwd").stderr
+
+
 def test_a_line_survives_an_entry_point_that_splits_its_arguments(client, image):
     assert client.command(shell("echo 'a  b'"), image=image(entrypoint=["evaluate"])).wait(100).logs() == "a  b\n"
 
@@ -631,6 +668,30 @@ def test_an_entry_point_that_reads_slurms_variables_too_early_is_named(ctl, imag
     done = ctl("srun", "-Jfit", f"--container-image={image(entrypoint=entry)}", "--container-entrypoint", "true")
     assert done.stdout == "fit 7 \n"
     assert "the entry point does not get SLURM_PROCID, USER, since" in done.stderr
+
+
+def test_a_comparison_counts_as_reading_a_variable_of_slurm(ctl, image):
+    entry = ["sh", "-c", ': $((SLURM_PROCID==0)); exec "$@"', "entry"]
+    done = ctl("srun", f"--container-image={image(entrypoint=entry)}", "--container-entrypoint", "true")
+    assert "the entry point does not get SLURM_PROCID, since" in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("line", "options", "is_told"),
+    [
+        ("-J fit", "--image={}", True),
+        ("-J fit", "--image={} --entrypoint=", False),
+        ("--no-container-entrypoint", "--image={}", False),
+        ("--container-image={}", "", False),
+    ],
+)
+def test_a_slurm_script_skips_the_entry_point_in_silence_only_by_the_options_of_pyxis(
+    ctl, image, tmp_path, line, options, is_told
+):
+    archive = image(entrypoint=["activate"])
+    (tmp_path / "job.sh").write_text(f"#!/bin/sh\n#SBATCH {line.format(archive)}\necho ${{ACTIVE:-no}}\n")
+    done = ctl("run", *options.format(archive).split(), "job.sh")
+    assert (done.stdout, "without the image's entry point" in done.stderr) == ("no\n", is_told)
 
 
 def test_a_host_may_have_its_scratch_directories_behind_a_link(fresh_cluster, image, tmp_path):

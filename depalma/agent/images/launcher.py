@@ -27,9 +27,10 @@ from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import MAY_SWALLOW, ApplicationFiles, is_script_path, left_behind, listed
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.images.rival_modules import rival_warning, search_path_of
-from depalma.agent.images.shell_code import possible_paths, read_script
+from depalma.agent.images.shell_code import absolute_cd_targets, possible_paths, read_script
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
+    ENTERED_NOTE,
     HOME_NOTE,
     KEPT_NOTE,
     LAUNCH,
@@ -58,7 +59,9 @@ _COMMAND_NOTE = "command"
 _STARTS_SCRIPT = '/.depalma/start"'
 #: Every job of a Slurm script has this variable. It gets others only from ctl/slurm/prologue.py.
 _SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
-_OF_SLURM_PROLOGUE = r"\b(SLURMD?_\w+|USER|LOGNAME)\b(?!=)"
+_OF_SLURM_PROLOGUE = r"\b(SLURMD?_\w+|USER|LOGNAME)\b(?!=(?!=))"
+#: A note is the target of a link, which some file systems limit to 1,023 bytes.
+_MOST_NOTE_BYTES = 1000
 #: The exit codes of `docker run`.
 CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
@@ -373,9 +376,8 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
             return
 
 
-def _warn_of_slurm_variables(launch: Launch, variables: dict[str, str]) -> None:
-    """Warns if the entry point of a Slurm job reads a variable that only the script's prologue sets."""
-    code, _ = _code_of_entry_point(launch, variables)
+def _warn_of_slurm_variables(code: str, variables: dict[str, str]) -> None:
+    """Warns if the code of a Slurm job's entry point reads a variable that only the script's prologue sets."""
     if missing := sorted(set(re.findall(_OF_SLURM_PROLOGUE, code)) - variables.keys()):
         _warn(
             f"the entry point does not get {listed(missing)}, since it runs once on each host, before the job begins; "
@@ -472,8 +474,11 @@ def main(command: list[str]) -> NoReturn:
                 _warn_of_links_to_host()
             if launch.entry_point:
                 _note_command(launch, command)
+                code, _ = _code_of_entry_point(launch, variables)
+                if entered := os.fsencode(" ".join(absolute_cd_targets(code))):
+                    _note(launch, ENTERED_NOTE, os.fsdecode(entered[:_MOST_NOTE_BYTES]))
                 if _SIGN_OF_SLURM in variables:
-                    _warn_of_slurm_variables(launch, variables)
+                    _warn_of_slurm_variables(code, variables)
             command = _with_entry_point(launch, command, variables)
             _note(launch, WORKDIR_NOTE, os.path.realpath(launch.working_directory))
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))

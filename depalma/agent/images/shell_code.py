@@ -34,6 +34,7 @@ _BLOCK_END = r"(?m)(?:^|;)\s*(?:fi\b|esac\b|\})"
 _SOURCED = r"""(?<!\S)(?:source|\.)\s+["']?(/[\w./+-]+)"""
 #: Of a shell's `case`: its labels and its code.
 _BRANCH = r"(?s)(?:\bin|;;)\s+([^)\n]+)\)(.*?)(?=;;|\besac)"
+_COMPILED = "\x7fELF"
 _SCRIPT_HEAD_BYTES = 16 * 1024
 
 
@@ -45,12 +46,13 @@ def read_script(path: str) -> str:
 
 def is_code(path: str) -> bool:
     """Returns whether a file begins like a script or a compiled program."""
-    return _head(path).startswith(("#!", "\x7fELF"))
+    return _head(path).startswith(("#!", _COMPILED))
 
 
 def calls_chdir(path: str) -> bool:
     """Returns whether a script in another language, such as Python or R, has a call that changes its directory."""
-    return bool(re.search(r"\b(chdir|setwd)\(", _head(path)))
+    text = _head(path)
+    return not text.startswith(_COMPILED) and bool(re.search(r"\b(chdir|setwd)\(", text))
 
 
 def _head(path: str) -> str:
@@ -75,7 +77,7 @@ def possible_paths(code: str, name: str, variables: Mapping[str, str], homes: Se
 
     A part that the code computes, as `$(pwd)` does, may be any of the `homes` of its scripts, or the target of a `cd`.
     """
-    directories = [*homes, *re.findall(_ABSOLUTE_CD_TARGET, code)]
+    directories = [*homes, *absolute_cd_targets(code)]
     values, found = dict(variables), [variables.get(name, "")]
     for assigned, word, unset in re.findall(_ASSIGNMENT, _without_computed_parts(code)):
         values[assigned or unset] = value = _expanded(word, values)
@@ -119,6 +121,11 @@ def chosen_branch(code: str, word: str) -> str:
 def changes_directory(code: str) -> bool:
     """Returns whether there is a `cd` or `pushd`."""
     return bool(re.search(_CD, code))
+
+
+def absolute_cd_targets(code: str) -> list[str]:
+    """Returns the absolute paths that follow a `cd` or `pushd`, each once and up to its first variable."""
+    return list(dict.fromkeys(re.findall(_ABSOLUTE_CD_TARGET, code)))
 
 
 def before_cd(code: str) -> str:

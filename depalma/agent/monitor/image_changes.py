@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator, Iterator
 from itertools import islice
 
 from depalma.agent.monitor.image_roots import (
+    ENTERED_NOTE,
     HOME_NOTE,
     KEPT_NOTE,
     LINKED_NOTE,
@@ -31,15 +32,21 @@ from depalma.agent.monitor.image_roots import (
 _BYTECODE = "/__pycache__"
 #: In the scratch directory: the files whose names were taken there.
 _REST = "image-files"
+_MOST_NAMED = 5
 _NEW_LINK = ".depalma-link"
 _MOST_LINKS = 40  #: in one path, as in Linux
 
 
 class ImageChanges:
-    """What the process with this scratch directory has written to its root."""
+    """What the process with this scratch directory has written to its root.
 
-    def __init__(self, scratch: str) -> None:
+    `checkpoint_mark` is the `directory_mark` of its checkpoint, if it has one.
+    """
+
+    def __init__(self, scratch: str, checkpoint_mark: str = "") -> None:
         self._scratch = scratch
+        self._checkpoint_mark = checkpoint_mark
+        self._set_aside: list[str] = []  #: the paths that `keep` has moved below `_REST`
         self._top = scratch + ROOT_SUFFIX
         self._lower, self.upper = f"{self._top}/{LOWER}", f"{self._top}/{UPPER}"
 
@@ -58,6 +65,10 @@ class ImageChanges:
     def working_directory(self) -> str:
         """Returns the working directory that the image names."""
         return self._note(WORKDIR_NOTE) or "/"
+
+    def entered_directories(self) -> list[str]:
+        """Returns the absolute paths to which the entry point may change."""
+        return list(map(os.path.normpath, self._note(ENTERED_NOTE).split()))
 
     def image_has(self, path: str) -> bool:
         """Returns whether the image itself has an entry at an absolute path."""
@@ -107,18 +118,60 @@ class ImageChanges:
                 return False
             return name in NOT_OF_APPLICATION or (not linked and os.path.isdir(f"{self._lower}/{name}"))
 
-        def keeps_its_name(name: str) -> bool:
-            return not stays(name) and not os.path.lexists(f"{target}/{name}")
+        def keeps_its_path(path: str) -> bool:
+            return not stays(path.partition("/")[0]) and not os.path.lexists(f"{target}/{path}")
 
         for link in links:
             with contextlib.suppress(OSError):
-                _make_relative(link, kept, written, keeps_its_name)
+                _make_relative(link, kept, written, keeps_its_path)
             yield
-        for entry in (yield from _listed(written)):
-            if not stays(entry.name):
+        paths = [entry.name for entry in (yield from _listed(written)) if not stays(entry.name)]
+        for path in paths:  # The list grows meanwhile.
+            if self._can_merge(f"{written}/{path}", f"{target}/{path}"):
+                paths += [f"{path}/{entry.name}" for entry in (yield from _listed(f"{written}/{path}"))]
+            else:
                 with contextlib.suppress(OSError):  # The other entries are still moved, and `lost_files` has this one.
-                    _move_into(target, entry)
+                    self._move(path, written, target)
             yield
+
+    def set_aside_warning(self) -> str:
+        """Returns the warning for the files that `keep` could not give their own paths; empty if there are none."""
+        if not self._set_aside:
+            return ""
+        names = sorted(self._set_aside)
+        return (
+            f"the task has written in the image's {self.kept_directory()}, under names that its scratch directory has "
+            f"too; so these are in {_REST}/ there, and in no checkpoint: {', '.join(names[:_MOST_NAMED])}"
+            + (" and more" if len(names) > _MOST_NAMED else "")
+        )
+
+    def _can_merge(self, written: str, taken: str) -> bool:
+        """Returns whether the entries of a written directory can join those of a directory of the task.
+
+        A checkpoint takes none: the task did not see its files from there, so two states would be mixed.
+        """
+        if not (self.is_plain_directory(taken) and self.is_plain_directory(written)):
+            return False
+        is_checkpoint = self._checkpoint_mark and f"{os.path.realpath(taken)}/".endswith(self._checkpoint_mark)
+        return not is_checkpoint and all(os.access(one, os.R_OK | os.W_OK | os.X_OK) for one in (written, taken))
+
+    def _move(self, path: str, written: str, target: str) -> None:
+        """Moves the entry at a relative path to another directory, without replacing anything. Errors: OSError."""
+        source, destination = f"{written}/{path}", f"{target}/{path}"
+        is_taken = os.path.lexists(destination)
+        if is_taken:
+            destination = target
+            for name in (_REST, *path.split("/")[:-1]):
+                destination += f"/{name}"
+                if not self.is_plain_directory(destination):
+                    os.mkdir(destination)  # This fails if a link or a file is in the way.
+            destination += f"/{os.path.basename(path)}"
+            if os.path.lexists(destination):
+                return
+        with _writable(os.path.dirname(source)), _writable(source):  # A directory's `..` changes too.
+            os.rename(source, destination)
+        if is_taken:
+            self._set_aside.append(path)
 
     def _note(self, name: str) -> str:
         """Returns a note of the image's launcher, which is stored as the target of a link; empty if there is none."""
@@ -134,17 +187,6 @@ class ImageChanges:
         """
         slots = os.path.dirname(self._scratch)
         return os.path.isdir(path) and os.path.realpath(path) == os.path.realpath(slots) + path.removeprefix(slots)
-
-
-def _move_into(directory: str, entry: os.DirEntry[str]) -> None:
-    """Moves an entry without replacing another one. Errors: OSError."""
-    if os.path.lexists(f"{directory}/{entry.name}"):
-        directory = f"{directory}/{_REST}"
-        if os.path.islink(directory) or os.path.lexists(f"{directory}/{entry.name}"):
-            return
-        os.makedirs(directory, exist_ok=True)
-    with _writable(os.path.dirname(entry.path)), _writable(entry.path):  # A directory's `..` changes too.
-        os.rename(entry.path, f"{directory}/{entry.name}")
 
 
 @contextlib.contextmanager
@@ -208,8 +250,7 @@ def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[s
     if not os.path.isabs(target):
         return
     below = os.path.relpath(target, of_image)
-    first = below.partition("/")[0]
-    if first != ".." and is_moved(first) and os.path.lexists(f"{written}/{below}"):
+    if below.partition("/")[0] != ".." and is_moved(below) and os.path.lexists(f"{written}/{below}"):
         # The new link is made first, so that a full disk leaves the old one.
         directory = os.path.dirname(link)
         with _writable(directory):

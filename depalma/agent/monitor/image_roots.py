@@ -12,6 +12,7 @@ PID_NOTE = "pid"  #: the id of the task's first process
 KEPT_NOTE = "kept"  #: the directory of the image whose new and changed files are kept
 LINKED_NOTE = "linked"  #: the directory of the task that has got links to the entries of that directory
 WORKDIR_NOTE = "workdir"  #: the working directory of the image, wherever the task starts
+ENTERED_NOTE = "entered"  #: the absolute paths to which its entry point may change, separated by blanks
 HOME_NOTE = "home"  #: the home directory of the task
 #: The time of change that tells the launcher's mount points from a task's empty directories. Archives often use 0.
 MOUNT_POINT_TIME = 86_399

@@ -57,7 +57,7 @@ class ImageSearch:
         in_tmp = _first_entries(f"{self._upper}/tmp")
         temporary = (f"/tmp/{entry.name}" for entry in in_tmp if self._may_be_result(entry))
         # `$SLURM_SUBMIT_DIR/..` may lead to `OUTSIDE`.
-        directories = [*self._tops, OUTSIDE, *filter(os.path.isdir, temporary)]
+        directories = [*self._tops, *self._changes.entered_directories(), OUTSIDE, *filter(os.path.isdir, temporary)]
         start = self._changes.kept_directory()
         own = self._passing_for_own(start)
         found = self._first_results([*directories, *own], start)

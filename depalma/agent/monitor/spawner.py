@@ -96,7 +96,7 @@ class SpawnedProcess:
         "ended_at",
         "exec_processes",
         "exec_task",
-        "in_image",
+        "image_changes",
         "in_submit_dir",
         "is_saving",
         "keep_scratch",
@@ -139,7 +139,7 @@ class SpawnedProcess:
         self.is_saving = False  #: it was warned of its eviction, and is not suspended any more
         self.limit_watch: LimitWatch | None = None  #: if it has limits
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
-        self.in_image = False
+        self.image_changes: ImageChanges | None = None  #: if it is a command in an image
         self.checkpoint_writers: CheckpointWriters | None = None  #: if it is a command with a checkpoint
         self.keeping: Iterator[None] | None = None  #: the remaining steps that move its files out of its image
         self.wrote = False  #: there is output of it
@@ -292,9 +292,9 @@ class SlotDirectories:
 
     def keep_image_files(self, process: SpawnedProcess, until_s: float) -> bool:
         """Moves an ended command's files out of its image until a monotonic time. Returns whether all are out."""
-        if not process.in_image or process.slot < 0:
+        if process.image_changes is None:
             return True
-        process.keeping = process.keeping or ImageChanges(f"{self.scratch}/{process.slot}").keep()
+        process.keeping = process.keeping or process.image_changes.keep()
         return all(time.monotonic() < until_s for _ in process.keeping)
 
     def leave_image(self, process: SpawnedProcess) -> tuple[str, str]:
@@ -302,13 +302,15 @@ class SlotDirectories:
 
         It also fails a command that its entry point has not run. Returns an error and a warning; each may be empty.
         """
-        if not process.in_image or process.slot < 0:
+        changes = process.image_changes
+        if changes is None:
             return "", ""
-        changes, warning = ImageChanges(f"{self.scratch}/{process.slot}"), ""
         self.keep_image_files(process, until_s=math.inf)  # Steps are left only when all tasks have been killed.
-        if lost := ImageSearch(changes).lost_files():
-            warning = lost_files_warning(lost)
-            output_pipes.add_to_stderr(os.fsencode(f"depalma: {warning}\n"), process.pipes)
+        lost = ImageSearch(changes).lost_files()
+        warnings = list(filter(None, (changes.set_aside_warning(), lost_files_warning(lost) if lost else "")))
+        for line in warnings:
+            output_pipes.add_to_stderr(os.fsencode(f"depalma: {line}\n"), process.pipes)
+        warning = "; ".join(warnings)
         if changes.has_skipped_command() and process.status is not None and os.WIFEXITED(process.status):
             process.status = process.status or 126 << 8
             return SKIPPED_COMMAND, warning
@@ -346,7 +348,7 @@ class SlotDirectories:
                 attempt_packages.renew(f"{self.scratch}/{slot}", self.trash)
             self._renew_scratch(slot, process.keep_scratch)
             process.left_files = slot not in self._scratch_ready
-            if process.in_image:
+            if process.image_changes is not None:
                 self._move_away(f"{self.scratch}/{slot}{ROOT_SUFFIX}")
 
     def _keep(self, slot: int, pair: list[int], sizes_bytes: list[int], output_paths: tuple[str, str]) -> None:
@@ -415,11 +417,13 @@ class Spawner:
         """Starts what is asked for, in a session of its own; `until_s`: the end of the lease. Errors: SpawnError."""
         slot, cwd = request.slot, request.cwd
         process.keep_scratch = request.keep_scratch
-        process.in_image = LAUNCH.encode() in request.variables
+        mark = ""
         if slot >= 0 and (checkpoint := request.variables.get(b"DEPALMA_CHECKPOINT")):
             top = os.fsdecode(request.variables[b"DEPALMA_SCRATCH"])
             mark = process_tree.directory_mark(top, os.fsdecode(checkpoint).removeprefix(f"{top}/"))
             process.checkpoint_writers = CheckpointWriters(mark)
+        if slot >= 0 and LAUNCH.encode() in request.variables:
+            process.image_changes = ImageChanges(f"{self.slots.scratch}/{slot}", mark)
         environment = self._environment(request)
         if slot < 0:
             environment[GROUPS.encode()] = self.groups.shared().encode()

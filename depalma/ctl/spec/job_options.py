@@ -22,9 +22,13 @@ from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.spec.flags import given_values
 from depalma.files import whole_files
 from depalma.model.images import Image
-from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project
+from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project, has_staged_files
 from depalma.model.mail import MAIL_TYPE, MAIL_USER, types_of
 
+_STARTS_IN_IMAGE = (
+    "despite --in-scratch, a command without files starts in its image's working directory; "
+    "to leave that, begin it with `cd $DEPALMA_SCRATCH`"
+)
 #: For a script that would have run in the directory where it is submitted.
 _RUNS_IN_SCRATCH = (
     "note: with --checkpoint it runs in a scratch directory. Send the files that it needs with --input, "
@@ -117,6 +121,11 @@ def build_spec(
             spec["env"] = spec.get("env", {}) | of_cwd
         if warning := image_cwd_warning(cwd, was_relative=was_relative):
             session.warn(warning)
+        has_files = (
+            script or data or job.outputs or options.get("inputs") or "checkpoint" in spec or has_staged_files(job)
+        )
+        if options.get("in_scratch") and not has_files and any(one.working_directory for one in image.platforms):
+            session.warn(_STARTS_IN_IMAGE)
     if project is not None:
         spec["project"] = project
         spec |= paths_from_top(project.directory, spec.get("outputs", ()), spec.get("checkpoint", ""))

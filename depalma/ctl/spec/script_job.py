@@ -61,6 +61,11 @@ def script_spec(
     is_new_image = options.get("image") is not None or earlier.image is None
     if image is not None:
         image = replace(image, skips_entry_point=_skips_entry_point(script, options, image, is_new_image=is_new_image))
+        if _loses_entry_point_unasked(script, options, image):
+            session.warn(
+                f"{script.name} is a Slurm script, so as with Pyxis it runs without the image's entry point; "
+                "choose with #SBATCH --container-entrypoint or #SBATCH --no-container-entrypoint"
+            )
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
     spec = build_spec(
         session, argv, options, default_name=default_name, script=True, project=project, image=image, data=data
@@ -127,6 +132,16 @@ def _skips_entry_point(script: Script, options: dict[str, Any], image: Image, *,
         return skipped
     has_default_of_pyxis = is_new_image and script.slurm is not None
     return has_default_of_pyxis or image.skips_entry_point
+
+
+def _loses_entry_point_unasked(script: Script, options: dict[str, Any], image: Image) -> bool:
+    """Returns whether Pyxis's default drops an entry point, although the user has given no option of Pyxis."""
+    if script.slurm is None or options.get("entrypoint") is not None:
+        return False
+    if script.slurm.values.keys() & {"container-image", "no-container-entrypoint"}:
+        return False
+    is_dropped = image.skips_entry_point and any(platform.entry_point for platform in image.platforms)
+    return is_dropped and earlier_job(options).skipped_entry_point is None
 
 
 def _may_span(lab: Lab, options: dict[str, Any], nodes: int) -> bool:

@@ -214,6 +214,11 @@ def test_a_script_that_is_only_an_argument_is_warned_of(files_for, tmp_path, lin
     assert ("may not run its argument ./job.sh" in "".join(files_for(line, "./job.sh").warnings())) == is_warned
 
 
+def test_the_messages_of_a_compiled_program_are_no_calls(files_for, tmp_path):
+    (tmp_path / "app/dumb-init").write_bytes(b'\x7fELF\0Unable to chdir("/")\0')
+    assert "may change its directory" not in "".join(files_for(f"{tmp_path}/app/dumb-init --", "true").warnings())
+
+
 @pytest.mark.parametrize("call", ["os.chdir(os.path.dirname(__file__))", "print('chdir')"])
 def test_a_program_that_changes_its_directory_may_write_into_the_images(files_for, tmp_path, call):
     (tmp_path / "app/main.py").write_text(f"import os\n{call}")
