@@ -184,6 +184,7 @@ def hostile(name: str, kind: bytes = tarfile.REGTYPE, link: str = "") -> bytes:
 async def test_hostile_inputs_end_the_task_and_write_nothing(
     leader: FakeLeader, agent: AgentProcess, data: bytes
 ) -> None:
+    await wait_until((agent.root / "reserve").exists, "reserve")  # The agent makes it a second after its start.
     before = sorted(path.name for path in agent.root.iterdir())
     spec = sh("ls -A", inputs=Payload(digest=leader.put(data), size_bytes=len(data)))
 
