@@ -24,7 +24,10 @@ class AttemptListener:
         """Hears that a leader has accepted the agent. That leader may know nothing of what was sent before."""
 
     async def started(self, attempt: LocalAttempt) -> None:
-        """Runs as a task of its own once a sample has seen the attempt, so that most short attempts cost nothing."""
+        """Runs as a task of its own once a sample has seen the attempt, so that most short attempts cost nothing.
+
+        It runs again if the attempt moves to another worker before it has really begun.
+        """
 
     async def sampled(self, running: list[Running]) -> None:
         """Is called once a second, unless the last call has not returned yet. A slow listener delays no other."""

@@ -47,12 +47,13 @@ class Sampler:
 
     async def watch(self, listener: AttemptListener, spawn: Callable[[Coroutine[Any, Any, None]], object]) -> None:
         """Tells one listener of starts and samples until cancelled."""
-        seen: set[ev.LocalAttempt] = set()
+        # With its executor, since an attempt starts anew if a worker declines it, or dies before it has read it.
+        seen: set[tuple[ev.LocalAttempt, int]] = set()
         while True:
             await asyncio.sleep(until_wakeup_s())
             running = self.running()
-            before, seen = seen, {each.attempt for each in running}
-            for attempt in seen - before:
+            before, seen = seen, {(each.attempt, each.executor.id) for each in running}
+            for attempt, _ in seen - before:
                 spawn(listener.started(attempt))
             with contextlib.suppress(TimeoutError):  # The driver replaces a monitor that does not answer.
                 await listener.sampled(running)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +13,7 @@ import pytest
 
 from depalma.client.functions import Pickled
 from depalma.model import JobSpec, Payload
-from tests.support.fake_leader import AgentProcess, FakeLeader
+from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 from tests.support.source_tasks import Slot
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -115,6 +117,24 @@ async def test_the_next_task_sees_nothing_of_it(slot: Slot, change: str, look: s
     assert before == after != during
     assert (pid == later_pid) == (change in PUT_BACK), slot.agent.log.read_text()[-300:]
     assert [(await slot.leader.ask_output((slot.job, n, 1))).data for n in (1, 2)] == [b"first\n", b"hello\n"]
+
+
+async def test_a_task_that_moves_to_another_worker_counts_as_started_there(slot: Slot, tmp_path: Path) -> None:
+    """Otherwise, the next agent would look for its files in the first worker's directory."""
+
+    def noted_slots() -> set[str]:
+        return {note.name.split("@")[1] for note in slot.agent.root.glob(f"running/{slot.job}.*")}
+
+    (pid,) = await slot.run("it = os.getpid()")
+    os.kill(pid, signal.SIGSTOP)
+    await slot.start(f"import time\nwhile not os.path.exists('{tmp_path}/done'): time.sleep(0.02)")
+    try:
+        first = await wait_until(noted_slots, "note")
+        os.kill(pid, signal.SIGKILL)
+        await wait_until(lambda: noted_slots() - first, "note of the next worker")
+    finally:
+        (tmp_path / "done").touch()
+    assert (await slot.report()).outcome == "succeeded"
 
 
 async def test_the_shortest_tasks_are_cleaned_up_after_too(slot: Slot) -> None:

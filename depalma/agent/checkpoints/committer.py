@@ -251,13 +251,14 @@ class Committer(AttemptListener):
 
     async def started(self, attempt: LocalAttempt) -> None:
         """Commits at the interval of the attempt's job, if that has one. A rank other than 0 is only watched."""
+        executor = attempt.executor  # If the attempt moves, another call takes over.
         await self._watch_other_rank(attempt)
         every_s = attempt.job.spec.checkpoint_every_s
         if not (every_s and attempt.keeps_checkpoints):
             return
         quiet_s = min(max(every_s * _QUIET_PART, _LEAST_QUIET_S), _MOST_QUIET_S)
         due_s = time.monotonic() + every_s
-        while self._runs(attempt):
+        while self._runs(attempt) and attempt.executor == executor:
             if time.monotonic() < due_s - quiet_s:
                 await asyncio.sleep(quiet_s)
                 await self.report_late_failure(attempt.ref)
