@@ -31,6 +31,8 @@ _CERTIFICATE_DIRECTORIES = ("~/.config/containers", "~/.docker", "/etc/container
 _LOOPBACK = r"(localhost|127(\.[0-9]+){3}|\[::1\])(:[0-9]+)?"
 #: OpenSSL's words for it. Trust would not mend a certificate that has expired, or that is for another name.
 _UNKNOWN_AUTHORITY = "self.signed certificate|unable to get (local )?issuer certificate"
+#: In `WWW-Authenticate`, the scheme stands at the start, or after a comma that is not within quotes.
+_BEARER = r'(?i)(?:(?:[^"]|"[^"]*")*?,)??\s*(bearer\b.*)'
 #: Of a challenge. By RFC 9110, the case of its name does not matter, and its value may lack quotes.
 _PARAMETER = r'(\w+)\s*=\s*(?:"([^"]*)"|([^\s,]*))'
 _DENIALS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
@@ -223,7 +225,9 @@ class Registry(ImageOrigin):
                 raise Throttled(
                     f"{registry} limits the requests for {self.name} ({refusal}); try again later{advice}"
                 ) from None
-            raise TransferFailed(f"{registry} answers {refusal} for {self.name}") from None
+            may_want_tls = self._scheme == "http" and refusal.status == HTTPStatus.BAD_REQUEST
+            advice = "; if it speaks TLS, begin the image's name with https://" if may_want_tls else ""
+            raise TransferFailed(f"{registry} answers {refusal} for {self.name}{advice}") from None
         except RequestFailed as error:
             remedy = (
                 f"; to trust it, save the certificate of its authority as ~/.docker/certs.d/{registry}/ca.crt, "
@@ -243,7 +247,7 @@ class Registry(ImageOrigin):
 
 def _bearer_challenge(headers: list[str]) -> str:
     """Returns the `WWW-Authenticate` header that asks for a token, from that scheme on; empty if there is none."""
-    matches = (re.search(r"(?i)(?:^|,)\s*(bearer\b.*)", header) for header in headers)
+    matches = (re.match(_BEARER, header) for header in headers)
     return next((match[1] for match in matches if match), "")
 
 

@@ -170,13 +170,24 @@ def add_image(hub, architecture, **of_layer):
     [
         "Bearer realm={}, service=hub",
         'bearer Realm="{}", Service = "hub"',
-        'Basic realm="lab", Bearer realm="{}",service="hub"',
+        'Basic realm="lab, bearer realm=x", Bearer realm="{}",service="hub"',
         'Bearer realm="{}",service="hub",scope="repository:lab:pull,push", Basic realm="lab"',
     ],
 )
 def test_a_challenge_may_have_any_spelling_of_the_standard(hub, challenge):
     hub.challenge, digest = challenge, add_image(hub, "amd64")["digest"]
     assert Registry(f"{hub.url}/lab", may_log_in=True).pin() == digest
+
+
+def test_a_registry_on_loopback_that_refuses_plain_http_gets_a_hint():
+    class WantsTls(Hub):
+        def do_HEAD(self):
+            self.answer(400, b"")
+
+    with HTTPServer(("127.0.0.1", 0), WantsTls) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        with pytest.raises(ImageError, match="begin the image's name with https://"):
+            Registry(f"127.0.0.1:{server.server_port}/lab").pin()
 
 
 def test_a_tag_is_pinned_for_each_platform_of_the_cluster(hub):
