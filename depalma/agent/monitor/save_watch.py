@@ -93,7 +93,9 @@ class SaveWatch:
             return ()
         self._reaped[self._main_pid] = main_status
         innermost_first = reversed(self._processes.values())  # The failure of a program explains that of its script.
-        deciding = sorted(filter(self._decides, innermost_first), key=self._is_killed_reader)
+        deciding = list(filter(self._decides, innermost_first))
+        if any(self._was_killed(one, Role.SAVER) for one in deciding):  # Its readers have only waited for it.
+            deciding.sort(key=lambda one: self._was_killed(one, Role.READER))
         exits = [(one.name, self._code(one)) for one in deciding]
         if any(self._had_to_save_first(one) and self._was_interrupted(one) for one in self._processes.values()):
             exits.append(OWN_REQUEUE)
@@ -132,9 +134,9 @@ class SaveWatch:
         # it. Only a command that exits with 0 all the same shows that the death was expected.
         return process.role is Role.SAVER or self._reaped[self._main_pid] != 0
 
-    def _is_killed_reader(self, process: TaskProcess) -> bool:
-        """Returns whether a reader has run out of time. Mostly, it has only waited for a writer that has done so."""
-        return process.role is Role.READER and self._code(process) == -signal.SIGKILL
+    def _was_killed(self, process: TaskProcess, role: Role) -> bool:
+        """Returns whether a process has this role, and has died of SIGKILL, as it does when its time is up."""
+        return process.role is role and self._code(process) == -signal.SIGKILL
 
     def _is_end_accepted(self, reader: TaskProcess) -> bool:
         """Returns whether the command has reaped a reader and then chosen its own exit code, which counts instead.

@@ -125,6 +125,17 @@ def test_a_save_that_takes_too_long_is_named_before_its_reader(monitor):
     assert unclean_exits(monitor)[0] == ("train", -signal.SIGKILL)
 
 
+def test_a_reader_that_takes_too_long_is_named_before_its_script(monitor):
+    start(monitor, "trap : TERM; ./train | sleep 100")
+    (monitor.root / "go").touch()
+    monitor.say(("kill", 1, 100.0))
+    monitor.listen(lambda: len(monitor.below()) == 2 and len(monitor.below()[0].children()) == 1, "end of the save")
+    for left in (1, 0):  # The script goes first, or it might reap the reader.
+        monitor.below()[0].kill()
+        monitor.listen(lambda left=left: len(monitor.below()) == left, "its death")
+    assert unclean_exits(monitor)[0] == ("sleep", -signal.SIGKILL)
+
+
 @pytest.mark.parametrize(("code", "unclean"), [(0, []), (3, [("train", 3)])])
 @pytest.mark.parametrize("line", ["exec ./conda", "trap : TERM; ./conda"])
 def test_a_launcher_in_python_may_pass_on_the_death_of_its_shell(monitor, line, code, unclean):
