@@ -17,13 +17,15 @@ _WRAPPERS = (*SHELLS, "tini", "dumb-init", "catatonit", "micromamba", "pixi", "u
 #: Variables that describe one process. So do those of Depalma.
 _OF_A_PROCESS = ("PWD", "OLDPWD", "SHLVL", "_", "TERM")
 _PAUSE_S = 0.02
+#: For so long after its start, a wrapper may still be preparing a command that cannot be found below it.
+_PREPARES_FOR_S = 10.0
 #: Linux reads no more of a line that begins with `#!`.
 _FIRST_LINE_BYTES = 256
 
 
 def activated(variables: dict[str, str], first_pid: int, command_file: str, deadline_s: float) -> dict[str, str]:
     """Returns the variables for a process that joins a task. It waits for an entry point that is still at work."""
-    while os.path.exists(STARTER) and not read(STARTED) and time.monotonic() < deadline_s:
+    while _is_at_work(first_pid, command_file) and time.monotonic() < deadline_s:
         time.sleep(_PAUSE_S)
     started = read(STARTED).strip()
     if started.isdigit():
@@ -37,6 +39,18 @@ def activated(variables: dict[str, str], first_pid: int, command_file: str, dead
             inherited = {name: value for name, value in of_task.items() if not _is_of_a_process(name)}
             return inherited | {name: value for name, value in variables.items() if _is_of_a_process(name)}
     return variables
+
+
+def _is_at_work(first_pid: int, command_file: str) -> bool:
+    """Returns whether the entry point seems to be on its way to the command."""
+    if os.path.exists(STARTER):
+        return not read(STARTED)
+    # Plain words leave no mark, and may never become a process of their own.
+    command = _strings_in(command_file)
+    is_young = bool(command) and time.time() - os.stat(command_file).st_mtime < _PREPARES_FOR_S
+    # A process has no words while it becomes another program.
+    may_go_on = _is_known_wrapper(first_pid) or not _strings(first_pid, "cmdline")
+    return is_young and may_go_on and not _processes_to_command(first_pid, command)
 
 
 def _processes_to_command(first_pid: int, command: list[str]) -> list[int]:
@@ -85,9 +99,13 @@ def _youngest_wrapped(pid: int) -> list[int]:
 def _is_wrapper(pid: int, child: int) -> bool:
     """Returns whether a process is a known wrapper, or has started the end of its own command line as `child`."""
     words, of_child = _strings(pid, "cmdline"), _strings(child, "cmdline")
-    names = [os.path.basename(word) for word in words]
     has_started_its_arguments = 0 < len(of_child) < len(words) and words[-len(of_child) :] == of_child
-    return has_started_its_arguments or names[1:3] == ["conda", "run"] or bool(names and names[0] in _WRAPPERS)
+    return has_started_its_arguments or _is_known_wrapper(pid)
+
+
+def _is_known_wrapper(pid: int) -> bool:
+    names = [os.path.basename(word) for word in _strings(pid, "cmdline")]
+    return names[1:3] == ["conda", "run"] or bool(names and names[0] in _WRAPPERS)
 
 
 def _variables_of(pid: int) -> dict[str, str]:

@@ -57,6 +57,7 @@ class ApplicationFiles:
         self._entries = _entries_of(directory)
         self._programs: set[str] = set()  #: the paths that have been made absolute
         self._links: list[str] = []
+        self._links_application = False  #: The links stand in for the whole directory of a program that lies there.
         self._made_anew: list[str] = []  #: empty directories that stand in the place of links
         #: the image's words, with absolute paths for its programs
         self.words = [self._resolved(words, position) for position in range(len(words))]
@@ -98,7 +99,8 @@ class ApplicationFiles:
         absent = self._entries - set(os.listdir()) - written
         named = absent & set(map(_entry, self.named))
         programs = self._code.union(filter(self._is_program, self.named))
-        needs_all = not self._is_wrapper and (self._programs or named & set(map(_entry, programs)))
+        needs_all = not self._is_wrapper and bool(self._programs or named & set(map(_entry, programs)))
+        self._links_application = needs_all
         # The image's own code may reach a directory by its absolute path too, and then needs the link.
         may_use_image = self._changes_directory or self._code or self._names_absolute_path
         runs_only_job = self._wraps_program and not may_use_image
@@ -122,9 +124,12 @@ class ApplicationFiles:
         taken = [path for path in programs if _entry(path) not in self._links]
         left = [os.getcwd()] if self._changes_directory else []
         directories = list(filter(os.path.isdir, self._links))
+        home_of_programs = [self._directory] if self._links_application else []
         sentences = {
             MAY_SWALLOW: self.in_doubt,
             "beside the job's files, the task sees the image's {}": self._links,
+            "the image's programs lie in {}, so by an import or __file__ they miss the files that the job brings, and "
+            "those that are new or replaced (as by sed -i) where the task starts": home_of_programs,
             "these directories are symbolic links, so tar, find, cp -r, mv and rm miss their files: {}": directories,
             "these directories are new, so their files are not those in the image's {directory}: {}": self._made_anew,
             "where the task starts, relative paths do not lead to the image's {}": unseen,

@@ -87,6 +87,7 @@ class ImageFeature(Feature):
             has_own_entry_point=bool(spec.entrypoint),
             has_image_command=lacks_command and not spec.entrypoint,
             project_snapshot=variables.get(SOURCE_TREE, ""),
+            project_directory=spec.project.directory if spec.project else "",
             outputs=spec.outputs,
             outside_directories=[(outside_prefix(path) + path, path) for path in outside if os.path.isabs(path)],
             submit_directory=submit_directory,

@@ -40,6 +40,7 @@ from depalma.agent.monitor.image_roots import (
     OUTSIDE,
     OWN_DIRECTORY,
     PID_NOTE,
+    PROJECT_NOTE,
     ROOT_SUFFIX,
     UPPER,
     WORKDIR_NOTE,
@@ -96,6 +97,7 @@ class Launch(NamedTuple):
     has_gpus: bool = False
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
     project_snapshot: str = ""  #: the directory with the host's copy of it
+    project_directory: str = ""  #: where in the snapshot its tasks start
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line that runs a program inside. It needs `environment`."""
@@ -480,6 +482,9 @@ def main(command: list[str]) -> NoReturn:
                 if _SIGN_OF_SLURM in variables:
                     _warn_of_slurm_variables(code, variables)
             command = _with_entry_point(launch, command, variables)
+            scratch = launch.changes.removesuffix(ROOT_SUFFIX)
+            if launch.project_directory and os.path.isdir(f"{scratch}/{launch.project_directory}"):
+                _note(launch, PROJECT_NOTE, launch.project_directory)
             _note(launch, WORKDIR_NOTE, os.path.realpath(launch.working_directory))
             _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))
             _note(launch, PID_NOTE, str(os.getpid()))

@@ -22,6 +22,7 @@ from depalma.agent.monitor.image_roots import (
     MAX_ENTRIES,
     MOUNT_POINT_TIME,
     NOT_OF_APPLICATION,
+    PROJECT_NOTE,
     ROOT_SUFFIX,
     STARTED,
     STARTER,
@@ -100,7 +101,8 @@ class ImageChanges:
     def keep(self) -> Iterator[None]:
         """Moves what an ended command has written where it started into its scratch directory, one entry a step."""
         kept, linked = self.kept_directory(), self._note(LINKED_NOTE)
-        written, target = os.path.normpath(self.upper + kept), os.path.normpath(f"{self._scratch}/{linked}")
+        start = linked or self._note(PROJECT_NOTE)
+        written, target = os.path.normpath(self.upper + kept), os.path.normpath(f"{self._scratch}/{start}")
         if not kept or not self.is_plain_directory(target):
             return
         if linked:
@@ -119,7 +121,9 @@ class ImageChanges:
             return name in NOT_OF_APPLICATION or (not linked and os.path.isdir(f"{self._lower}/{name}"))
 
         def keeps_its_path(path: str) -> bool:
-            return not stays(path.partition("/")[0]) and not os.path.lexists(f"{target}/{path}")
+            source, destination = f"{written}/{path}", f"{target}/{path}"
+            is_free = self._can_merge(source, destination) or not self._is_taken(source, destination)
+            return is_free and not stays(path.partition("/")[0])
 
         for link in links:
             with contextlib.suppress(OSError):
@@ -141,7 +145,8 @@ class ImageChanges:
         names = sorted(self._set_aside)
         return (
             f"the task has written in the image's {self.kept_directory()}, under names that its scratch directory has "
-            f"too; so these are in {_REST}/ there, and in no checkpoint: {', '.join(names[:_MOST_NAMED])}"
+            f"too; so these are in {_REST}/ there, and in no checkpoint or output: "
+            + ", ".join(names[:_MOST_NAMED])
             + (" and more" if len(names) > _MOST_NAMED else "")
         )
 
@@ -155,11 +160,26 @@ class ImageChanges:
         is_checkpoint = self._checkpoint_mark and f"{os.path.realpath(taken)}/".endswith(self._checkpoint_mark)
         return not is_checkpoint and all(os.access(one, os.R_OK | os.W_OK | os.X_OK) for one in (written, taken))
 
+    def _is_taken(self, written: str, destination: str) -> bool:
+        """Returns whether a written entry cannot have its path in the scratch directory.
+
+        It may replace a file that came with the job and that the task has left alone, as it would without an image.
+        """
+        try:
+            there, start = os.lstat(destination), os.lstat(f"{self._top}/{KEPT_NOTE}")
+            is_directory = stat.S_ISDIR(os.lstat(written).st_mode)
+        except OSError as error:
+            return error.errno != errno.ENOENT
+        return is_directory or not stat.S_ISREG(there.st_mode) or there.st_ctime_ns >= start.st_ctime_ns
+
     def _move(self, path: str, written: str, target: str) -> None:
-        """Moves the entry at a relative path to another directory, without replacing anything. Errors: OSError."""
+        """Moves the entry at a relative path to another directory, or below its `_REST`. Errors: OSError."""
         source, destination = f"{written}/{path}", f"{target}/{path}"
-        is_taken = os.path.lexists(destination)
+        is_taken = self._is_taken(source, destination)
         if is_taken:
+            with contextlib.suppress(OSError):
+                os.rmdir(source)  # An empty directory is worth no warning.
+                return
             destination = target
             for name in (_REST, *path.split("/")[:-1]):
                 destination += f"/{name}"

@@ -11,6 +11,7 @@ UPPER = "upper"  #: what the task has written
 PID_NOTE = "pid"  #: the id of the task's first process
 KEPT_NOTE = "kept"  #: the directory of the image whose new and changed files are kept
 LINKED_NOTE = "linked"  #: the directory of the task that has got links to the entries of that directory
+PROJECT_NOTE = "project"  #: where in the scratch directory the tasks of its project start, unless that is the top
 WORKDIR_NOTE = "workdir"  #: the working directory of the image, wherever the task starts
 ENTERED_NOTE = "entered"  #: the absolute paths to which its entry point may change, separated by blanks
 HOME_NOTE = "home"  #: the home directory of the task

@@ -214,6 +214,13 @@ def test_a_script_that_is_only_an_argument_is_warned_of(files_for, tmp_path, lin
     assert ("may not run its argument ./job.sh" in "".join(files_for(line, "./job.sh").warnings())) == is_warned
 
 
+@pytest.mark.parametrize(("line", "job", "is_told"), [("python main.py", "", True), ("./start", "true", False)])
+def test_an_application_is_told_that_it_may_miss_what_is_written_beside_its_links(files_for, line, job, is_told):
+    files = files_for(line, job)
+    files.link_here(())
+    assert ("by an import or __file__" in "".join(files.warnings())) == is_told
+
+
 def test_the_messages_of_a_compiled_program_are_no_calls(files_for, tmp_path):
     (tmp_path / "app/dumb-init").write_bytes(b'\x7fELF\0Unable to chdir("/")\0')
     assert "may change its directory" not in "".join(files_for(f"{tmp_path}/app/dumb-init --", "true").warnings())
