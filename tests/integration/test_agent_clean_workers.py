@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import cloudpickle
+import psutil
 import pytest
 
 from depalma.client.functions import Pickled
@@ -127,6 +128,7 @@ async def test_a_task_that_moves_to_another_worker_counts_as_started_there(slot:
 
     (pid,) = await slot.run("it = os.getpid()")
     os.kill(pid, signal.SIGSTOP)
+    await wait_until(lambda: psutil.Process(pid).status() == psutil.STATUS_STOPPED, "stop")  # or it might still read
     await slot.start(f"import time\nwhile not os.path.exists('{tmp_path}/done'): time.sleep(0.02)")
     try:
         first = await wait_until(noted_slots, "note")
