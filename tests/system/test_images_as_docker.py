@@ -372,42 +372,45 @@ def test_written_files_are_kept_or_named(client, image, tmp_path):
 
 def test_written_directories_join_those_of_the_job(client, image, tmp_path):
     (tmp_path / "results/plots").mkdir(parents=True)
-    for name in ("stale", "both"):
-        (tmp_path / "results/plots" / name).write_text("old\n")
-    in_image = "cd /app/results; mkdir plots; echo new | tee model plots/stale plots/both; ln -s $PWD/plots last"
-    app = image("workingdir=/app", cmd=shell(f"echo own >results/plots/both; {in_image}"))
+    (tmp_path / "results/plots/rows").write_text("old\n")
+    line = "cd /app/results; mkdir plots; echo new | tee -a model plots/loss plots/rows; ln -s $PWD/plots last"
+    app = image("workingdir=/app", cmd=shell(line))
     job = client.command([IMAGE_COMMAND], image=app, inputs=[tmp_path / "results"], outputs=["results"]).wait(100)
     job.outputs(tmp_path / "out")
-    kept = {"results/model": "new\n", "results/plots/stale": "new\n", "results/plots/both": "own\n"}
+    kept = {"results/model": "new\n", "results/plots/loss": "new\n"}
     assert files_below(tmp_path / "out") == kept
     assert os.readlink(tmp_path / "out/results/last") == "plots"
-    assert files_of(job, tmp_path) == kept | {"image-files/results/plots/both": "new\n"}
+    assert files_of(job, tmp_path) == kept | {"image-files/results/plots/rows": "new\n"}
     assert "these are in image-files/" in job.logs(stream="stderr")
-    assert job.logs(stream="stderr").endswith(": results/plots/both\n")
+    assert job.logs(stream="stderr").endswith(": results/plots/rows\n")
 
 
 @pytest.mark.parametrize("options", [[], ["--cwd", "/app"]])
-def test_written_files_arrive_where_the_task_of_a_project_starts(ctl, client, image, tmp_path, options):
-    (tmp_path / "project/exp").mkdir(parents=True)
-    (tmp_path / "project/exp/score").write_text("stale\n")
-    app = image("workingdir=/app", entrypoint=["sh", "-c", "cd /app; echo new >score"])
+@pytest.mark.parametrize(
+    ("start", "written"), [("exp", "score"), ("saved", "saved/score")], ids=["as its start", "as its top"]
+)
+def test_the_images_directory_stands_for_a_part_of_the_project(ctl, client, image, tmp_path, options, start, written):
+    (tmp_path / "project" / start).mkdir(parents=True)
+    (tmp_path / "project" / start / "settings").touch()
+    app = image("workingdir=/app", entrypoint=["sh", "-c", f"cd /app; echo new >/app/{written}"])
     words = ["--image", app, "--project", "..", "--output", "score", *options]
-    job = ctl("submit", "-q", "--wait", *words, cwd=tmp_path / "project/exp").stdout.strip()
-    assert files_of(client.job(int(job)), tmp_path) == {"exp/score": "new\n"}
+    job = ctl("submit", "-q", "--wait", *words, cwd=tmp_path / "project" / start).stdout.strip()
+    assert files_of(client.job(int(job)), tmp_path) == {f"{start}/score": "new\n"}
 
 
-def test_an_empty_directory_in_the_place_of_the_checkpoint_gives_no_warning(client, image):
-    app = image("workingdir=/app", cmd=shell("cd /app; mkdir ckpt"))
+@pytest.mark.parametrize("line", ["mkdir ckpt", "ln -s $DEPALMA_CHECKPOINT .; echo 1 >ckpt/state"])
+def test_an_empty_directory_or_a_link_in_the_place_of_the_checkpoint_gives_no_warning(client, image, line):
+    app = image("workingdir=/app", cmd=shell(f"cd /app; {line}"))
     job = client.command([IMAGE_COMMAND], image=app, checkpoint="ckpt").wait(100)
-    assert "image-files" not in job.logs(stream="stderr")
+    assert not re.search("image-files|not kept", job.logs(stream="stderr"))
 
 
 def test_a_save_that_has_missed_the_checkpoint_directory_is_named(client, image, tmp_path):
     line = "echo old >$DEPALMA_CHECKPOINT/a; cd /app; echo new >saved/b"
     job = client.command([IMAGE_COMMAND], image=image("workingdir=/app", cmd=shell(line)), checkpoint="saved")
-    with pytest.warns(UserWarning, match="in no checkpoint or output: saved$"):
+    with pytest.warns(UserWarning, match="keeps what was there: saved$"):
         assert files_of(job, tmp_path) == {"saved/a": "old\n", "image-files/saved/b": "new\n"}
-    assert job.logs(stream="stderr").endswith("in no checkpoint or output: saved\n")
+    assert job.logs(stream="stderr").endswith("keeps what was there: saved\n")
 
 
 @pytest.mark.parametrize("directory", ["/tmp", "/var/lib/app"])

@@ -101,7 +101,9 @@ class ImageChanges:
     def keep(self) -> Iterator[None]:
         """Moves what an ended command has written where it started into its scratch directory, one entry a step."""
         kept, linked = self.kept_directory(), self._note(LINKED_NOTE)
-        start = linked or self._note(PROJECT_NOTE)
+        # A directory of the image that has the project's subdirectory stands for the project's top.
+        in_project = self._note(PROJECT_NOTE)
+        start = linked or ("" if self.image_has(f"{kept}/{in_project}") else in_project)
         written, target = os.path.normpath(self.upper + kept), os.path.normpath(f"{self._scratch}/{start}")
         if not kept or not self.is_plain_directory(target):
             return
@@ -122,7 +124,7 @@ class ImageChanges:
 
         def keeps_its_path(path: str) -> bool:
             source, destination = f"{written}/{path}", f"{target}/{path}"
-            is_free = self._can_merge(source, destination) or not self._is_taken(source, destination)
+            is_free = self._can_merge(source, destination) or not os.path.lexists(destination)
             return is_free and not stays(path.partition("/")[0])
 
         for link in links:
@@ -145,7 +147,7 @@ class ImageChanges:
         names = sorted(self._set_aside)
         return (
             f"the task has written in the image's {self.kept_directory()}, under names that its scratch directory has "
-            f"too; so these are in {_REST}/ there, and in no checkpoint or output: "
+            f"too; so these are in {_REST}/ there, and a checkpoint or --output keeps what was there: "
             + ", ".join(names[:_MOST_NAMED])
             + (" and more" if len(names) > _MOST_NAMED else "")
         )
@@ -160,25 +162,16 @@ class ImageChanges:
         is_checkpoint = self._checkpoint_mark and f"{os.path.realpath(taken)}/".endswith(self._checkpoint_mark)
         return not is_checkpoint and all(os.access(one, os.R_OK | os.W_OK | os.X_OK) for one in (written, taken))
 
-    def _is_taken(self, written: str, destination: str) -> bool:
-        """Returns whether a written entry cannot have its path in the scratch directory.
-
-        It may replace a file that came with the job and that the task has left alone, as it would without an image.
-        """
-        try:
-            there, start = os.lstat(destination), os.lstat(f"{self._top}/{KEPT_NOTE}")
-            is_directory = stat.S_ISDIR(os.lstat(written).st_mode)
-        except OSError as error:
-            return error.errno != errno.ENOENT
-        return is_directory or not stat.S_ISREG(there.st_mode) or there.st_ctime_ns >= start.st_ctime_ns
-
     def _move(self, path: str, written: str, target: str) -> None:
-        """Moves the entry at a relative path to another directory, or below its `_REST`. Errors: OSError."""
+        """Moves the entry at a relative path to another directory, or below its `_REST`. Errors: OSError.
+
+        Nothing is replaced, not even an untouched input: the task may have meant to append to that, and the overlay
+        counts a file of the image as written after a mere `chmod`.
+        """
         source, destination = f"{written}/{path}", f"{target}/{path}"
-        is_taken = self._is_taken(source, destination)
+        is_taken = os.path.lexists(destination)
         if is_taken:
-            with contextlib.suppress(OSError):
-                os.rmdir(source)  # An empty directory is worth no warning.
+            if _is_only_placeholder(source, path):
                 return
             destination = target
             for name in (_REST, *path.split("/")[:-1]):
@@ -207,6 +200,14 @@ class ImageChanges:
         """
         slots = os.path.dirname(self._scratch)
         return os.path.isdir(path) and os.path.realpath(path) == os.path.realpath(slots) + path.removeprefix(slots)
+
+
+def _is_only_placeholder(entry: str, path: str) -> bool:
+    """Returns whether an entry is an empty directory, or a link to its namesake elsewhere. Errors: OSError."""
+    if os.path.islink(entry):
+        target = os.path.normpath(os.readlink(entry))  # as after `ln -s $DEPALMA_CHECKPOINT`
+        return os.path.isabs(target) and target.endswith(f"/{path}")
+    return os.path.isdir(entry) and not os.listdir(entry)
 
 
 @contextlib.contextmanager
