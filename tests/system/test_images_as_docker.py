@@ -370,6 +370,12 @@ def test_written_files_are_kept_or_named(client, image, tmp_path):
     assert many.wait(100).tasks()[0].left_files.count == 2100
 
 
+def test_a_file_of_the_image_is_no_result_after_a_mere_chmod(client, image, tmp_path):
+    same_looks = "cp -p model /tmp; echo other >model; touch -r /tmp/model model"
+    job = client.command(shell(f"chmod -R a+w .; touch sample.csv; {same_looks}"), image=image("workingdir=/app"))
+    assert files_of(job, tmp_path) == {"model": "other\n", "sample.csv": "sample\n"}
+
+
 def test_written_directories_join_those_of_the_job(client, image, tmp_path):
     (tmp_path / "results/plots").mkdir(parents=True)
     (tmp_path / "results/plots/rows").write_text("old\n")

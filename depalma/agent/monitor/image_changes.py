@@ -34,6 +34,8 @@ _BYTECODE = "/__pycache__"
 #: In the scratch directory: the files whose names were taken there.
 _REST = "image-files"
 _MOST_NAMED = 5
+#: Reading a larger file in one step would hold up the monitor.
+_MOST_COMPARED_BYTES = 1024 * 1024
 _NEW_LINK = ".depalma-link"
 _MOST_LINKS = 40  #: in one path, as in Linux
 
@@ -111,7 +113,7 @@ class ImageChanges:
             yield from _remove_links(kept, target)
         if not self.is_plain_directory(written):
             return
-        links = yield from _prune(written)
+        links = yield from _prune(written, os.path.normpath(self._lower + kept))
         is_home = kept == self.home()
 
         def stays(name: str) -> bool:
@@ -166,7 +168,7 @@ class ImageChanges:
         """Moves the entry at a relative path to another directory, or below its `_REST`. Errors: OSError.
 
         Nothing is replaced, not even an untouched input: the task may have meant to append to that, and the overlay
-        counts a file of the image as written after a mere `chmod`.
+        counts a large file of the image as written after a mere `chmod`.
         """
         source, destination = f"{written}/{path}", f"{target}/{path}"
         is_taken = os.path.lexists(destination)
@@ -238,8 +240,11 @@ def _remove_links(of_image: str, directory: str) -> Iterator[None]:
         yield
 
 
-def _prune(top: str) -> Generator[None, None, list[str]]:
-    """Removes the overlay's marks of deleted files, bytecode, and mount points. Returns the symbolic links."""
+def _prune(top: str, of_image: str) -> Generator[None, None, list[str]]:
+    """Removes marks of deleted files, bytecode, mount points, and mere copies of the files in `of_image`.
+
+    Returns the symbolic links.
+    """
     directories, links = [top], []
     for directory in directories:  # The list grows meanwhile.
         for entry in (yield from _listed(directory)):
@@ -248,7 +253,11 @@ def _prune(top: str) -> Generator[None, None, list[str]]:
                     links.append(entry.path)
                 elif entry.is_dir():
                     directories.append(entry.path)
-                elif directory.endswith(_BYTECODE) or _marks_deletion(entry):
+                elif (
+                    directory.endswith(_BYTECODE)
+                    or _marks_deletion(entry)
+                    or _is_mere_copy(entry.path, of_image + entry.path.removeprefix(top))
+                ):
                     with _writable(directory):
                         os.unlink(entry.path)
             yield
@@ -277,6 +286,19 @@ def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[s
         with _writable(directory):
             os.symlink(os.path.relpath(f"{written}/{below}", directory), f"{directory}/{_NEW_LINK}")
             os.replace(f"{directory}/{_NEW_LINK}", link)
+
+
+def _is_mere_copy(path: str, original: str) -> bool:
+    """Returns whether the overlay has copied a small file only for a `chmod` or an open. Errors: OSError."""
+    if not os.path.lexists(original):
+        return False
+    new, old = os.lstat(path), os.lstat(original)
+    looks_same = (new.st_size, new.st_mtime_ns) == (old.st_size, old.st_mtime_ns)
+    is_comparable = stat.S_ISREG(new.st_mode) and stat.S_ISREG(old.st_mode) and new.st_size <= _MOST_COMPARED_BYTES
+    if not (looks_same and is_comparable):
+        return False
+    with open(path, "rb") as copy, open(original, "rb") as file:
+        return copy.read() == file.read()
 
 
 def _marks_deletion(entry: os.DirEntry[str]) -> bool:
