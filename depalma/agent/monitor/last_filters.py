@@ -13,6 +13,8 @@ from depalma.agent.monitor import process_roles, process_tree
 FINISH_S = 5.0
 #: A filter gets so long to start, or to catch up with a pipe that a helper in the background keeps open.
 _CATCH_UP_S = 1.0
+#: The states of a process that computes, or waits for a disk.
+_BUSY = ("R", "D")
 
 
 def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
@@ -20,9 +22,13 @@ def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
     if waited_s >= FINISH_S:
         return False
     # In this order of looks, a process that starts or ends meanwhile hides no filter.
-    may_be_starting = any(one.is_shell and one.stat.state in ("R", "D") for one in process_roles.look_at(orphans))
-    inputs = {source for pid in orphans if (source := process_tree.link(pid, "fd/0")).startswith("pipe:")}
+    may_be_starting = any(one.is_shell and one.stat.state in _BUSY for one in process_roles.look_at(orphans))
+    sources = {pid: process_tree.link(pid, "fd/0") for pid in orphans}
+    inputs = {source for source in sources.values() if source.startswith("pipe:")}
     outputs = {process_tree.link(pid, entry) for pid in orphans for entry in ("fd/1", "fd/2")}
     has_input_ended = bool(inputs - outputs)
-    is_catching_up = waited_s < _CATCH_UP_S and (may_be_starting or bool(inputs))
-    return has_input_ended or is_catching_up
+    # Filters such as `tac` close their input before they write the last of their output.
+    without_input = process_roles.look_at(pid for pid, source in sources.items() if not source)
+    may_be_ending = any(one.stat.state in _BUSY for one in without_input)
+    is_catching_up = waited_s < _CATCH_UP_S and (may_be_starting or bool(inputs or without_input))
+    return has_input_ended or may_be_ending or is_catching_up

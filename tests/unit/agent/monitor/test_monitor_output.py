@@ -77,11 +77,15 @@ def test_processes_that_are_killed_at_the_end_are_named(monitor: Any, script: st
     assert monitor.exits[1].left_running == names
 
 
+CLOSES_ITS_INPUT = "import os; data = os.read(0, 9); os.close(0); sum(range(10**7)); os.write(1, data)"
+
+
 @pytest.mark.parametrize(
     ("script", "names"),
     [
         ("echo all > >(tac | tac)", ()),
         ("exec > >(tac); exec > >(tac); echo all", ()),
+        pytest.param(f"echo all > >(exec {sys.executable} -Sc '{CLOSES_ITS_INPUT}')", (), id="input closed"),
         ("exec > >(read -r word; env echo $word); sleep 100 & echo all", ("sleep",)),
         pytest.param("echo all > >(cat; exec sleep 1000)", ("sleep",), marks=pytest.mark.long),
     ],
