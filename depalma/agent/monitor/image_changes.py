@@ -1,7 +1,6 @@
-"""Keeps the files that a command has written where it started in its image, before its root is thrown away.
+"""Reads what a process has written to the root of its image, and the notes that its launcher has left.
 
-Standard library only. The monitor enforces leases and must not be held up. So files are moved in small steps, between
-which it does its other work.
+Standard library only.
 """
 
 from __future__ import annotations
@@ -9,8 +8,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import stat
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from depalma.agent.monitor.image_roots import (
@@ -20,8 +18,6 @@ from depalma.agent.monitor.image_roots import (
     LINKED_NOTE,
     LOWER,
     MAX_ENTRIES,
-    MOUNT_POINT_TIME,
-    NOT_OF_APPLICATION,
     PROJECT_NOTE,
     ROOT_SUFFIX,
     STARTED,
@@ -30,28 +26,17 @@ from depalma.agent.monitor.image_roots import (
     WORKDIR_NOTE,
 )
 
-_BYTECODE = "/__pycache__"
-#: In the scratch directory: the files whose names were taken there.
-_REST = "image-files"
-_MOST_NAMED = 5
-#: Reading a larger file in one step would hold up the monitor.
-_MOST_COMPARED_BYTES = 1024 * 1024
-_NEW_LINK = ".depalma-link"
+MOST_NAMED = 5  #: files in one warning
 _MOST_LINKS = 40  #: in one path, as in Linux
 
 
 class ImageChanges:
-    """What the process with this scratch directory has written to its root.
+    """What the process with this scratch directory has written to its root."""
 
-    `checkpoint_mark` is the `directory_mark` of its checkpoint, if it has one.
-    """
-
-    def __init__(self, scratch: str, checkpoint_mark: str = "") -> None:
-        self._scratch = scratch
-        self._checkpoint_mark = checkpoint_mark
-        self._set_aside: list[str] = []  #: the paths that `keep` has moved below `_REST`
+    def __init__(self, scratch: str) -> None:
+        self.scratch = scratch
         self._top = scratch + ROOT_SUFFIX
-        self._lower, self.upper = f"{self._top}/{LOWER}", f"{self._top}/{UPPER}"
+        self.lower, self.upper = f"{self._top}/{LOWER}", f"{self._top}/{UPPER}"
 
     def has_skipped_command(self) -> bool:
         """Returns whether the entry point was given a shell line or a script, and has not started it."""
@@ -60,6 +45,14 @@ class ImageChanges:
     def kept_directory(self) -> str:
         """Returns the directory of the image in which the process works; empty if there is none."""
         return self._note(KEPT_NOTE)
+
+    def linked_directory(self) -> str:
+        """Returns the path within the scratch directory that has got links to the image's files; empty if none has."""
+        return self._note(LINKED_NOTE)
+
+    def project_directory(self) -> str:
+        """Returns the path within the scratch directory where the tasks of its project start; empty for the top."""
+        return self._note(PROJECT_NOTE)
 
     def home(self) -> str:
         """Returns the home directory of the process; empty if it has not started."""
@@ -75,11 +68,11 @@ class ImageChanges:
 
     def image_has(self, path: str) -> bool:
         """Returns whether the image itself has an entry at an absolute path."""
-        return os.path.lexists(self._lower + path)
+        return os.path.lexists(self.lower + path)
 
     def link_targets(self, directory: str) -> Iterator[str]:
         """Yields the absolute paths to which the image's visible links in a directory lead in the end."""
-        for entry in islice(entries_of(self._lower + directory), MAX_ENTRIES):
+        for entry in islice(entries_of(self.lower + directory), MAX_ENTRIES):
             with contextlib.suppress(OSError):
                 if entry.is_symlink() and not entry.name.startswith("."):
                     yield self._real_path(os.path.join(directory, entry.name))
@@ -89,104 +82,16 @@ class ImageChanges:
         real, names, links = "/", path.split("/"), 0
         while names:
             step = os.path.normpath(os.path.join(real, names.pop(0)))
-            if not os.path.islink(self._lower + step):
+            if not os.path.islink(self.lower + step):
                 real = step
                 continue
             links += 1
             if links > _MOST_LINKS:
                 raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
-            target = os.readlink(self._lower + step)
+            target = os.readlink(self.lower + step)
             real = "/" if os.path.isabs(target) else real
             names = [*target.split("/"), *names]
         return real
-
-    def keep(self) -> Iterator[None]:
-        """Moves what an ended command has written where it started into its scratch directory, one entry a step."""
-        kept, linked = self.kept_directory(), self._note(LINKED_NOTE)
-        # A directory of the image that has the project's subdirectory stands for the project's top.
-        in_project = self._note(PROJECT_NOTE)
-        start = linked or ("" if self.image_has(f"{kept}/{in_project}") else in_project)
-        written, target = os.path.normpath(self.upper + kept), os.path.normpath(f"{self._scratch}/{start}")
-        if not kept or not self.is_plain_directory(target):
-            return
-        if linked:
-            yield from _remove_links(kept, target)
-        if not self.is_plain_directory(written):
-            return
-        links = yield from _prune(written, os.path.normpath(self._lower + kept))
-        is_home = kept == self.home()
-
-        def stays(name: str) -> bool:
-            """Returns whether a top-level entry is left in the image, as a possible secret or a part of the system."""
-            if is_home and name.startswith("."):  # Programs store logins there, as in `.netrc`.
-                return True
-            if kept != "/":
-                return False
-            return name in NOT_OF_APPLICATION or (not linked and os.path.isdir(f"{self._lower}/{name}"))
-
-        def keeps_its_path(path: str) -> bool:
-            source, destination = f"{written}/{path}", f"{target}/{path}"
-            is_free = self._can_merge(source, destination) or not os.path.lexists(destination)
-            return is_free and not stays(path.partition("/")[0])
-
-        for link in links:
-            with contextlib.suppress(OSError):
-                _make_relative(link, kept, written, keeps_its_path)
-            yield
-        paths = [entry.name for entry in (yield from _listed(written)) if not stays(entry.name)]
-        for path in paths:  # The list grows meanwhile.
-            if self._can_merge(f"{written}/{path}", f"{target}/{path}"):
-                paths += [f"{path}/{entry.name}" for entry in (yield from _listed(f"{written}/{path}"))]
-            else:
-                with contextlib.suppress(OSError):  # The other entries are still moved, and `lost_files` has this one.
-                    self._move(path, written, target)
-            yield
-
-    def set_aside_warning(self) -> str:
-        """Returns the warning for the files that `keep` could not give their own paths; empty if there are none."""
-        if not self._set_aside:
-            return ""
-        names = sorted(self._set_aside)
-        return (
-            f"the task has written in the image's {self.kept_directory()}, under names that its scratch directory has "
-            f"too; so these are in {_REST}/ there, and a checkpoint or --output keeps what was there: "
-            + ", ".join(names[:_MOST_NAMED])
-            + (" and more" if len(names) > _MOST_NAMED else "")
-        )
-
-    def _can_merge(self, written: str, taken: str) -> bool:
-        """Returns whether the entries of a written directory can join those of a directory of the task.
-
-        A checkpoint takes none: the task did not see its files from there, so two states would be mixed.
-        """
-        if not (self.is_plain_directory(taken) and self.is_plain_directory(written)):
-            return False
-        is_checkpoint = self._checkpoint_mark and f"{os.path.realpath(taken)}/".endswith(self._checkpoint_mark)
-        return not is_checkpoint and all(os.access(one, os.R_OK | os.W_OK | os.X_OK) for one in (written, taken))
-
-    def _move(self, path: str, written: str, target: str) -> None:
-        """Moves the entry at a relative path to another directory, or below its `_REST`. Errors: OSError.
-
-        Nothing is replaced, not even an untouched input: the task may have meant to append to that, and the overlay
-        counts a large file of the image as written after a mere `chmod`.
-        """
-        source, destination = f"{written}/{path}", f"{target}/{path}"
-        is_taken = os.path.lexists(destination)
-        if is_taken:
-            if _is_only_placeholder(source, path):
-                return
-            destination = target
-            for name in (_REST, *path.split("/")[:-1]):
-                destination += f"/{name}"
-                if not self.is_plain_directory(destination):
-                    os.mkdir(destination)  # This fails if a link or a file is in the way.
-            destination += f"/{os.path.basename(path)}"
-            if os.path.lexists(destination):
-                return
-        with _writable(os.path.dirname(source)), _writable(source):  # A directory's `..` changes too.
-            os.rename(source, destination)
-        if is_taken:
-            self._set_aside.append(path)
 
     def _note(self, name: str) -> str:
         """Returns a note of the image's launcher, which is stored as the target of a link; empty if there is none."""
@@ -200,122 +105,16 @@ class ImageChanges:
 
         The task may have replaced any part of the path by a link, which would lead elsewhere outside of the image.
         """
-        slots = os.path.dirname(self._scratch)
+        slots = os.path.dirname(self.scratch)
         return os.path.isdir(path) and os.path.realpath(path) == os.path.realpath(slots) + path.removeprefix(slots)
-
-
-def _is_only_placeholder(entry: str, path: str) -> bool:
-    """Returns whether an entry is an empty directory, or a link to its namesake elsewhere. Errors: OSError."""
-    if os.path.islink(entry):
-        target = os.path.normpath(os.readlink(entry))  # as after `ln -s $DEPALMA_CHECKPOINT`
-        return os.path.isabs(target) and target.endswith(f"/{path}")
-    return os.path.isdir(entry) and not os.listdir(entry)
-
-
-@contextlib.contextmanager
-def _writable(path: str) -> Iterator[None]:
-    """Lets a directory be changed although the task has made it read-only. Other entries stay as they are."""
-    mode = os.lstat(path).st_mode
-    if not stat.S_ISDIR(mode) or mode & stat.S_IWUSR:
-        yield
-        return
-    # It may have another path afterwards. O_PATH needs no permission to read it, but rules out `fchmod`.
-    directory = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
-    opened = f"/proc/self/fd/{directory}"
-    try:
-        os.chmod(opened, mode | stat.S_IWUSR)
-        yield
-    finally:
-        with contextlib.suppress(OSError):
-            os.chmod(opened, mode)
-        os.close(directory)
-
-
-def _remove_links(of_image: str, directory: str) -> Iterator[None]:
-    """Removes the launcher's links from a directory to the entries of a directory of the image."""
-    for entry in (yield from _listed(directory)):
-        with contextlib.suppress(OSError):
-            if entry.is_symlink() and os.readlink(entry.path) == os.path.join(of_image, entry.name):
-                os.unlink(entry.path)
-        yield
-
-
-def _prune(top: str, of_image: str) -> Generator[None, None, list[str]]:
-    """Removes marks of deleted files, bytecode, mount points, and mere copies of the files in `of_image`.
-
-    Returns the symbolic links.
-    """
-    directories, links = [top], []
-    for directory in directories:  # The list grows meanwhile.
-        for entry in (yield from _listed(directory)):
-            with contextlib.suppress(OSError):
-                if entry.is_symlink():
-                    links.append(entry.path)
-                elif entry.is_dir():
-                    directories.append(entry.path)
-                elif (
-                    directory.endswith(_BYTECODE)
-                    or _marks_deletion(entry)
-                    or _is_mere_copy(entry.path, of_image + entry.path.removeprefix(top))
-                ):
-                    with _writable(directory):
-                        os.unlink(entry.path)
-            yield
-        yield
-    emptied = set()
-    for directory in reversed(directories[1:]):
-        with contextlib.suppress(OSError):  # It is not empty.
-            is_mount_point = os.lstat(directory).st_mtime == MOUNT_POINT_TIME
-            if is_mount_point or directory.endswith(_BYTECODE) or directory in emptied:
-                with _writable(os.path.dirname(directory)):
-                    os.rmdir(directory)
-                emptied.add(os.path.dirname(directory))
-        yield
-    return links
-
-
-def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[str], bool]) -> None:
-    """Makes an absolute link relative if its target moves out of the image with it. Errors: OSError."""
-    target = os.readlink(link)
-    if not os.path.isabs(target):
-        return
-    below = os.path.relpath(target, of_image)
-    if below.partition("/")[0] != ".." and is_moved(below) and os.path.lexists(f"{written}/{below}"):
-        # The new link is made first, so that a full disk leaves the old one.
-        directory = os.path.dirname(link)
-        with _writable(directory):
-            os.symlink(os.path.relpath(f"{written}/{below}", directory), f"{directory}/{_NEW_LINK}")
-            os.replace(f"{directory}/{_NEW_LINK}", link)
-
-
-def _is_mere_copy(path: str, original: str) -> bool:
-    """Returns whether the overlay has copied a small file only for a `chmod` or an open. Errors: OSError."""
-    if not os.path.lexists(original):
-        return False
-    new, old = os.lstat(path), os.lstat(original)
-    looks_same = (new.st_size, new.st_mtime_ns) == (old.st_size, old.st_mtime_ns)
-    is_comparable = stat.S_ISREG(new.st_mode) and stat.S_ISREG(old.st_mode) and new.st_size <= _MOST_COMPARED_BYTES
-    if not (looks_same and is_comparable):
-        return False
-    with open(path, "rb") as copy, open(original, "rb") as file:
-        return copy.read() == file.read()
-
-
-def _marks_deletion(entry: os.DirEntry[str]) -> bool:
-    """Returns whether an entry is a whiteout: the character device by which overlayfs marks a deleted file."""
-    return not entry.is_file(follow_symlinks=False) and stat.S_ISCHR(os.lstat(entry.path).st_mode)
-
-
-def _listed(directory: str) -> Generator[None, None, list[os.DirEntry[str]]]:
-    """Returns all entries of a directory, yielding after each. Callers that change it while reading could skip some."""
-    found = []
-    for entry in entries_of(directory):
-        found.append(entry)
-        yield
-    return found
 
 
 def entries_of(directory: str) -> Iterator[os.DirEntry[str]]:
     """Yields the entries of a directory; none if it does not exist, or the task has made it unreadable."""
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         yield from entries
+
+
+def first_names(paths: Sequence[str]) -> str:
+    """Lists the first paths for a warning, and says whether there are more."""
+    return ", ".join(paths[:MOST_NAMED]) + (" and more" if len(paths) > MOST_NAMED else "")

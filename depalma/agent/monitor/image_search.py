@@ -11,10 +11,9 @@ from collections import deque
 from collections.abc import Iterable
 from itertools import islice
 
-from depalma.agent.monitor.image_changes import ImageChanges, entries_of
+from depalma.agent.monitor.image_changes import MOST_NAMED, ImageChanges, entries_of, first_names
 from depalma.agent.monitor.image_roots import MAX_ENTRIES, OUTSIDE, SYSTEM_DIRECTORIES
 
-_MAX_NAMES = 5
 _UNSEARCHED = f"any beyond the {MAX_ENTRIES:,} new entries that were searched"
 _TEMPORARY = {"/tmp", "/var/tmp"}
 _OF_PYTHON = ("__pycache__", "site-packages", "conda-meta")
@@ -113,7 +112,7 @@ class ImageSearch:
                     pending.append(entry.path)
                 elif entry.is_file(follow_symlinks=False) and _has_changed(entry.path, since_ns):
                     found.append(entry.path.removeprefix(self._upper))
-                if len(found) > _MAX_NAMES:
+                if len(found) > MOST_NAMED:
                     return sorted(found)
         return sorted(found) if left > 0 else [*sorted(found), _UNSEARCHED]
 
@@ -134,8 +133,9 @@ class ImageSearch:
 
 def lost_files_warning(files: list[str]) -> str:
     """Returns the warning that names the files which are thrown away with the image's root."""
-    names = ", ".join(files[:_MAX_NAMES]) + (" and more" if len(files) > _MAX_NAMES else "")
-    return f"files in the image are not kept: {names}; write results to $DEPALMA_SCRATCH or a shared folder"
+    return (
+        f"files in the image are not kept: {first_names(files)}; write results to $DEPALMA_SCRATCH or a shared folder"
+    )
 
 
 def _has_changed(path: str, since_ns: int) -> bool:

@@ -36,6 +36,7 @@ from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, appen
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
+from depalma.agent.monitor.kept_files import KeptFiles
 from depalma.agent.monitor.lifeline import DEADLINE
 from depalma.agent.monitor.messages import SKIPPED_COMMAND, ExecRequest, SpawnRequest
 from depalma.agent.monitor.mounts import MayHang
@@ -101,6 +102,7 @@ class SpawnedProcess:
         "is_saving",
         "keep_scratch",
         "keeping",
+        "kept_files",
         "key",
         "kill_at",
         "leaf",
@@ -141,6 +143,7 @@ class SpawnedProcess:
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
         self.image_changes: ImageChanges | None = None  #: if it is a command in an image
         self.checkpoint_writers: CheckpointWriters | None = None  #: if it is a command with a checkpoint
+        self.kept_files: KeptFiles | None = None  #: if it has `image_changes`
         self.keeping: Iterator[None] | None = None  #: the remaining steps that move its files out of its image
         self.wrote = False  #: there is output of it
         self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
@@ -292,9 +295,9 @@ class SlotDirectories:
 
     def keep_image_files(self, process: SpawnedProcess, until_s: float) -> bool:
         """Moves an ended command's files out of its image until a monotonic time. Returns whether all are out."""
-        if process.image_changes is None:
+        if process.kept_files is None:
             return True
-        process.keeping = process.keeping or process.image_changes.keep()
+        process.keeping = process.keeping or process.kept_files.keep()
         return all(time.monotonic() < until_s for _ in process.keeping)
 
     def leave_image(self, process: SpawnedProcess) -> tuple[str, str]:
@@ -302,12 +305,12 @@ class SlotDirectories:
 
         It also fails a command that its entry point has not run. Returns an error and a warning; each may be empty.
         """
-        changes = process.image_changes
-        if changes is None:
+        changes, kept_files = process.image_changes, process.kept_files
+        if changes is None or kept_files is None:
             return "", ""
         self.keep_image_files(process, until_s=math.inf)  # Steps are left only when all tasks have been killed.
         lost = ImageSearch(changes).lost_files()
-        warnings = list(filter(None, (changes.set_aside_warning(), lost_files_warning(lost) if lost else "")))
+        warnings = list(filter(None, (kept_files.set_aside_warning(), lost_files_warning(lost) if lost else "")))
         for line in warnings:
             output_pipes.add_to_stderr(os.fsencode(f"depalma: {line}\n"), process.pipes)
         warning = "; ".join(warnings)
@@ -423,7 +426,8 @@ class Spawner:
             mark = process_tree.directory_mark(top, os.fsdecode(checkpoint).removeprefix(f"{top}/"))
             process.checkpoint_writers = CheckpointWriters(mark)
         if slot >= 0 and LAUNCH.encode() in request.variables:
-            process.image_changes = ImageChanges(f"{self.slots.scratch}/{slot}", mark)
+            process.image_changes = ImageChanges(f"{self.slots.scratch}/{slot}")
+            process.kept_files = KeptFiles(process.image_changes, mark)
         environment = self._environment(request)
         if slot < 0:
             environment[GROUPS.encode()] = self.groups.shared().encode()

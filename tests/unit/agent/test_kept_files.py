@@ -7,7 +7,12 @@ import sys
 
 from depalma.agent.monitor.image_roots import KEPT_NOTE, ROOT_SUFFIX, UPPER
 
-KEEP = "import sys; from depalma.agent.monitor.image_changes import ImageChanges as C; list(C(sys.argv[1]).keep())"
+KEEP = """
+import sys
+from depalma.agent.monitor.image_changes import ImageChanges
+from depalma.agent.monitor.kept_files import KeptFiles
+list(KeptFiles(ImageChanges(sys.argv[1])).keep())
+"""
 OBEYING_MODES = ["setpriv", "--bounding-set", "-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
 
 
