@@ -111,6 +111,13 @@ class Launch(NamedTuple):
         return {LAUNCH: json.dumps(self, ensure_ascii=False)}
 
 
+class _Code(NamedTuple):
+    """The shell code of an entry point; empty if there is no entry point."""
+
+    text: str  #: its words, together with the scripts that they name
+    directories: list[str]  #: where those scripts lie
+
+
 def _create(launch: Launch) -> None:
     """Makes the image the root of this process, in a new namespace and with a writable overlay.
 
@@ -364,13 +371,13 @@ def _warn_of_other_start(launch: Launch) -> None:
         _warn(f"the task starts outside of the image's {directory}, so relative paths do not lead to its {names}")
 
 
-def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[str, str]) -> None:
+def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[str, str], code: _Code) -> None:
     """Warns a command if the image has modules of the same names as its project."""
     scratch = launch.changes.removesuffix(ROOT_SUFFIX)
     of_entry_point = _application_directory(launch) if launch.entry_point else ""
-    code, directories = _code_of_entry_point(launch, variables)
-    homes = [*directories, *map(os.path.dirname, directories)]  # Such a script often lies in `docker/` or `bin/`.
-    for python_path in dict.fromkeys(possible_paths(code, "PYTHONPATH", variables, homes)):
+    # Such a script often lies in `docker/` or `bin/`.
+    homes = [*code.directories, *map(os.path.dirname, code.directories)]
+    for python_path in dict.fromkeys(possible_paths(code.text, "PYTHONPATH", variables, homes)):
         possible = variables | {"PYTHONPATH": python_path}
         search_path = search_path_of(command[0] if command else "", possible, of_entry_point)
         if warning := rival_warning(launch.project_snapshot, [scratch], search_path):
@@ -387,12 +394,11 @@ def _warn_of_slurm_variables(code: str, variables: dict[str, str]) -> None:
         )
 
 
-def _code_of_entry_point(launch: Launch, variables: dict[str, str]) -> tuple[str, list[str]]:
-    """Returns the entry point's words together with the shell scripts that they name, and the directories of those."""
+def _code_of_entry_point(launch: Launch, variables: dict[str, str]) -> _Code:
     places = [_application_directory(launch), *os.get_exec_path(variables)]
     paths = dict.fromkeys(os.path.join(place, word) for word in launch.entry_point for place in places)
     scripts = {code: os.path.dirname(path) for path in paths if (code := read_script(path))}
-    return "\n".join([*launch.entry_point, *scripts]), list(scripts.values())
+    return _Code("\n".join([*launch.entry_point, *scripts]), list(scripts.values()))
 
 
 def _warn_of_dropped_variables(command: list[str], variables: dict[str, str]) -> None:
@@ -469,18 +475,18 @@ def main(command: list[str]) -> NoReturn:
                         f"the task starts in the image's {cwd}, so relative paths lead to the image's files; a job's "
                         "project and inputs are in $DEPALMA_SCRATCH, and its checkpoint is in $DEPALMA_CHECKPOINT"
                     )
+            code = _code_of_entry_point(launch, variables)
             if launch.is_command and launch.project_snapshot:
-                _warn_of_rival_modules(launch, command, variables)
+                _warn_of_rival_modules(launch, command, variables, code)
             if launch.is_command:
                 _warn_of_dropped_variables(command, variables)
                 _warn_of_links_to_host()
             if launch.entry_point:
                 _note_command(launch, command)
-                code, _ = _code_of_entry_point(launch, variables)
-                if entered := os.fsencode(" ".join(absolute_cd_targets(code))):
+                if entered := os.fsencode(" ".join(absolute_cd_targets(code.text))):
                     _note(launch, ENTERED_NOTE, os.fsdecode(entered[:_MOST_NOTE_BYTES]))
                 if _SIGN_OF_SLURM in variables:
-                    _warn_of_slurm_variables(code, variables)
+                    _warn_of_slurm_variables(code.text, variables)
             command = _with_entry_point(launch, command, variables)
             scratch = launch.changes.removesuffix(ROOT_SUFFIX)
             if launch.project_directory and os.path.isdir(f"{scratch}/{launch.project_directory}"):
