@@ -17,3 +17,8 @@ def needs_other_directory(spec: JobSpec) -> bool:
     That is so if the job names a directory of its own, or has an option that works only in a scratch directory.
     """
     return bool(spec.cwd or spec.outputs or spec.scratch_bytes) or has_staged_files(spec)
+
+
+def starts_beside_files(spec: JobSpec) -> bool:
+    """Returns whether a job without a `cwd` starts where its own files are, and not where its image would have it."""
+    return bool(spec.kind == "function" or spec.outputs or SUBMIT_DIR_ID in spec.env) or has_staged_files(spec)

@@ -29,7 +29,7 @@ from depalma.model.images import (
 from depalma.model.jobs import JOB_SLOT, JobSpec, may_get_gpus
 from depalma.model.map_words import words_of_task
 from depalma.model.nesting import JOB_IMAGE
-from depalma.model.submit_directory import SUBMIT_DIR_ID
+from depalma.model.submit_directory import starts_beside_files
 
 
 class ImageFeature(Feature):
@@ -69,7 +69,7 @@ class ImageFeature(Feature):
         only_inside = {name: value for name, value in process.variables.items() if name.startswith(("LD_", "LC_"))}
         variables = {name: value for name, value in process.variables.items() if name not in only_inside}
         passed_on = [*variables, *(["TERM"] if spec.terminal else [])]
-        has_files = plan.has_staged_files or spec.outputs or SUBMIT_DIR_ID in spec.env or plan.job.is_function
+        has_files = starts_beside_files(spec)
         working_directory = for_this_host(image).working_directory
         lacks_command = process.role is Role.COMMAND and list(process.argv) == [IMAGE_COMMAND]
         outside = spec.env.get(OUTSIDE_DIRECTORIES, "").splitlines()
@@ -82,7 +82,7 @@ class ImageFeature(Feature):
             working_directory=os.path.join("/", working_directory),
             starts_in_image=bool(working_directory) and not has_files,
             is_command=process.role is Role.COMMAND,
-            has_files=bool(has_files),
+            has_files=has_files,
             entry_point=entry_point_of(spec, image),
             has_own_entry_point=bool(spec.entrypoint),
             has_image_command=lacks_command and not spec.entrypoint,

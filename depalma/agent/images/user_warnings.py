@@ -16,8 +16,8 @@ from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.model.driver_requirements import compatibility_warning
 from depalma.model.environments import image_key, user_of
 from depalma.model.images import IMAGE_COMMAND, Image, packages_layer_name
-from depalma.model.jobs import JobSpec, has_staged_files
-from depalma.model.submit_directory import SUBMIT_DIR_ID
+from depalma.model.jobs import JobSpec
+from depalma.model.submit_directory import starts_beside_files
 
 #: The file that says which packages of an image were replaced. It is part of the layer with the added packages, and so
 #: reaches every host. It lies directly in the root, so that no link of the image is on the way to it.
@@ -82,8 +82,7 @@ def _start_in_image(spec: JobSpec, image: Image) -> str:
         may_get_links = spec.argv == (IMAGE_COMMAND,) or bool(entry_point_of(spec, image))
     except OSError:  # The image is for another processor, so the attempt fails anyway.
         return ""
-    starts_elsewhere = has_staged_files(spec) or spec.outputs or SUBMIT_DIR_ID in spec.env
-    return os.path.join("/", directory) if directory and (may_get_links or not starts_elsewhere) else ""
+    return os.path.join("/", directory) if directory and (may_get_links or not starts_beside_files(spec)) else ""
 
 
 def _entry_point_warning(spec: JobSpec, image: Image) -> str:

@@ -22,8 +22,9 @@ from depalma.ctl.session import FORMATS, CliSession
 from depalma.ctl.spec.flags import given_values
 from depalma.files import whole_files
 from depalma.model.images import Image
-from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project, has_staged_files
+from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project
 from depalma.model.mail import MAIL_TYPE, MAIL_USER, types_of
+from depalma.model.submit_directory import starts_beside_files
 
 _STARTS_IN_IMAGE = (
     "despite --in-scratch, a command without files starts in its image's working directory; "
@@ -121,9 +122,8 @@ def build_spec(
             spec["env"] = spec.get("env", {}) | of_cwd
         if warning := image_cwd_warning(cwd, was_relative=was_relative):
             session.warn(warning)
-        has_files = (
-            script or data or job.outputs or options.get("inputs") or "checkpoint" in spec or has_staged_files(job)
-        )
+        gets_files_later = script or data or options.get("inputs") or "checkpoint" in spec  # `job` lacks these.
+        has_files = gets_files_later or starts_beside_files(job)
         if options.get("in_scratch") and not has_files and any(one.working_directory for one in image.platforms):
             session.warn(_STARTS_IN_IMAGE)
     if project is not None:
