@@ -44,7 +44,7 @@ class KeptFiles:
             yield from _remove_links(kept, target)
         if not changes.is_plain_directory(written):
             return
-        links = yield from _prune(written, os.path.normpath(changes.lower + kept))
+        links = yield from _prune(written, os.path.normpath(os.path.realpath(changes.lower) + kept))
         is_home = kept == changes.home()
 
         def stays(name: str) -> bool:
@@ -159,7 +159,7 @@ def _prune(top: str, of_image: str) -> Generator[None, None, list[str]]:
 
     Returns the symbolic links.
     """
-    directories, links = [top], []
+    directories, links, emptied = [top], [], set()
     for directory in directories:  # The list grows meanwhile.
         for entry in (yield from _listed(directory)):
             with contextlib.suppress(OSError):
@@ -167,16 +167,15 @@ def _prune(top: str, of_image: str) -> Generator[None, None, list[str]]:
                     links.append(entry.path)
                 elif entry.is_dir():
                     directories.append(entry.path)
-                elif (
-                    directory.endswith(_BYTECODE)
-                    or _marks_deletion(entry)
-                    or _is_mere_copy(entry.path, of_image + entry.path.removeprefix(top))
-                ):
+                elif directory.endswith(_BYTECODE) or _marks_deletion(entry):
                     with _writable(directory):
                         os.unlink(entry.path)
+                elif _is_mere_copy(entry.path, of_image + entry.path.removeprefix(top)):
+                    with _writable(directory):
+                        os.unlink(entry.path)
+                    emptied.add(directory)
             yield
         yield
-    emptied = set()
     for directory in reversed(directories[1:]):
         with contextlib.suppress(OSError):  # It is not empty.
             is_mount_point = os.lstat(directory).st_mtime == MOUNT_POINT_TIME
@@ -204,7 +203,8 @@ def _make_relative(link: str, of_image: str, written: str, is_moved: Callable[[s
 
 def _is_mere_copy(path: str, original: str) -> bool:
     """Returns whether the overlay has copied a small file only for a `chmod` or an open. Errors: OSError."""
-    if not os.path.lexists(original):
+    # Behind a link of the image, the overlay would have copied the file to another path.
+    if not os.path.lexists(original) or os.path.realpath(original) != original:
         return False
     new, old = os.lstat(path), os.lstat(original)
     looks_same = (new.st_size, new.st_mtime_ns) == (old.st_size, old.st_mtime_ns)

@@ -1,11 +1,12 @@
 """The files that a command has written in its image move to its scratch directory as they are."""
 
 import os
+import shutil
 import stat
 import subprocess
 import sys
 
-from depalma.agent.monitor.image_roots import KEPT_NOTE, ROOT_SUFFIX, UPPER
+from depalma.agent.monitor.image_roots import KEPT_NOTE, LOWER, ROOT_SUFFIX, UPPER
 
 KEEP = """
 import sys
@@ -51,3 +52,25 @@ def test_a_directory_that_nobody_may_read_is_kept(tmp_path):
     assert stat.S_IMODE((scratch / "locked").stat().st_mode) == 0
     (scratch / "locked").chmod(0o700)
     assert (scratch / "locked/model").read_text() == "weights"
+
+
+def keep_copy_of_weights(tmp_path, directory):
+    """Returns the scratch directory of a task that has a copy of its image's `v1/weights` in a directory."""
+    scratch, root = tmp_path / "0", tmp_path / f"0{ROOT_SUFFIX}"
+    of_image, written = root / LOWER / "app", root / UPPER / "app"
+    for path in (scratch, of_image / "v1", written / directory):
+        path.mkdir(parents=True)
+    (root / KEPT_NOTE).symlink_to("/app")
+    (of_image / "current").symlink_to("v1")
+    (of_image / "v1/weights").write_text("weights")
+    shutil.copy2(of_image / "v1/weights", written / directory)
+    subprocess.run([sys.executable, "-c", KEEP, scratch], check=True)
+    return scratch
+
+
+def test_a_mere_copy_leaves_no_empty_directory(tmp_path):
+    assert os.listdir(keep_copy_of_weights(tmp_path, "v1")) == []
+
+
+def test_a_copy_in_the_place_of_a_link_is_kept(tmp_path):
+    assert (keep_copy_of_weights(tmp_path, "current") / "current/weights").read_text() == "weights"
