@@ -5,9 +5,10 @@ No shell waits for the `tee` of `exec > >(tee log)`. Killed with its script, it 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from depalma.agent.monitor import process_roles, process_tree
+from depalma.agent.monitor.process_roles import TaskProcess
 
 #: A filter gets so long for the rest of its input. A program that ignores the end of its input costs this time.
 FINISH_S = 5.0
@@ -15,6 +16,9 @@ FINISH_S = 5.0
 _CATCH_UP_S = 1.0
 #: The states of a process that computes, or waits for a disk.
 _BUSY = ("R", "D")
+#: These write at once what they have read.
+_UNBUFFERED = ("tee", "cat")
+_MOST_NAMED = 5
 
 
 def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
@@ -32,3 +36,30 @@ def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
     may_be_ending = any(one.stat.state in _BUSY for one in without_input)
     is_catching_up = waited_s < _CATCH_UP_S and (may_be_starting or bool(inputs or without_input))
     return has_input_ended or may_be_ending or is_catching_up
+
+
+def holders_of_logs(processes: list[TaskProcess]) -> list[TaskProcess]:
+    """Returns the leftovers that have to end before the filter of a script's log can; none if there is no such filter.
+
+    After `exec > >(grep …) 2>&1`, even `monitor >file &` keeps the pipe open. A pipe counts as a log if it is some
+    process's stderr. The reader of any other pipe could take the death of its writer for the end of complete data.
+    """
+    logs = {process_tree.link(one.pid, "fd/2") for one in processes}
+    filters = [one for one in processes if (pipe := one.input_pipe()) and pipe in logs]
+    spared = {*filters, *process_roles.readers_of(filters, processes)}
+    holders = [one for one in processes if spared.isdisjoint((one, *one.ancestors()))]
+    return holders if filters else []
+
+
+def unfinished(processes: Iterable[TaskProcess]) -> set[str]:
+    """Returns the names of the filters whose output may lack its end if they are killed now."""
+    readers = [one for one in processes if one.input_pipe() and one.name not in _UNBUFFERED]
+    return {one.name for one in readers if process_tree.would_go_on(one.pid)}
+
+
+def cut_output_warning(names: Iterable[str]) -> str:
+    """Returns the warning for the `unfinished` filters that have been killed."""
+    return (
+        f"the output of {', '.join(sorted(names)[:_MOST_NAMED])} may lack its end, since it still read from a pipe "
+        "when the task ended; before a script ends, let it stop or wait for what it has started in the background"
+    )

@@ -509,8 +509,10 @@ class Monitor:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
         waited_s = boottime() - command.lingers_since_s
         if command.checkpoint_writers is not None:
-            return command.checkpoint_writers.are_finishing(command.pids(), command.orphans, waited_s)
-        return last_filters.are_finishing(command.orphans, waited_s)
+            are_finishing = command.checkpoint_writers.are_finishing(command.pids(), command.orphans, waited_s)
+        else:
+            are_finishing = last_filters.are_finishing(command.orphans, waited_s)
+        return are_finishing or (waited_s < last_filters.FINISH_S and self.orphans.kill_holders_of_logs(command))
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.
@@ -597,7 +599,10 @@ class Monitor:
         status, watch, writers = process.status or 0, process.save_watch, process.checkpoint_writers
         deciding_exits = watch.deciding_exits(status) if watch is not None else ()
         interrupted_scripts = watch.interrupted_scripts() if watch is not None else []
-        if writers is not None and (doubt := writers.warning(status, interrupted_scripts)):
+        doubt = writers.warning(status, interrupted_scripts) if writers is not None else ""
+        if process.cut_filters:
+            doubt = "; ".join(filter(None, (doubt, last_filters.cut_output_warning(process.cut_filters))))
+        if doubt:
             output_pipes.add_to_stderr(f"depalma: {doubt}\n".encode(), process.pipes)
             warning = "; ".join(filter(None, (doubt, warning)))
         lost_output = self._finish_output(process)

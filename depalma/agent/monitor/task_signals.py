@@ -28,6 +28,8 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
     # Here, a warning to `main:` looks like any signal of the user.
     warned = task.save_watch.savers() if task.save_watch is not None else None
     processes = process_roles.survey(task.pids(), signal.SIGTERM, ends_scripts=True)
+    if task.save_watch is not None:
+        task.save_watch.keep_readers(processes)
     _watch(task, processes, signal.SIGTERM, awaited=processes)
     spared = [process for process in processes if process.role in _SPARED]
     pauses = task.save_watch.pauses if task.save_watch is not None else None

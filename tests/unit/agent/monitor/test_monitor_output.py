@@ -8,7 +8,8 @@ from typing import Any
 import psutil
 import pytest
 
-from depalma.agent.monitor.messages import SpawnRequest
+from depalma.agent.monitor.last_filters import cut_output_warning
+from depalma.agent.monitor.messages import BEFORE_WARNING, SpawnRequest
 from depalma.model.in_task import OUTPUT_NOT_WRITTEN
 
 REOPENS = "echo a; echo b > /dev/stdout; echo c | sort -o /dev/stdout; echo d >&2; echo e > /dev/stderr; echo f"
@@ -87,7 +88,7 @@ CLOSES_ITS_INPUT = "import os; data = os.read(0, 9); os.close(0); sum(range(10**
         ("exec > >(tac); exec > >(tac); echo all", ()),
         pytest.param(f"echo all > >(exec {sys.executable} -Sc '{CLOSES_ITS_INPUT}')", (), id="input closed"),
         ("exec > >(read -r word; env echo $word); sleep 100 & echo all", ("sleep",)),
-        pytest.param("echo all > >(cat; exec sleep 1000)", ("sleep",), marks=pytest.mark.long),
+        ("exec > >(tac | tac) 2>&1; sleep 100 >/dev/null & echo all", ("sleep",)),
     ],
 )
 def test_a_filter_has_some_time_for_the_rest_of_its_input(monitor: Any, script: str, names: tuple[str, ...]) -> None:
@@ -95,6 +96,32 @@ def test_a_filter_has_some_time_for_the_rest_of_its_input(monitor: Any, script: 
     monitor.spawn(1, "bash", "-c", script)
     assert monitor.exit(1) == (0, "")
     assert ((monitor.root / "output/1.out").read_text(), monitor.exits[1].left_running) == ("all\n", names)
+
+
+@pytest.mark.parametrize(
+    ("script", "code", "name"),
+    [
+        ("exec > >(exec tac); sleep 100 & echo lost; exit 3", 3, "tac"),
+        pytest.param("echo all > >(cat; exec sleep 1000)", 0, "sleep", marks=pytest.mark.long),
+    ],
+    ids=["input still open", "too slow"],
+)
+def test_a_filter_that_is_killed_gives_a_warning(monitor: Any, script: str, code: int, name: str) -> None:
+    monitor.lease()
+    monitor.spawn(1, "bash", "-c", script)
+    warning = cut_output_warning({name})
+    assert monitor.exit(1) == (code, BEFORE_WARNING + warning)
+    assert (monitor.root / "output/1.err").read_text() == f"depalma: {warning}\n"
+    assert name in monitor.exits[1].left_running
+
+
+def test_a_pipe_in_the_background_does_not_take_its_writers_death_for_the_end_of_its_input(monitor: Any) -> None:
+    monitor.lease()
+    script = "exec > >(tac) 2>&1; sleep 100 | { cat >new && mv new state; } & echo all"
+    monitor.spawn(1, "bash", "-c", script, cwd=str(monitor.root))
+    assert monitor.exit(1)[0] == 0
+    assert (monitor.root / "output/1.out").read_text() == "all\n"
+    assert not (monitor.root / "state").exists()
 
 
 def test_a_command_that_makes_its_output_non_blocking_does_not_do_so_for_the_next(monitor: Any) -> None:
