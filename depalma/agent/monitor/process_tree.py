@@ -244,7 +244,7 @@ def would_go_on(pid: int) -> bool:
     """
     found = stat(pid)
     if found is None or found.state == "D":  # reading its command line might hang
-        return found is not None
+        return found is not None and not is_stuck(pid)  # The last process in an image waits while that is unmounted.
     has_signal = b"\nShdPnd:\t0000000000000000\n" not in read(f"/proc/{pid}/status")
     command_line = read(f"/proc/{pid}/cmdline")
     return not (has_signal or is_stuck(pid) or any(word in command_line for word in _END_WITH_THEIR_PARENT))
