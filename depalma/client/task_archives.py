@@ -45,6 +45,11 @@ def pack_inputs(
     if data and (problem := inputs_problem(data, _taken_paths(members))):  # The API does not read the archive.
         raise Rejected(f"data.path: {problem}", code="bad_field")
     warn_of_left_out("the inputs", left_out)
+    if (absolute := task_files.absolute_names(entries)) and sys.stderr is not None:
+        sys.stderr.write(
+            f"depalma: an input cannot have the absolute path {absolute[0]}; it arrives below the directory where the "
+            "task starts, so give the task its relative path\n"
+        )
     try:
         with TransferBar("packing inputs", progress) as bar:
             task_files.write_archive(members, packed, rereads_recent=True, progress=bar)

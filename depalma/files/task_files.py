@@ -210,12 +210,25 @@ def input_members(entries: Sequence[str | os.PathLike[str]], left_out: dict[str,
     return sorted(members.items())
 
 
+def absolute_names(entries: Sequence[str | os.PathLike[str]]) -> list[str]:
+    """Returns the names such as `/app/x` of `PATH=/app/x`. These inputs still arrive where the task starts."""
+    given_names = (_split_input(os.fspath(entry))[1] for entry in entries)
+    return [name for name in given_names if name.startswith("/")]
+
+
+def _split_input(text: str) -> tuple[Path, str]:
+    """Splits `PATH=NAME`; the name is empty if there is none. A path that exists is taken as it is, even with a `=`."""
+    path = Path(os.path.expanduser(text))
+    if path.exists() or "=" not in text:
+        return path, ""
+    before, _, name = text.rpartition("=")
+    return Path(os.path.expanduser(before)), name
+
+
 def _parse_input(text: str) -> _Input:
-    """Parses `PATH` or `PATH=NAME`. A path that exists is taken as it is, even if it has a `=`."""
-    path, name = Path(os.path.expanduser(text)), ""
-    if not path.exists() and "=" in text:
-        before, _, name = text.rpartition("=")
-        path, name = Path(os.path.expanduser(before)), name.strip("/")
+    """Parses `PATH` or `PATH=NAME`. Errors: ArchiveError."""
+    path, name = _split_input(text)
+    name = name.strip("/")
     if not path.exists():
         raise ArchiveError(f"{text}: no such file or directory")
     if not (path.is_file() or path.is_dir()):

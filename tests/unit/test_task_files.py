@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from depalma.client.task_archives import pack_inputs
 from depalma.errors import ArchiveError
 from depalma.files import archive, task_files
 from depalma.files.chunking import manifest_of
@@ -226,3 +227,12 @@ def test_random_extended_headers_give_no_other_error_and_reach_nothing_outside(t
         with contextlib.suppress(ArchiveError):
             task_files.unpack(data.getvalue(), tmp_path / str(number))
     assert os.stat("b/x.csv").st_nlink == 1
+
+
+@pytest.mark.parametrize(("entry", "is_warned"), [("a=/app/a", True), ("a=app/a", False), ("b=/c", False)])
+def test_an_absolute_name_of_an_input_gives_a_warning(tmp_path, capsys, entry, is_warned):
+    (tmp_path / "b=").mkdir()
+    for name in ("a", "b=/c"):
+        (tmp_path / name).touch()
+    pack_inputs([f"{tmp_path}/{entry}"], (), progress=False)
+    assert ("cannot have the absolute path" in capsys.readouterr().err) == is_warned
