@@ -376,6 +376,19 @@ def test_a_file_of_the_image_is_no_result_after_a_mere_chmod(client, image, tmp_
     assert files_of(job, tmp_path) == {"model": "other\n", "sample.csv": "sample\n"}
 
 
+def test_an_application_is_told_that_its_parent_directory_is_not_the_images(client, image):
+    app = image("workingdir=/app", cmd=shell("cat ../data/README; echo 1 | tee score >../score"))
+    job = client.command([IMAGE_COMMAND], image=app, outputs=["score"]).wait(100)
+    assert "paths that begin with .. do not lead into the image, since the task does not start in its /app\n" in job.logs(stream="stderr")
+    assert "has written above its scratch directory: ../score;" in job.logs(stream="stderr")
+
+
+def test_a_filter_that_is_the_last_to_leave_an_image_does_not_count_as_killed(client, image):
+    line = "exec > >(tee log); seq 100000"
+    job = client.command(shell(line), image=image("workingdir=/app"), array=20).wait(100)
+    assert [task.error for task in job.tasks() if task.error] == []
+
+
 def test_written_directories_join_those_of_the_job(client, image, tmp_path):
     (tmp_path / "results/plots").mkdir(parents=True)
     (tmp_path / "results/plots/rows").write_text("old\n")

@@ -45,6 +45,7 @@ _PYTHON_SCRIPT = r"\bpython[\d.]*(?: -u)? +(\w[\w./-]*)"
 _STARTERS = ("env", "tini", "dumb-init", "gosu", "xvfb-run", "conda", "mamba", "micromamba", "pixi", "poetry", "uv")
 #: The words of those programs that are followed by a value, such as the name of an environment or a user.
 _TAKES_VALUE = r"-\w|gosu|--(name|prefix|environment|project|directory|cwd|python|with|extra|group|manifest-path)"
+_PARENT = r"(?<![\w./)}])\.\./"  #: a relative path that begins with `..`
 _MAX_NAMES = 5
 MAY_SWALLOW = "the entry point may not run its argument {}; to run that script, give --entrypoint ''"
 
@@ -125,6 +126,8 @@ class ApplicationFiles:
         left = [os.getcwd()] if self._changes_directory else []
         directories = list(filter(os.path.isdir, self._links))
         home_of_programs = [self._directory] if self._links_application else []
+        may_go_up = self._directory != "/" and (self._links_application or re.search(_PARENT, self._commands))
+        above = [self._directory] if may_go_up else []
         sentences = {
             MAY_SWALLOW: self.in_doubt,
             "beside the job's files, the task sees the image's {}": self._links,
@@ -133,6 +136,7 @@ class ApplicationFiles:
             "these directories are symbolic links, so tar, find, cp -r, mv and rm miss their files: {}": directories,
             "these directories are new, so their files are not those in the image's {directory}: {}": self._made_anew,
             "where the task starts, relative paths do not lead to the image's {}": unseen,
+            "paths that begin with .. do not lead into the image, since the task does not start in its {}": above,
             "the command takes {} from the image, and not from where the task starts": taken,
             "the entry point may change its directory, and relative paths then miss the job's files in {}": left,
         }

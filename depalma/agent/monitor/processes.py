@@ -599,10 +599,12 @@ class Monitor:
         status, watch, writers = process.status or 0, process.save_watch, process.checkpoint_writers
         deciding_exits = watch.deciding_exits(status) if watch is not None else ()
         interrupted_scripts = watch.interrupted_scripts() if watch is not None else []
-        doubt = writers.warning(status, interrupted_scripts) if writers is not None else ""
-        if process.cut_filters:
-            doubt = "; ".join(filter(None, (doubt, last_filters.cut_output_warning(process.cut_filters))))
-        if doubt:
+        doubts = (
+            writers.warning(status, interrupted_scripts) if writers is not None else "",
+            last_filters.cut_output_warning(process.cut_filters) if process.cut_filters else "",
+            process.stray_files.warning() if process.stray_files is not None else "",
+        )
+        if doubt := "; ".join(filter(None, doubts)):
             output_pipes.add_to_stderr(f"depalma: {doubt}\n".encode(), process.pipes)
             warning = "; ".join(filter(None, (doubt, warning)))
         lost_output = self._finish_output(process)

@@ -44,6 +44,7 @@ from depalma.agent.monitor.output_pipes import OutputPipe
 from depalma.agent.monitor.process_tree import MARKER
 from depalma.agent.monitor.program_resolver import ProgramRequest, ProgramResolver
 from depalma.agent.monitor.save_watch import SaveWatch
+from depalma.agent.monitor.stray_files import StrayFiles
 from depalma.agent.monitor.task_limits import (
     LimitExceeded,
     LimitWatch,
@@ -123,6 +124,7 @@ class SpawnedProcess:
         "slot",
         "started_at",
         "status",
+        "stray_files",
         "stuck",
         "usage",
         "wrote",
@@ -146,6 +148,7 @@ class SpawnedProcess:
         self.checkpoint_writers: CheckpointWriters | None = None  #: if it is a command with a checkpoint
         self.kept_files: KeptFiles | None = None  #: if it has `image_changes`
         self.keeping: Iterator[None] | None = None  #: the remaining steps that move its files out of its image
+        self.stray_files: StrayFiles | None = None  #: if it is a command with inputs or an image
         self.wrote = False  #: there is output of it
         self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
         self.exec_processes: list[SpawnedProcess] = []  #: what users run inside it
@@ -430,6 +433,8 @@ class Spawner:
         if slot >= 0 and LAUNCH.encode() in request.variables:
             process.image_changes = ImageChanges(f"{self.slots.scratch}/{slot}")
             process.kept_files = KeptFiles(process.image_changes, mark)
+        if slot >= 0 and (request.inputs or process.image_changes):  # Other commands are spared the search.
+            process.stray_files = StrayFiles(self.slots.scratch)
         environment = self._environment(request)
         if slot < 0:
             environment[GROUPS.encode()] = self.groups.shared().encode()

@@ -10,9 +10,8 @@ from time import clock_gettime_ns, sleep, time_ns  # by name: a task may patch t
 
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
+from depalma.agent.monitor.stray_files import CLOCK_OF_FILES
 
-#: CLOCK_REALTIME_COARSE, by which Linux stamps files. It is a few milliseconds behind `time.time`.
-_CLOCK_OF_FILES = 5
 #: Searching more entries than these would cost several times as much as a short call.
 _MOST_ENTRIES = 100
 #: The clock of files ticks at least every 10 ms.
@@ -26,7 +25,7 @@ def _await_tick() -> None:
     """
     now_ns = time_ns()
     for _ in range(2 * _LONGEST_TICK_MS):
-        if clock_gettime_ns(_CLOCK_OF_FILES) > now_ns:
+        if clock_gettime_ns(CLOCK_OF_FILES) > now_ns:
             return
         sleep(0.001)
 
@@ -44,7 +43,7 @@ class DroppedFiles:
         """Starts a new job. Files written before this call are not blamed on it."""
         if self._has_warned_job:
             _await_tick()
-        self._job_began_ns, self._has_warned_job = clock_gettime_ns(_CLOCK_OF_FILES), False
+        self._job_began_ns, self._has_warned_job = clock_gettime_ns(CLOCK_OF_FILES), False
 
     def after_call(self) -> str:
         """Returns a warning about the files of the current job, at most once; otherwise an empty text."""
@@ -53,7 +52,7 @@ class DroppedFiles:
         # Before the first warning there is no file that a call could overwrite, so only new entries matter.
         if not (self._has_warned or self._image.has_new_entries(self._searched_ns)):
             return ""
-        self._searched_ns = clock_gettime_ns(_CLOCK_OF_FILES)
+        self._searched_ns = clock_gettime_ns(CLOCK_OF_FILES)
         lost = self._image.lost_files_of_call(self._cwd, self._job_began_ns)
         if not lost:
             return ""

@@ -16,7 +16,7 @@ from depalma.agent.workers.dropped_files import DroppedFiles
 
 
 def clock_of_files_ns():
-    return time.clock_gettime_ns(dropped_files._CLOCK_OF_FILES)
+    return time.clock_gettime_ns(dropped_files.CLOCK_OF_FILES)
 
 
 @pytest.fixture
