@@ -379,8 +379,9 @@ def test_a_file_of_the_image_is_no_result_after_a_mere_chmod(client, image, tmp_
 def test_an_application_is_told_that_its_parent_directory_is_not_the_images(client, image):
     app = image("workingdir=/app", cmd=shell("cat ../data/README; echo 1 | tee score >../score"))
     job = client.command([IMAGE_COMMAND], image=app, outputs=["score"]).wait(100)
-    assert "paths that begin with .. do not lead into the image, since the task does not start in its /app\n" in job.logs(stream="stderr")
-    assert "has written above its scratch directory: ../score;" in job.logs(stream="stderr")
+    stderr = job.logs(stream="stderr")
+    assert "paths that begin with .. do not lead into the image, since the task does not start in its /app\n" in stderr
+    assert "has written above its scratch directory: ../score;" in stderr
 
 
 def test_a_filter_that_is_the_last_to_leave_an_image_does_not_count_as_killed(client, image):

@@ -11,8 +11,7 @@ import os
 import signal
 from collections.abc import Mapping
 
-from depalma.agent.monitor import last_filters, process_roles, process_tree
-from depalma.agent.monitor.process_roles import TaskProcess
+from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.spawner import FORK_SERVER, NO_TASKS, SpawnedProcess, marker
 from depalma.agent.monitor.task_limits import LimitExceeded
 from depalma.agent.monitor.unkillable import UnkillableProcesses
@@ -57,18 +56,10 @@ class Orphans:
             return
         for pid in orphans:
             self._attribute(pid)
-        _note_killed(command, command.orphans, process_roles.look_at(command.pids()))
-
-    def kill_holders_of_logs(self, command: SpawnedProcess) -> bool:
-        """Kills the leftovers of an ended command that keep its filters waiting. Returns whether there were any."""
-        holders = last_filters.holders_of_logs(process_roles.look_at(command.pids()))
-        if not holders:
-            return False
-        _note_killed(command, command.orphans & {one.pid for one in holders}, holders)
-        for number in (signal.SIGSTOP, signal.SIGKILL):  # None of them may act on the death of another.
-            for holder in holders:
-                holder.send(number)
-        return True
+        names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
+        command.left_running = tuple(sorted(names))
+        if command.checkpoint_writers is not None:
+            command.checkpoint_writers.note_leftovers(command.pids())
 
     def forget(self, pid: int) -> None:
         """Stops counting a process as an orphan, since it was reaped or has turned out to be a forked worker."""
@@ -107,12 +98,3 @@ class Orphans:
         if not candidates or may_have_expired or mark.startswith(marker(0)[:-1]):
             process_tree.send_to_descendants(pid, signal.SIGKILL)
             process_tree.send(pid, os.getpid(), signal.SIGKILL)
-
-
-def _note_killed(command: SpawnedProcess, orphans: set[int], processes: list[TaskProcess]) -> None:
-    """Notes what the user has to know of a command's processes that are about to be killed, and of their `orphans`."""
-    names = {process_tree.name(pid) for pid in orphans if process_tree.would_go_on(pid)}
-    command.left_running = tuple(sorted(names.union(command.left_running)))
-    command.cut_filters |= last_filters.unfinished(processes)
-    if command.checkpoint_writers is not None:
-        command.checkpoint_writers.note_leftovers(command.pids())

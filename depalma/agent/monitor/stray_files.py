@@ -12,12 +12,13 @@ import re
 import time
 from itertools import islice
 
+from depalma.agent.monitor import attempt_packages
 from depalma.agent.monitor.image_changes import entries_of, first_names
 
 #: CLOCK_REALTIME_COARSE, by which Linux stamps files. It is a few milliseconds behind `time.time`.
 CLOCK_OF_FILES = 5
-#: The slots of commands and workers with their neighbours, such as `3.root`, and workers/preloading.py's directory.
-_OURS = re.compile(r"w?\d+(\.(packages|project|root)(\..*)?)?|imports")
+#: The slots of workers, the neighbours of any slot, such as `3.root`, and the directory of workers/preloading.py.
+_OURS = re.compile(r"w\d+|w?\d+\.(packages|project|root)(\..*)?|imports")
 #: A longer search would hold up the monitor at the end of each command.
 _MOST_ENTRIES = 200
 
@@ -31,7 +32,7 @@ class StrayFiles:
 
     def warning(self) -> str:
         """Returns the warning for the strays that have changed since then; empty if there are none."""
-        strays = (entry for entry in entries_of(self._slots) if not _OURS.fullmatch(entry.name))
+        strays = (entry for entry in entries_of(self._slots) if not _is_ours(entry))
         changed = sorted(f"../{name}" for name in self._changed(list(islice(strays, _MOST_ENTRIES))))
         if not changed:
             return ""
@@ -51,3 +52,9 @@ class StrayFiles:
                 elif entry.is_dir(follow_symlinks=False):
                     pending += ((top, below) for below in islice(entries_of(entry.path), _MOST_ENTRIES - len(pending)))
         return changed
+
+
+def _is_ours(entry: os.DirEntry[str]) -> bool:
+    if entry.name.isdigit():  # Unlike `../2024`, the slot of a command has this neighbour.
+        return os.path.lexists(entry.path + attempt_packages.SUFFIX)
+    return bool(_OURS.fullmatch(entry.name))

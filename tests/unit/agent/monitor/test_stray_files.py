@@ -15,7 +15,8 @@ def test_the_agents_own_directories_are_no_strays(tmp_path):
         (tmp_path / name).mkdir()
     assert strays.warning() == ""
     (tmp_path / "12.csv").touch()
-    assert ": ../12.csv;" in strays.warning()
+    (tmp_path / "2024").mkdir()
+    assert ": ../12.csv, ../2024;" in strays.warning()
 
 
 def test_an_earlier_stray_is_named_only_if_it_is_written_again(tmp_path):
