@@ -38,21 +38,11 @@ def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
     return has_input_ended or may_be_ending or is_catching_up
 
 
-def holders_of_logs(processes: list[TaskProcess]) -> list[TaskProcess]:
-    """Returns the leftovers that have to end before the filter of a script's log can; none if there is no such filter.
-
-    After `exec > >(grep …) 2>&1`, even `monitor >file &` keeps the pipe open. A pipe counts as a log if it is some
-    process's stderr. The reader of any other pipe could take the death of its writer for the end of complete data.
-    """
-    logs = {process_tree.link(one.pid, "fd/2") for one in processes}
-    filters = [one for one in processes if (pipe := one.input_pipe()) and pipe in logs]
-    spared = {*filters, *process_roles.readers_of(filters, processes)}
-    holders = [one for one in processes if spared.isdisjoint((one, *one.ancestors()))]
-    return holders if filters else []
-
-
 def unfinished(processes: Iterable[TaskProcess]) -> set[str]:
-    """Returns the names of the filters whose output may lack its end if they are killed now."""
+    """Returns the names of the filters whose output may lack its end if they are killed now.
+
+    Killing their writers first would let them flush, but they would take that for the end of complete data.
+    """
     readers = [one for one in processes if one.input_pipe() and one.name not in _UNBUFFERED]
     return {one.name for one in readers if process_tree.would_go_on(one.pid)}
 
@@ -60,6 +50,6 @@ def unfinished(processes: Iterable[TaskProcess]) -> set[str]:
 def cut_output_warning(names: Iterable[str]) -> str:
     """Returns the warning for the `unfinished` filters that have been killed."""
     return (
-        f"the output of {', '.join(sorted(names)[:_MOST_NAMED])} may lack its end, since it still read from a pipe "
-        "when the task ended; before a script ends, let it stop or wait for what it has started in the background"
+        f"the output of {', '.join(sorted(names)[:_MOST_NAMED])} may lack its end, since it was killed while "
+        "reading from a pipe; before a script ends, let it stop or wait for what it has started in the background"
     )

@@ -11,7 +11,7 @@ import os
 import signal
 from collections.abc import Mapping
 
-from depalma.agent.monitor import process_tree
+from depalma.agent.monitor import last_filters, process_roles, process_tree
 from depalma.agent.monitor.spawner import FORK_SERVER, NO_TASKS, SpawnedProcess, marker
 from depalma.agent.monitor.task_limits import LimitExceeded
 from depalma.agent.monitor.unkillable import UnkillableProcesses
@@ -58,6 +58,7 @@ class Orphans:
             self._attribute(pid)
         names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
         command.left_running = tuple(sorted(names))
+        command.cut_filters |= last_filters.unfinished(process_roles.look_at(command.pids()))
         if command.checkpoint_writers is not None:
             command.checkpoint_writers.note_leftovers(command.pids())
 

@@ -509,10 +509,8 @@ class Monitor:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
         waited_s = boottime() - command.lingers_since_s
         if command.checkpoint_writers is not None:
-            are_finishing = command.checkpoint_writers.are_finishing(command.pids(), command.orphans, waited_s)
-        else:
-            are_finishing = last_filters.are_finishing(command.orphans, waited_s)
-        return are_finishing or (waited_s < last_filters.FINISH_S and self.orphans.kill_holders_of_logs(command))
+            return command.checkpoint_writers.are_finishing(command.pids(), command.orphans, waited_s)
+        return last_filters.are_finishing(command.orphans, waited_s)
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.

@@ -58,12 +58,9 @@ class SaveWatch:
         """Returns the processes that have handled the latest signal."""
         return {one for one in self._processes.values() if one.role is Role.SAVER}
 
-    def keep_readers(self, processes: list[TaskProcess]) -> None:
-        """Lets the readers of a warned save keep their role after its end, since they may still hold its output."""
-        readers = {one for one in self._awaited if one.role is Role.READER}
-        for process in processes:
-            if process in readers and process.role is Role.OTHER:
-                process.role = Role.READER
+    def readers(self) -> set[TaskProcess]:
+        """Returns the processes that have read the output of a save after the warning."""
+        return {one for one in self._awaited if one.role is Role.READER}
 
     def has_role(self, process: TaskProcess) -> bool:
         """Returns whether an earlier signal found a process involved in saving, as the saver or its script is."""

@@ -162,7 +162,7 @@ class SpawnedProcess:
         self.report_pipes: list[OutputPipe] = []  #: that of its reported lines, if it has one
         self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
         self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
-        self.cut_filters: set[str] = set()  #: names of those that still read from a pipe then
+        self.cut_filters: set[str] = set()  #: see `last_filters.unfinished`
         self.lingers_since_s = 0.0  #: when its main process was found to have ended before others (CLOCK_BOOTTIME)
         self.ended_alone = False  #: no other process of it was there when its main one ended
         self.save_watch: SaveWatch | None = None  #: of a command that has been sent a signal

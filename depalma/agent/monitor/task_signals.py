@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 
-from depalma.agent.monitor import process_roles, process_tree
+from depalma.agent.monitor import last_filters, process_roles, process_tree
 from depalma.agent.monitor.messages import POLLER, SAVERS
 from depalma.agent.monitor.process_roles import Role, TaskProcess
 from depalma.agent.monitor.save_watch import SaveWatch
@@ -27,15 +27,16 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
         return
     # Here, a warning to `main:` looks like any signal of the user.
     warned = task.save_watch.savers() if task.save_watch is not None else None
+    readers = task.save_watch.readers() if task.save_watch is not None else set()
     processes = process_roles.survey(task.pids(), signal.SIGTERM, ends_scripts=True)
-    if task.save_watch is not None:
-        task.save_watch.keep_readers(processes)
     _watch(task, processes, signal.SIGTERM, awaited=processes)
     spared = [process for process in processes if process.role in _SPARED]
     pauses = task.save_watch.pauses if task.save_watch is not None else None
     if pauses is not None:
         spared += pauses.delay_sigterm(processes, task.kill_at - min(grace_s * _CLEANUP_PART, _MOST_CLEANUP_S))
     recipients = [process for process in processes if process not in spared]
+    # A save may be over while its reader still holds its output, because a helper has kept their pipe open.
+    task.cut_filters |= last_filters.unfinished(readers.intersection(recipients))
     # Without a saver, nothing is committed anyway.
     if task.checkpoint_writers is not None and any(process.role is Role.SAVER for process in processes):
         task.checkpoint_writers.note_sigterm(processes, recipients)

@@ -88,7 +88,6 @@ CLOSES_ITS_INPUT = "import os; data = os.read(0, 9); os.close(0); sum(range(10**
         ("exec > >(tac); exec > >(tac); echo all", ()),
         pytest.param(f"echo all > >(exec {sys.executable} -Sc '{CLOSES_ITS_INPUT}')", (), id="input closed"),
         ("exec > >(read -r word; env echo $word); sleep 100 & echo all", ("sleep",)),
-        ("exec > >(tac | tac) 2>&1; sleep 100 >/dev/null & echo all", ("sleep",)),
     ],
 )
 def test_a_filter_has_some_time_for_the_rest_of_its_input(monitor: Any, script: str, names: tuple[str, ...]) -> None:
@@ -117,10 +116,9 @@ def test_a_filter_that_is_killed_gives_a_warning(monitor: Any, script: str, code
 
 def test_a_pipe_in_the_background_does_not_take_its_writers_death_for_the_end_of_its_input(monitor: Any) -> None:
     monitor.lease()
-    script = "exec > >(tac) 2>&1; sleep 100 | { cat >new && mv new state; } & echo all"
+    script = "sleep 100 2>&1 | { cat >new && mv new state; } &"
     monitor.spawn(1, "bash", "-c", script, cwd=str(monitor.root))
     assert monitor.exit(1)[0] == 0
-    assert (monitor.root / "output/1.out").read_text() == "all\n"
     assert not (monitor.root / "state").exists()
 
 

@@ -119,14 +119,14 @@ def test_a_program_gets_one_signal_and_time_to_save(monitor, line, message):
     assert (monitor.root / "output/1.out").read_text() == "signals: 1\n"
 
 
-def test_the_reader_of_a_warned_save_is_spared_by_the_sigterm_that_ends_a_helper(monitor):
+def test_the_reader_of_a_warned_save_is_named_if_a_helper_has_kept_it_waiting_until_sigterm(monitor):
     start(monitor, "exec > >(exec tac >log); sleep 100 & ./train; true")
     interrupt(monitor, WARN)
     (monitor.root / "go").touch()
     monitor.listen(lambda: len(monitor.below()) == 2, "end of the script")
     monitor.say(TERMINATE)
     assert unclean_exits(monitor) == []
-    assert logged(monitor) == ["signals: 1"]
+    assert "the output of tac may lack its end" in monitor.exits[1].error
 
 
 def test_a_save_that_takes_too_long_is_named_before_its_reader(monitor):
