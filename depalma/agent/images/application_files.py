@@ -126,8 +126,7 @@ class ApplicationFiles:
         left = [os.getcwd()] if self._changes_directory else []
         directories = list(filter(os.path.isdir, self._links))
         home_of_programs = [self._directory] if self._links_application else []
-        may_go_up = self._directory != "/" and (self._links_application or re.search(_PARENT, self._commands))
-        above = [self._directory] if may_go_up else []
+        above = [self._directory] if self._may_go_up(host_paths) else []
         sentences = {
             MAY_SWALLOW: self.in_doubt,
             "beside the job's files, the task sees the image's {}": self._links,
@@ -143,6 +142,12 @@ class ApplicationFiles:
         return [
             sentence.format(listed(names), directory=self._directory) for sentence, names in sentences.items() if names
         ]
+
+    def _may_go_up(self, host_paths: Collection[str]) -> bool:
+        """Returns whether the commands use `..`, or the application has neighbours that its code may reach that way."""
+        parent, name = os.path.split(self._directory)
+        has_neighbours = self._links_application and bool(_own_entries(parent, host_paths) - {name})
+        return bool(name) and (has_neighbours or bool(re.search(_PARENT, self._commands)))
 
     def _absolute_programs(self) -> set[str]:
         """Returns the entries that are programs which the words name by absolute paths, and so find from anywhere."""
