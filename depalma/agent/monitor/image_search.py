@@ -47,7 +47,10 @@ class ImageSearch:
     def __init__(self, changes: ImageChanges) -> None:
         self._changes, self._upper = changes, changes.upper
         # An application may live in one of the system's directories, which the search from the root leaves out.
-        self._tops = {"/", changes.working_directory()} - _TEMPORARY
+        # That may be /tmp itself, as in micromamba's images, but not if the image has nothing there.
+        directory = changes.working_directory()
+        is_only_temporary = directory in _TEMPORARY and not any(entries_of(changes.lower + directory))
+        self._tops = {"/"} if is_only_temporary else {"/", directory}
         self._searched: set[str] = set()  #: the directories of the last search
 
     def lost_files(self) -> list[str]:

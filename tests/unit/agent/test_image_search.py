@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.monitor.image_changes import ImageChanges
-from depalma.agent.monitor.image_roots import HOME_NOTE, KEPT_NOTE, LOWER, MAX_ENTRIES, ROOT_SUFFIX, UPPER
+from depalma.agent.monitor.image_roots import HOME_NOTE, KEPT_NOTE, LOWER, MAX_ENTRIES, ROOT_SUFFIX, UPPER, WORKDIR_NOTE
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.workers import dropped_files
 from depalma.agent.workers.dropped_files import DroppedFiles
@@ -58,6 +58,16 @@ def test_applications_below_the_directories_of_the_system_are_searched(search, w
     write("/usr/local/app/result")
     assert search.lost_files() == ["/usr/local/app/result", "/usr/src/app/result", "/var/www/page"]
     assert "/tmp/depalma-part" in search.lost_files_of_call("/tmp", 0)
+
+
+@pytest.mark.parametrize("has_application", [True, False])
+def test_tmp_is_searched_if_the_image_has_its_application_there(write, tmp_path, has_application):
+    write("/tmp/model")
+    top = tmp_path / f"w1{ROOT_SUFFIX}"
+    (top / WORKDIR_NOTE).symlink_to("/tmp")
+    (top / LOWER / ("tmp/src" if has_application else "tmp")).mkdir(parents=True)
+    search = ImageSearch(ImageChanges(f"{tmp_path}/w1"))
+    assert search.lost_files() == search.lost_files_of_call("", 0) == ["/tmp/model"] * has_application
 
 
 @pytest.mark.parametrize("home", ["/srv/app", "/var/lib/app", "/"])
