@@ -50,6 +50,6 @@ def unfinished(processes: Iterable[TaskProcess]) -> set[str]:
 def cut_output_warning(names: Iterable[str]) -> str:
     """Returns the warning for the `unfinished` filters that have been killed."""
     return (
-        f"the output of {', '.join(sorted(names)[:_MOST_NAMED])} may lack its end, since it was killed while "
-        "reading from a pipe; before a script ends, let it stop or wait for what it has started in the background"
+        f"the output of {', '.join(sorted(names)[:_MOST_NAMED])} may lack its end, since it was killed with a "
+        "pipe as its input; let a script stop its monitors before it ends, and wait for its other background programs"
     )

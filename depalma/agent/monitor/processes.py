@@ -603,7 +603,7 @@ class Monitor:
             process.stray_files.warning() if process.stray_files is not None else "",
         )
         if doubt := "; ".join(filter(None, doubts)):
-            output_pipes.add_to_stderr(f"depalma: {doubt}\n".encode(), process.pipes)
+            output_pipes.add_to_stderr(os.fsencode(f"depalma: {doubt}\n"), process.pipes)
             warning = "; ".join(filter(None, (doubt, warning)))
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.
