@@ -74,7 +74,19 @@ def test_steps(shell, line, said):
     assert shell(line).split() == said.split()
 
 
-@pytest.mark.parametrize("wrapper", ["mpirun.sh", "without-bash/mpirun.sh"])
+@pytest.mark.parametrize("sh", ["sh", "bash --posix"])
+def test_a_step_has_what_its_script_has_changed_since_bash_env(shell, tmp_path, sh):
+    (tmp_path / "rc").write_text("export ACTIVE=base; cd /; echo greeting")
+    (tmp_path / "script").write_text(
+        'set -eu; export SHELLOPTS ACTIVE=mine; cd "$DEPALMA_SCRATCH"; say() { :; }; export -f say\n'
+        f'{sh} "$(command -v srun)" -n1 printenv ACTIVE PWD BASH_ENV SHELLOPTS BASH_FUNC_say%%'
+    )
+    said = shell("export BASH_ENV=$PWD/rc; . job.sh; begin_job 0 1; bash $PWD/script").splitlines()
+    options = "braceexpand:errexit:hashall:interactive-comments:nounset"
+    assert said == ["greeting", "mine", str(tmp_path), f"{tmp_path}/rc", options, "() {  :", "}"]
+
+
+@pytest.mark.parametrize("wrapper", ["mpirun.sh", "without-bash/mpirun.sh", "with-bash-env/mpirun.sh"])
 def test_mpirun_keeps_its_ranks_in_their_own_directories(shell, tmp_path, wrapper):
     (tmp_path / ".depalma/steps/bin").mkdir(parents=True)
     (tmp_path / ".depalma/steps/bin/mpirun").symlink_to(f"../../slurm/{wrapper}")

@@ -33,7 +33,11 @@ begin_job() {
     export USER="${USER:-$SLURM_JOB_USER}" # An image gets none of the host's variables.
     export LOGNAME="${LOGNAME:-$USER}"
     _d_user=$(id -u 2>/dev/null) && export SLURM_JOB_UID="$_d_user" SLURM_JOB_GID="$(id -g)"
-    if ! command -v bash >/dev/null || [ ! -x /usr/bin/env ]; then PATH=$_d_bin/without-bash:$PATH; fi
+    if ! command -v bash >/dev/null || [ ! -x /usr/bin/env ]; then
+        PATH=$_d_bin/without-bash:$PATH
+    elif [ -n "$BASH_ENV" ]; then
+        PATH=$_d_bin/with-bash-env:$PATH
+    fi
     [ "$1" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + $1))
     [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS" \
         _d_cuda_devices="$CUDA_VISIBLE_DEVICES" _d_rocm_devices="$ROCR_VISIBLE_DEVICES"

@@ -4,6 +4,8 @@
 # It is started by bash because sh would drop exported functions, but without-bash/ needs it to be POSIX.
 _d_options=$- # With an exported SHELLOPTS these are the script's options, and the ranks get them back.
 set +eu
+[ -z "${_d_bash_env-}" ] || export BASH_ENV="$_d_bash_env" # see with-bash-env/
+unset _d_bash_env
 _d_here=/proc/self/cwd _d_stays=yes
 case " $* " in
     *" -wd"[\ =]* | *" -wdir"[\ =]* | *" --wdir"[\ =]* | *" -configfile"[\ =]*) _d_stays='' ;;

@@ -127,8 +127,9 @@ class Daemon:
         if any(node.name != node.machine for node in self._nodes):
             wrappers["hostname"] = "hostname.sh"
         if len({node.paths.get("PWD") for node in self._nodes}) > 1:
-            lacks_bash = "/without-bash:" in self._environ.get("PATH", "")  # see on_host/job.sh
-            wrappers["mpirun"] = wrappers["mpiexec"] = "without-bash/mpirun.sh" if lacks_bash else "mpirun.sh"
+            path = self._environ.get("PATH", "")  # on_host/job.sh has put the directory of a variant there.
+            variant = next((name for name in ("without-bash", "with-bash-env") if f"/{name}:" in path), "")
+            wrappers["mpirun"] = wrappers["mpiexec"] = os.path.join(variant, "mpirun.sh")
         for program, wrapper in wrappers.items():
             os.symlink(f"../../slurm/{wrapper}", nodes.state_path(self._environ, f"bin/{program}"))
 
