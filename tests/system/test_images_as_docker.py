@@ -380,7 +380,7 @@ def test_an_application_is_told_that_its_parent_directory_is_not_the_images(clie
     app = image("workingdir=/app", cmd=shell("cat ../data/README; echo 1 | tee score >../score"))
     job = client.command([IMAGE_COMMAND], image=app, outputs=["score"]).wait(100)
     stderr = job.logs(stream="stderr")
-    assert "paths that begin with .. do not lead into the image, since the task does not start in its /app\n" in stderr
+    assert "paths that begin with .. miss the image's files, since the task does not start in its /app\n" in stderr
     assert "has written above its scratch directory: ../score;" in stderr
 
 

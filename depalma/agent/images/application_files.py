@@ -19,6 +19,7 @@ from depalma.agent.images.shell_code import (
     before_cd,
     calls_chdir,
     changes_directory,
+    changes_directory_by_option,
     chosen_branch,
     is_code,
     passing_commands,
@@ -115,7 +116,7 @@ class ApplicationFiles:
                 os.symlink(path, name)
                 self._links.append(name)
 
-    def warnings(self, host_paths: Collection[str] = ()) -> list[str]:
+    def warnings(self, host_paths: Collection[str] = (), home: str = "") -> list[str]:
         """Returns what the user should know, once any links have been made. `host_paths` are mounted in the image."""
         named = self.named | self._job_paths
         others = _own_entries(self._directory, host_paths) - named - self._programs - self._absolute_programs()
@@ -123,7 +124,8 @@ class ApplicationFiles:
         programs = [path for path in sorted(self._programs) if path in self.named or os.path.lexists(path)]
         unseen = [path for path in paths if _entry(path) not in self._links and path not in self._made_anew]
         taken = [path for path in programs if _entry(path) not in self._links]
-        left = [os.getcwd()] if self._changes_directory else []
+        may_leave = self._changes_directory or changes_directory_by_option(" ".join(self.words), home)
+        left = [os.getcwd()] if may_leave else []
         directories = list(filter(os.path.isdir, self._links))
         home_of_programs = [self._directory] if self._links_application else []
         above = [self._directory] if self._may_go_up(host_paths) else []
@@ -134,8 +136,8 @@ class ApplicationFiles:
             "those that are new or replaced (as by sed -i) where the task starts": home_of_programs,
             "these directories are symbolic links, so tar, find, cp -r, mv and rm miss their files: {}": directories,
             "these directories are new, so their files are not those in the image's {directory}: {}": self._made_anew,
+            "paths that begin with .. miss the image's files, since the task does not start in its {}": above,
             "where the task starts, relative paths do not lead to the image's {}": unseen,
-            "paths that begin with .. do not lead into the image, since the task does not start in its {}": above,
             "the command takes {} from the image, and not from where the task starts": taken,
             "the entry point may change its directory, and relative paths then miss the job's files in {}": left,
         }

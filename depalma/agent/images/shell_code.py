@@ -19,6 +19,9 @@ _NO_PROGRAM = r"\b(?:exec|eval|if|then|else|do)\b|\w+=\S*\s|\S+\)"
 _TEST = r"\s*(?:(?:el)?if\s+)?(?:\[|test\s|for\s)"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
+_ENV_WITH_DIRECTORY = r"\benv( -\w+)* (-C|--chdir)"
+_SHELL_WITH_PROFILE = r"sh( --?\w+)* (-[a-z]*[li][a-z]*|--login)(?!\S)"  #: a login shell, or an interactive one
+_PROFILES = (".bash_profile", ".bash_login", ".profile", ".bashrc")
 _CD_TARGET = _CD + r"""\s*["']?([\w.][\w./+-]*)"""
 _ABSOLUTE_CD_TARGET = _CD + r"""\s*["']?(/[\w./+-]*)"""
 _ASSIGNMENT = r"\b(\w+)=([^\s;]*)|\bunset +(\w+)"
@@ -121,6 +124,14 @@ def chosen_branch(code: str, word: str) -> str:
 def changes_directory(code: str) -> bool:
     """Returns whether there is a `cd` or `pushd`."""
     return bool(re.search(_CD, code))
+
+
+def changes_directory_by_option(line: str, home: str) -> bool:
+    """Returns whether a command line has `env -C`, or a shell that reads files in `home` which have a `cd`."""
+    if re.search(_ENV_WITH_DIRECTORY, line):
+        return True
+    names = _PROFILES if home and re.search(_SHELL_WITH_PROFILE, line) else ()
+    return any(changes_directory(re.sub(r"(?m)^\s*#.*", "", _head(f"{home}/{name}"))) for name in names)
 
 
 def absolute_cd_targets(code: str) -> list[str]:

@@ -231,3 +231,19 @@ def test_a_program_that_changes_its_directory_may_write_into_the_images(files_fo
     (tmp_path / "app/main.py").write_text(f"import os\n{call}")
     files = files_for(f"python {tmp_path}/app/main.py")
     assert files.may_be_written == ("may change its directory" in "".join(files.warnings())) == call.startswith("os")
+
+
+@pytest.mark.parametrize(
+    ("line", "profile", "is_warned"),
+    [
+        ("/bin/bash -lc", "cd /app", True),
+        ("bash --login -c", "cd /app", True),
+        ("env -C /app", "", True),
+        ("bash -lc", "# cd /app", False),
+        ("bash -c", "cd /app", False),
+    ],
+)
+def test_an_option_that_changes_the_directory_is_warned_of(files_for, tmp_path, line, profile, is_warned):
+    (tmp_path / ".profile").write_text(profile)
+    warnings = files_for(line, "cat model.pt").warnings(home=str(tmp_path))
+    assert any("may change its directory" in warning for warning in warnings) == is_warned
