@@ -17,6 +17,7 @@ _PASSES_ARGUMENTS = rf"(?!\s*(echo|printf)\b).*{_ARGUMENTS}"
 _NO_PROGRAM = r"\b(?:exec|eval|if|then|else|do)\b|\w+=\S*\s|\S+\)"
 #: These commands only look at the arguments.
 _TEST = r"\s*(?:(?:el)?if\s+)?(?:\[|test\s|for\s)"
+_COMMENT_LINE = r"(?m)^\s*#.*"
 #: That of `$(cd ... && pwd)` does not last.
 _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
 _ENV_WITH_DIRECTORY = r"\benv( -\w+)* (-C|--chdir)"
@@ -44,7 +45,7 @@ _SCRIPT_HEAD_BYTES = 16 * 1024
 def read_script(path: str) -> str:
     """Returns the beginning of a shell script without its comments; an empty string for any other file."""
     text = _head(path).replace("\\\n", "")
-    return re.sub(r"(?m)^\s*#.*", "", text) if path.endswith(".sh") or re.match(r"#!.*sh\b", text) else ""
+    return re.sub(_COMMENT_LINE, "", text) if path.endswith(".sh") or re.match(r"#!.*sh\b", text) else ""
 
 
 def is_code(path: str) -> bool:
@@ -131,7 +132,7 @@ def changes_directory_by_option(line: str, home: str) -> bool:
     if re.search(_ENV_WITH_DIRECTORY, line):
         return True
     names = _PROFILES if home and re.search(_SHELL_WITH_PROFILE, line) else ()
-    return any(changes_directory(re.sub(r"(?m)^\s*#.*", "", _head(f"{home}/{name}"))) for name in names)
+    return any(changes_directory(re.sub(_COMMENT_LINE, "", _head(f"{home}/{name}"))) for name in names)
 
 
 def absolute_cd_targets(code: str) -> list[str]:

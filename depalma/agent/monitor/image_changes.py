@@ -26,7 +26,7 @@ from depalma.agent.monitor.image_roots import (
     WORKDIR_NOTE,
 )
 
-MOST_NAMED = 5  #: files in one warning
+MOST_NAMED = 5  #: in one warning
 _MOST_LINKS = 40  #: in one path, as in Linux
 
 
@@ -115,6 +115,6 @@ def entries_of(directory: str) -> Iterator[os.DirEntry[str]]:
         yield from entries
 
 
-def first_names(paths: Sequence[str]) -> str:
-    """Lists the first paths for a warning, and says whether there are more."""
-    return ", ".join(paths[:MOST_NAMED]) + (" and more" if len(paths) > MOST_NAMED else "")
+def first_names(names: Sequence[str]) -> str:
+    """Lists the first names for a warning, and says whether there are more."""
+    return ", ".join(names[:MOST_NAMED]) + (" and more" if len(names) > MOST_NAMED else "")

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from depalma.agent.monitor import process_roles, process_tree
+from depalma.agent.monitor.image_changes import first_names
 from depalma.agent.monitor.process_roles import TaskProcess
 
 #: A filter gets so long for the rest of its input. A program that ignores the end of its input costs this time.
@@ -18,7 +19,6 @@ _CATCH_UP_S = 1.0
 _BUSY = ("R", "D")
 #: These write at once what they have read.
 _UNBUFFERED = ("tee", "cat")
-_MOST_NAMED = 5
 
 
 def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
@@ -50,6 +50,6 @@ def unfinished(processes: Iterable[TaskProcess]) -> set[str]:
 def cut_output_warning(names: Iterable[str]) -> str:
     """Returns the warning for the `unfinished` filters that have been killed."""
     return (
-        f"the output of {', '.join(sorted(names)[:_MOST_NAMED])} may lack its end, since it was killed with a "
+        f"the output of {first_names(sorted(names))} may lack its end, since it was killed with a "
         "pipe as its input; let a script stop its monitors before it ends, and wait for its other background programs"
     )
