@@ -121,6 +121,10 @@ def test_ui_gives_a_link_that_signs_in_also_through_its_tunnel(cluster: LocalClu
             tunnel.send_signal(signal.SIGTERM)
 
 
+def is_known_until(term: dict, moment: dict) -> bool:
+    return term["term"] == moment["term"] and (term["until"] or 0) >= moment["at"]
+
+
 async def test_sockets_outlast_the_leader_and_the_majority_and_the_past_is_kept(
     cluster: LocalCluster, say: Callable[..., str], tmp_path: Path
 ) -> None:
@@ -151,6 +155,8 @@ async def test_sockets_outlast_the_leader_and_the_majority_and_the_past_is_kept(
         await page.until("status", lambda status: status["live"] and status["leader"] == one.id)
         await page.watch(past)
         await page.until(past, lambda found: found["snapshots"])  # which it can only have fetched
+        # Followers look once a second, so only the rows of the killed leader are sure to have its last moments.
+        await page.until(past, lambda found: any(is_known_until(term, before) for term in found["terms"]))
     then = json.loads(say("rewind", f"@{before['at']}", "-o", "json"))
     assert (then["leader"], then["hosts"]) == (before["leader"], before["hosts"])
     assert "s without a leader" in say("history", "--kind", "leader.")
