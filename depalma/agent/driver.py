@@ -319,7 +319,7 @@ class Agent:
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
         self._idle_tasks = IdleTasks(core, self._progress, self._meter, self.deliver)
         self._task_access = TaskAccessServer(sampler, core, self._finder.ordered, self._trust)
-        crashes = ScriptCrashes(core, runner, sampler)
+        crashes = self._crashes = ScriptCrashes(core, runner, sampler)
         self._committer = Committer(core, runner, self._staging, self._blobs, crashes, session.send)
         self._needed_versions = NeededVersions(core, self._blobs.cache.notes, self._committer.stored_archives)
         self._blobs.cache.needed_checkpoints = self._needed_versions.digests
@@ -384,6 +384,7 @@ class Agent:
             self._code_reconciler.watch(),
             self._environments.watch(),
             self._owner_watch.watch(),
+            self._crashes.follow_saves(),
             keep_awake(lambda: bool(self._core.attempts)),
             self._health.watch(self._reserve, self._make_room),
             *(self._sampler.watch(listener, self._spawn) for listener in self._sampler.listeners),
@@ -623,8 +624,8 @@ class Agent:
     def _action_table(self) -> dict[type, Callable[[Any], object]]:
         return {
             ev.Launch: lambda a: self._runner.launch(a.executor, a.slot, self._output_retention.noted(a.attempts)),
-            ev.StopCommand: lambda a: self._runner.stop_command(a.attempt, a.grace_s),
-            ev.Signal: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.SignalTask(key, a.name)),
+            ev.StopCommand: self._stop_command,
+            ev.Signal: self._signal,
             ev.PrintWarning: self._print_warning,
             ev.LetSave: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.LetSave(key, None)),
             ev.StartWorker: lambda a: self._runner.start_worker(
@@ -653,6 +654,14 @@ class Agent:
             ev.KillAll: self._cut_off,
             ev.Leave: self._leave,
         }
+
+    def _stop_command(self, action: ev.StopCommand) -> None:
+        self._runner.stop_command(action.attempt, action.grace_s)
+        self._crashes.note_signal(action.attempt)
+
+    def _signal(self, action: ev.Signal) -> None:
+        self._runner.tell_monitor(action.attempt, lambda key: msg.SignalTask(key, action.name))
+        self._crashes.note_signal(action.attempt)
 
     def _print_warning(self, action: ev.PrintWarning) -> None:
         log.warning("task %d.%d.%d: %s", *action.attempt, action.text)

@@ -815,6 +815,33 @@ def test_a_retry_is_warned_of_a_save_whose_program_failed_after_the_commit(clien
     assert ("in an earlier attempt: the checkpoint is committed, but" in task) == has_script
 
 
+#: Waits until one of the agents, whose process ids follow the exit code, has a pidfd for it.
+FAILS_ONCE_SEEN = """
+import contextlib, glob, os, sys
+def is_followed_by(path):
+    with contextlib.suppress(OSError), open(path) as file:
+        return f"\\nPid:\\t{os.getpid()}\\n" in file.read()
+while not any(is_followed_by(path) for agent in sys.argv[2:] for path in glob.glob(f"/proc/{agent}/fdinfo/*")):
+    os.sched_yield()
+if sys.argv[1] != "0":
+    open("ckpt/a", "w").write("half")
+sys.exit(int(sys.argv[1]))
+"""
+
+
+@needs_exit_codes
+@pytest.mark.parametrize(("name", "options"), [("USR1", {"signal": "USR1@20"}), ("TERM", {"grace_s": 20})])
+def test_the_quick_programs_of_a_trap_are_followed(cluster, client, evict, name, options):
+    agents = " ".join(str(entry.pid) for entry in cluster.processes if entry.id.startswith("h"))
+    # With one look a second, the time to save would end before the last step.
+    save = f"save() {{ for code in {'0 ' * 25} 3; do train $code {agents}; done; exit 0; }}; trap save {name}"
+    commit = f"echo whole >ckpt/a; {Path(sys.executable).with_name('depalmactl')} checkpoint"
+    line = f"{SHOW_OR}{commit}; {save}; echo ready; while :; do sleep 100 & wait; done"
+    job = python_in_script(client, FAILS_ONCE_SEEN, line, **options)
+    evict(job)
+    assert (job.logs(), "exited with 3" in job.tasks()[0].attempts[0].reason) == ("whole\n", True)
+
+
 #: The child's request has the agent look for programs, and see the open file.
 HIDES_ITS_CHILDS_CRASH = """
 import depalma, multiprocessing, os, signal, sys

@@ -56,8 +56,11 @@ class CrashWatch:
         """Returns a descriptor that is readable when `take_events` has to be called."""
         return self._epoll.fileno()
 
-    def add(self, programs: Iterable[Program]) -> None:
-        """Starts to watch for the exits of those programs that are not followed yet, as far as there is room."""
+    def add(self, programs: Iterable[Program], stands_for_s: float = 1.0) -> None:
+        """Starts to watch for the exits of those programs that are not followed yet, as far as there is room.
+
+        `stands_for_s` is the time between such samples.
+        """
         self.take_events()  # Earlier changes are not theirs.
         known = {program.process: program for program in self._by_pidfd.values()}
         for program in programs:
@@ -76,9 +79,9 @@ class CrashWatch:
                     pidfd = process_tree.open_pidfd(program.process.pid)
                     self._by_pidfd[pidfd], program.seen_at = program, self._events
                     self._epoll.register(pidfd, select.EPOLLIN | select.EPOLLET)
-        step = 1 if self._runs_in_foreground() else -1
+        step_s = stands_for_s if self._runs_in_foreground() else -stands_for_s
         for program in self._by_pidfd.values():
-            program.looks_beside_foreground += step
+            program.beside_foreground_s += step_s
 
     def _has_room_for(self, program: Program) -> bool:
         """Children do not crowd out the programs of scripts, nor the workers of a pool a child that writes."""

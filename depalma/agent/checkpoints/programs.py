@@ -66,14 +66,14 @@ class Program:
         # Times are the numbers of the watch's events, and 0 stands for none.
         self.first_change = self.last_change = 0  #: of the directory, while the program ran
         self.seen_at = self.ended_at = 0
-        #: The samples that saw it beside a foreground program, minus those that saw it without one.
-        self.looks_beside_foreground = 0
+        #: The time for which it was seen beside a foreground program, minus that for which it was seen without one.
+        self.beside_foreground_s = 0.0
         self.exit_code: int | None = None  #: negative for a signal
 
     @property
     def is_helper(self) -> bool:
         """Whether it has run in the background, and mostly beside a program in the foreground."""
-        return self.is_in_background and self.looks_beside_foreground > 0
+        return self.is_in_background and self.beside_foreground_s > 0
 
     @property
     def fatal_signal(self) -> int:

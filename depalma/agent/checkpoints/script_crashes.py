@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
+import time
 from collections import deque
 from collections.abc import Set
+from contextlib import suppress
 
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.crash_watch import CrashWatch
@@ -32,6 +34,8 @@ _HIDDEN_EXIT_CODE = "hidden exit code"
 #: An account has 128 inotify instances by default, and its tasks may need some too.
 _MOST_WATCHES = 64
 _REMEMBERED_POLLS = 256
+#: After a signal, programs are looked for this often and for this long, since the `cp` of a trap may fail at once.
+_QUICK_LOOK_S, _QUICK_LOOKS_FOR_S = 0.05, 30.0
 
 
 class CrashedSave(CheckpointFailed):
@@ -48,6 +52,8 @@ class ScriptCrashes(AttemptListener):
         self._watches: dict[AttemptRef, CrashWatch] = {}
         self._pollers: dict[AttemptRef, deque[int]] = {}  #: the latest processes that have called `should_stop()`
         self._in_thread = asyncio.Lock()  #: A watch must not be closed while a thread adds directories to it.
+        self._saving_until_s: dict[AttemptRef, float] = {}  #: the attempts that get quick looks
+        self._has_saving = asyncio.Event()
 
     def _history(self, ref: AttemptRef) -> ProgramHistory:
         """Returns what is known of an attempt's programs by now, which is nothing if it is not watched."""
@@ -200,17 +206,40 @@ class ScriptCrashes(AttemptListener):
                 await asyncio.to_thread(watch.close)
         await self.find_programs([each.attempt for each in running])
 
-    async def find_programs(self, attempts: list[LocalAttempt]) -> None:
-        """Begins to follow the programs that the scripts of these attempts run now. Errors: TimeoutError."""
+    def note_signal(self, ref: AttemptRef) -> None:
+        """Notes that an attempt is sent a signal, upon which it may save."""
+        if ref in self._core.attempts and _is_followed(self._core.attempts[ref]) and process_tree.tells_exits():
+            self._saving_until_s[ref] = time.monotonic() + _QUICK_LOOKS_FOR_S
+            self._has_saving.set()
+
+    async def follow_saves(self) -> None:
+        """Looks for the programs of attempts that have just got a signal, between the samples. Runs until cancelled."""
+        while await self._has_saving.wait():
+            began_s, attempts = time.monotonic(), self._core.attempts
+            self._saving_until_s = {
+                ref: until_s for ref, until_s in self._saving_until_s.items() if ref in attempts and began_s < until_s
+            }
+            if not self._saving_until_s:
+                self._has_saving.clear()
+            with suppress(TimeoutError):  # The driver replaces a monitor that does not answer.
+                await self.find_programs([attempts[ref] for ref in self._saving_until_s], _QUICK_LOOK_S)
+            # On a host with many processes a look is slow, and must not take most of the time.
+            await asyncio.sleep(max(_QUICK_LOOK_S, min(time.monotonic() - began_s, 1.0)))
+
+    async def find_programs(self, attempts: list[LocalAttempt], stands_for_s: float = 1.0) -> None:
+        """Begins to follow the programs that the scripts of these attempts run now. Errors: TimeoutError.
+
+        `stands_for_s` is the time between such looks.
+        """
         followed = list(filter(_is_followed, attempts))
         if followed and process_tree.tells_exits():
             processes = await self._sampler.processes()
             for attempt in followed:
                 pids = processes[attempt.ref].own if attempt.ref in processes else []
                 if len(pids) > 1 or (pids and attempt.ref in self._watches):
-                    await self._follow(attempt, pids)
+                    await self._follow(attempt, pids, stands_for_s)
 
-    async def _follow(self, attempt: LocalAttempt, pids: list[int]) -> None:
+    async def _follow(self, attempt: LocalAttempt, pids: list[int], stands_for_s: float) -> None:
         """Adds the programs among `pids` to the attempt's crash watch, and has it watch any new directories."""
         script = self._watches[attempt.ref].script if attempt.ref in self._watches else None
         if not (scratch := self._runner.scratch_of(attempt)):
@@ -224,7 +253,7 @@ class ScriptCrashes(AttemptListener):
             for program in programs:
                 program.is_warned = program.was_ever_warned = self._has_heard_warning(attempt, program.process.pid)
                 program.follows_warning = _has_heard_notice(attempt)
-            watch.add(programs)
+            watch.add(programs, stands_for_s)
             if watch.directories.has_new_directories:
                 directory = CheckpointDirectory(scratch, attempt.job.spec.checkpoint)
                 try:
