@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from depalma.agent.images.empty_directories import fails_with_link, is_empty_tree
 from depalma.agent.images.entry_point import SHELLS, text_position
@@ -116,7 +116,7 @@ class ApplicationFiles:
                 os.symlink(path, name)
                 self._links.append(name)
 
-    def warnings(self, host_paths: Collection[str] = (), home: str = "") -> list[str]:
+    def warnings(self, host_paths: Collection[str] = (), variables: Mapping[str, str] | None = None) -> list[str]:
         """Returns what the user should know, once any links have been made. `host_paths` are mounted in the image."""
         named = self.named | self._job_paths
         others = _own_entries(self._directory, host_paths) - named - self._programs - self._absolute_programs()
@@ -124,7 +124,7 @@ class ApplicationFiles:
         programs = [path for path in sorted(self._programs) if path in self.named or os.path.lexists(path)]
         unseen = [path for path in paths if _entry(path) not in self._links and path not in self._made_anew]
         taken = [path for path in programs if _entry(path) not in self._links]
-        may_leave = self._changes_directory or changes_directory_by_option(" ".join(self.words), home)
+        may_leave = self._changes_directory or changes_directory_by_option(" ".join(self.words), variables or {})
         left = [os.getcwd()] if may_leave else []
         directories = list(filter(os.path.isdir, self._links))
         home_of_programs = [self._directory] if self._links_application else []

@@ -355,7 +355,7 @@ def _with_application_files(
         files.link_here(launch.outputs)
     elif files.has_modules:
         variables["PYTHONPATH"] = f"{variables.get('PYTHONPATH', '')}:{directory}".lstrip(":")
-    for warning in files.warnings([*launch.shared, here], variables["HOME"]):
+    for warning in files.warnings([*launch.shared, here], variables):
         _warn(warning)
     return files.words
 

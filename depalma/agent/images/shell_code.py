@@ -23,6 +23,7 @@ _CD = r"(?<![^\s;&(])(?<!\$\()(?<!\$\( )(?:cd|pushd)\s"
 _ENV_WITH_DIRECTORY = r"\benv( -\w+)* (-C|--chdir)"
 _SHELL_WITH_PROFILE = r"sh( --?\w+)* (-[a-z]*[li][a-z]*|--login)(?!\S)"  #: a login shell, or an interactive one
 _PROFILES = (".bash_profile", ".bash_login", ".profile", ".bashrc")
+_ETC = "/etc"
 _CD_TARGET = _CD + r"""\s*["']?([\w.][\w./+-]*)"""
 _ABSOLUTE_CD_TARGET = _CD + r"""\s*["']?(/[\w./+-]*)"""
 _ASSIGNMENT = r"\b(\w+)=([^\s;]*)|\bunset +(\w+)"
@@ -127,12 +128,17 @@ def changes_directory(code: str) -> bool:
     return bool(re.search(_CD, code))
 
 
-def changes_directory_by_option(line: str, home: str) -> bool:
-    """Returns whether a command line has `env -C`, or a shell that reads files in `home` which have a `cd`."""
+def changes_directory_by_option(line: str, variables: Mapping[str, str]) -> bool:
+    """Returns whether a command line has `env -C`, or a shell may find a `cd` in a file that it reads first."""
     if re.search(_ENV_WITH_DIRECTORY, line):
         return True
-    names = _PROFILES if home and re.search(_SHELL_WITH_PROFILE, line) else ()
-    return any(changes_directory(re.sub(_COMMENT_LINE, "", _head(f"{home}/{name}"))) for name in names)
+    paths = [variables.get("BASH_ENV", "")]
+    if re.search(_SHELL_WITH_PROFILE, line):
+        paths += [f"{variables.get('HOME', '')}/{name}" for name in _PROFILES]
+        paths += [f"{_ETC}/profile", f"{_ETC}/bash.bashrc"]
+        if os.path.isdir(parts := f"{_ETC}/profile.d") and os.access(parts, os.R_OK):
+            paths += [f"{parts}/{name}" for name in os.listdir(parts) if name.endswith(".sh")]
+    return any(changes_directory(re.sub(_COMMENT_LINE, "", _head(path))) for path in paths)
 
 
 def absolute_cd_targets(code: str) -> list[str]:

@@ -243,7 +243,18 @@ def test_a_program_that_changes_its_directory_may_write_into_the_images(files_fo
         ("bash -c", "cd /app", False),
     ],
 )
-def test_an_option_that_changes_the_directory_is_warned_of(files_for, tmp_path, line, profile, is_warned):
-    (tmp_path / ".profile").write_text(profile)
-    warnings = files_for(line, "cat model.pt").warnings(home=str(tmp_path))
+@pytest.mark.parametrize("file", [".profile", "profile", "profile.d/app.sh"])
+def test_an_option_that_changes_the_directory_is_warned_of(
+    files_for, tmp_path, monkeypatch, file, line, profile, is_warned
+):
+    monkeypatch.setattr("depalma.agent.images.shell_code._ETC", str(tmp_path))
+    (tmp_path / "profile.d").mkdir()
+    (tmp_path / file).write_text(profile)
+    warnings = files_for(line, "cat model.pt").warnings(variables={"HOME": str(tmp_path)})
     assert any("may change its directory" in warning for warning in warnings) == is_warned
+
+
+def test_a_cd_in_the_file_of_bash_env_is_warned_of(files_for, tmp_path):
+    (tmp_path / "rc").write_text("cd /app")
+    warnings = files_for("bash -c", "cat model.pt").warnings(variables={"BASH_ENV": str(tmp_path / "rc")})
+    assert any("may change its directory" in warning for warning in warnings)
