@@ -61,21 +61,25 @@ class _HelperAnswer(Struct, rename="pascal"):
     secret: str
 
 
-def find_login(reference: Reference, note_failure: Callable[[str], None] = lambda _: None) -> Login | None:
+def find_login(reference: Reference, note: Callable[[str], None] = lambda _: None) -> Login | None:
     """Returns the first login for an image. Errors: ImageError if a file is damaged.
 
-    A credential helper that fails is no error, since public images need no login. `note_failure` gets a clause on it.
+    A credential helper that fails is no error, since public images need no login. `note` gets the clauses that may
+    explain a refusal: on such a helper, and on a login of Podman, which hides one of Docker.
     """
-    for path in _login_files():
+    *of_podman, of_docker = _login_files()
+    for path in (*of_podman, of_docker):
         try:
             file = msgspec.json.decode(path.read_bytes().removeprefix(BOM_UTF8).strip() or b"{}", type=_LoginFile)
-            login = _from_helper(file, reference.registry, note_failure)
+            login = _from_helper(file, reference.registry, note)
             login = login or _from_entries(file.auths or {}, reference)
         except OSError:
             continue
         except (ValueError, msgspec.DecodeError):  # The error itself might quote a password.
             raise ImageError(f"{path} is damaged; log in to {reference.registry} again") from None
         if login is not None:
+            if path in of_podman:
+                note(f"the login is that of {path}, which comes before Docker's")
             return login
     return None
 

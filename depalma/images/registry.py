@@ -72,7 +72,7 @@ class Registry(ImageOrigin):
         self._cache = cache
         self._challenge: str | None = None  #: says where tokens come from; empty if the registry takes the login itself
         self._authorization = ""
-        self._helper_failures: set[str] = set()
+        self._login_notes: set[str] = set()
         registry = self._reference.registry
         is_loopback = re.fullmatch(_LOOPBACK, registry) is not None
         is_plain = self._reference.is_plain_http or (is_loopback and not name.startswith("https://"))
@@ -131,7 +131,7 @@ class Registry(ImageOrigin):
     @cached_property
     def _login(self) -> Login | None:
         """The account's Docker or Podman login for this image; None if it has none, or may not use it."""
-        return find_login(self._reference, self._helper_failures.add) if self._may_log_in else None
+        return find_login(self._reference, self._login_notes.add) if self._may_log_in else None
 
     def _request(self, method: str, path: str, headers: Headers) -> Response:
         """Sends a request for a path of the repository, and authenticates and retries if the registry refuses it."""
@@ -241,8 +241,8 @@ class Registry(ImageOrigin):
         registry = self._reference.registry
         why = "refuses your login" if self._login else "needs a login"
         advice = f"; try `docker login {registry}` or `podman login {registry}`" if self._may_log_in else ""
-        failures = "".join(f"; {failure}" for failure in sorted(self._helper_failures))
-        return AccessDenied(f"the image {self.name} does not exist, or {why}{failures}{advice}")
+        notes = "".join(f"; {note}" for note in sorted(self._login_notes))
+        return AccessDenied(f"the image {self.name} does not exist, or {why}{notes}{advice}")
 
 
 def _bearer_challenge(headers: list[str]) -> str:

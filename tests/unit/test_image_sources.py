@@ -70,6 +70,14 @@ def test_logins_come_from_podman_docker_and_helpers(tmp_path):
     assert [find_login(parse_reference(name)) for name in names] == [*(Login("a", each) for each in "1234"), None]
 
 
+def test_a_login_of_podman_is_named_since_docker_login_does_not_renew_it(tmp_path):
+    notes = []
+    for name in ("config.json", "auth.json"):
+        (tmp_path / name).write_text(json.dumps({"auths": {"a.example": {"auth": "YTox"}}}))
+        find_login(parse_reference("a.example/x"), notes.append)
+    assert notes == [f"the login is that of {tmp_path}/auth.json, which comes before Docker's"]
+
+
 def test_an_empty_helper_exempts_a_registry_from_the_store(tmp_path):
     docker = {"auths": {"a.example": {"auth": "YTox"}}, "credHelpers": {"a.example": ""}, "credsStore": "own"}
     (tmp_path / "config.json").write_text(json.dumps(docker))
