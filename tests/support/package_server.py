@@ -114,6 +114,8 @@ class _Handler(BaseHTTPRequestHandler):
         with suppress(ConnectionError):
             self.send_response(200 if contents else 404)
             self.send_header("Content-Length", str(len(contents)))
+            if name.endswith("/"):  # a page of an index
+                self.send_header("Content-Type", "text/html")
             self.end_headers()
             self.wfile.write(contents)
 

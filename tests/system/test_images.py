@@ -123,14 +123,14 @@ def own(start_cluster, top, tmp_path) -> Iterator[LocalCluster]:
         yield made
 
 
-def restart_without_root(cluster: LocalCluster, host: str, kind: str = "namespaces") -> None:
+def restart_without_root(cluster: LocalCluster, host: str, kind: str = "namespaces", variables=()) -> None:
     top, entry = cluster.directory.parent, next(each for each in cluster.processes if each.id == host)
     cluster.kill(host, signal.SIGTERM)
     for path in (cluster.directory, *paths_below(cluster.directory)):
         with suppress(FileNotFoundError):
             os.lchown(path, workstation.AGENT, workstation.AGENT)
     wrapper = [sys.executable, workstation.__file__, kind, str(top), "/usr/bin/env", f"LD_LIBRARY_PATH={top}/driver"]
-    entry.argv = [*wrapper, *entry.argv[entry.argv.index("-m") - 1 :]]
+    entry.argv = [*wrapper, *variables, *entry.argv[entry.argv.index("-m") - 1 :]]
     cluster.restart(host, wait_s=START_S)
 
 
@@ -428,6 +428,25 @@ def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):
     layout.add("old", base="bare", config=("env=PYTHON_VERSION=3.9.2",))
     with pytest.raises(HostMismatch, match=r"has Python 3\.9"):
         ann.map(abs, [1], image=registry.push(layout, "old"))
+
+
+def test_an_index_with_a_login_serves_the_shared_token_and_others_are_told(own, registry, layout):
+    with serving() as lab, serving() as public:
+        for server, version in ((lab, "1.0"), (public, "9.9")):
+            server.wheel("extra", version)
+            server.files["extra/"] = f'<a href="/extra-{version}-py3-none-any.whl">x</a>'.encode()
+        layout.add("indexed", base="debian", config=(f"env=UV_DEFAULT_INDEX={public.url}",))
+        restart_without_root(own, "h1", variables=[f"UV_DEFAULT_INDEX={lab.url.replace('//', '//lab:sesame@')}"])
+        command = ["python3", "-c", "import extra; print(extra.VERSION)"]
+        with own.client() as shared, Client(own.masters, token=shared.add_user("ann").token, ca=own.ca) as ann:
+            image = registry.push(layout, "indexed")
+            for client, version, cause in ((shared, "1.0", "replaces the image's"), (ann, "9.9", "has a login")):
+                job = client.command(command, image=image, packages=["extra"])
+                assert output_of(job) == version
+                assert f"the agent's UV_DEFAULT_INDEX {cause}" in job.view().warnings[0]
+                (failed,) = client.command(command, image=image, packages=["missing"]).wait(100).tasks()
+                assert ("the agent's UV_DEFAULT_INDEX cannot be used" in failed.error) == (client is ann)
+                assert "sesame" not in failed.error
 
 
 def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until):

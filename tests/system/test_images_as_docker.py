@@ -890,6 +890,19 @@ def test_a_copy_with_edits_keeps_an_image_whose_archive_is_gone(ctl, value, imag
     assert value("show", "last")["asked"]["image"]["packages"] == ["two", "One==2"]
 
 
+def test_a_submission_says_that_the_users_sources_do_not_reach_an_image(
+    ctl, client, image, tmp_path, monkeypatch, caplog
+):
+    (tmp_path / "fit.py").write_text('# /// script\n# dependencies = ["tool"]\n# ///\n')
+    (tmp_path / "fit.py.lock").touch()
+    archive = image()
+    for options in (["--image", archive], ["--like", "last"]):
+        assert "without fit.py.lock" in ctl("submit", "--hold", *options, "fit.py").stderr
+    monkeypatch.setenv("UV_FIND_LINKS", str(tmp_path))
+    client.command(["true"], image=archive, packages=["tool"], hold=True)
+    assert "your UV_FIND_LINKS" in caplog.text
+
+
 def test_many_temporary_files_do_not_hide_a_dropped_result(client, image):
     line = "cd /tmp; touch $(seq 7000000 7002100); mkdir -p /nfs/run; echo 1 >/nfs/run/model"
     job = client.command(shell(line), image=image()).wait(100)

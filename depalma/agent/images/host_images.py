@@ -9,7 +9,7 @@ import os
 import secrets
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
@@ -69,9 +69,7 @@ class HostImages:
         percent = {key: installation.percent() for key, installation in self._installations.items()}
         return protocol.ImageList(tuple(self._layer_bytes), percent)
 
-    async def install(
-        self, order: protocol.InstallImage, task_directories: TaskDirectories, network: Mapping[str, str]
-    ) -> None:
+    async def install(self, order: protocol.InstallImage, task_directories: TaskDirectories) -> None:
         """Installs an image, and records its layers. Errors: as `ImageInstallation.run`."""
         key, directory = order.key, self._directory
         of_user = EnvironmentDirectory(self._root, user_of(key))
@@ -87,7 +85,6 @@ class HostImages:
                 task_directories,
                 work=work,
                 own=of_user.own,
-                network=network,
             )
         try:
             await installation.run()

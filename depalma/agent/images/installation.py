@@ -10,7 +10,6 @@ import os
 import platform
 import shutil
 import sys
-from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
@@ -21,10 +20,11 @@ from depalma.agent.images import tools
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.launcher import CANNOT_ENTER, HOST
 from depalma.agent.images.orders import ORDER, PROGRESS, ROOT, UnpackOrder
-from depalma.agent.images.runtime import ImageRuntime
+from depalma.agent.images.runtime import ImageRuntime, variables_of
 from depalma.agent.images.user_warnings import REPLACED_PACKAGES
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX, UPPER
 from depalma.agent.projects.directory import EXIT_CODES
+from depalma.agent.projects.network_variables import DEFAULT_INDEX, network_variables, withheld_variables
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.errors import DepalmaError
@@ -53,8 +53,7 @@ class NotInstalled(DepalmaError):
 class ImageInstallation:
     """One installation of an image.
 
-    The directory `work` is hidden from the image's user, who can write to `own`. `network` has the variables for
-    downloads.
+    The directory `work` is hidden from the image's user, who can write to `own`.
     """
 
     def __init__(
@@ -68,7 +67,6 @@ class ImageInstallation:
         *,
         work: Path,
         own: Path,
-        network: Mapping[str, str],
     ) -> None:
         self._order = order
         self._image = order.image
@@ -81,7 +79,7 @@ class ImageInstallation:
         self._work = work
         self._own = own
         self._stem = f"{own}/image-{work.name}"  #: of its files in `own`
-        self._network = dict(network)
+        self._network = network_variables(self._user)
         self._percent = 0
         self.layers: list[tuple[str, Layer]] = []
 
@@ -176,12 +174,15 @@ class ImageInstallation:
         image = self._image
         # The agent's directory has the same path inside, so the installer can compare the image with its changes.
         lower, upper = str(self._directory.root_of(self._order.key)), f"{self._stem}{ROOT_SUFFIX}/{UPPER}"
-        arguments = [tools.UV, image.interpreter, f"/{REPLACED_PACKAGES}", lower, upper, *image.packages]
+        clause = self._unused_index()
+        arguments = [tools.UV, image.interpreter, f"/{REPLACED_PACKAGES}", clause, lower, upper, *image.packages]
         command = [tools.PYTHON, "-I", "-m", "depalma.agent.images.package_installer", *arguments]
         done = await self._run_inside(command, _INSTALL_FOR_S)
         if done.exit_code:
             kind: FailureKind = "network" if "Failed to fetch" in done.output else "lock"
             summary = f"{', '.join(image.packages)} cannot be added to {image.reference}"
+            if withheld := withheld_variables(self._user):
+                summary += f"; the agent's {', '.join(withheld)} cannot be used, since a user's sandbox gets no login"
             raise NotInstalled("host" if os.strerror(errno.ENOSPC) in done.output else kind, done.output + summary)
         packed = f"{self._stem}.tar"
         command = [sys.executable, "-I", "-S", _PACKER, upper, packed]
@@ -189,6 +190,17 @@ class ImageInstallation:
         if done.exit_code:
             raise NotInstalled("host", done.output or done.reason)
         await asyncio.to_thread(_copy_untrusted, packed, archive)
+
+    def _unused_index(self) -> str:
+        """Returns a clause if the agent or the image names an index that the installer does not get; else nothing."""
+        of_image = variables_of(self._image).get(DEFAULT_INDEX, "").rstrip("/")
+        if DEFAULT_INDEX in withheld_variables(self._user):
+            cause = f"the agent's {DEFAULT_INDEX} has a login, which a user's sandbox does not get"
+        elif of_image and self._network.get(DEFAULT_INDEX, of_image).rstrip("/") != of_image:
+            cause = f"the agent's {DEFAULT_INDEX} replaces the image's"
+        else:
+            return ""
+        return f"{cause}, so a package may be another one of the same name"
 
     async def _run_inside(self, command: list[str], timeout_s: float) -> HostCommandResult:
         """Runs a program inside the image. Errors: NotInstalled if the image cannot be entered or nothing starts."""

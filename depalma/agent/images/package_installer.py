@@ -1,8 +1,9 @@
-"""The program that adds packages to an image: `package_installer UV PYTHON REPORT LOWER UPPER REQUIREMENT...`.
+"""The program that adds packages to an image: `package_installer UV PYTHON REPORT CLAUSE LOWER UPPER REQUIREMENT...`.
 
 It runs inside the image, with the agent's Python. Left alone, uv replaces whatever does not satisfy a dependency, and a
 vendor's `torch 2.6.0a0+abc` does not satisfy `torch>=2.6`. So such builds are pinned unless the user names another
-version, and everything that is replaced is listed in the file REPORT. LOWER and UPPER are those of the root's overlay.
+version, and everything that is replaced is listed in the file REPORT, after the agent's CLAUSE. LOWER and UPPER are
+those of the root's overlay.
 """
 
 from __future__ import annotations
@@ -272,7 +273,7 @@ def _unreached_pythons(executable: str) -> Iterator[str]:
         yield f"all go to {executable}, and none to {others} (name the one that the job uses with --python)"
 
 
-def main(uv: str, interpreter: str, report: str, lower: str, upper: str, *requirements: str) -> None:
+def main(uv: str, interpreter: str, report: str, clause: str, lower: str, upper: str, *requirements: str) -> None:
     """Exits with the reason if the packages cannot be added."""
     try:
         python = _ask_python(interpreter)
@@ -283,8 +284,8 @@ def main(uv: str, interpreter: str, report: str, lower: str, upper: str, *requir
             replaced = PackageInstaller(uv, interpreter, Path(work), Overlay(lower, upper)).add(requirements)
         if interpreter == IMAGE_PYTHON:  # Otherwise the user has chosen among the image's.
             replaced = [*_unreached_pythons(python.executable), *replaced]
-        if replaced:
-            Path(report).write_text("; ".join(replaced), "utf-8", "backslashreplace")
+        if text := "; ".join(filter(None, (clause, *replaced))):
+            Path(report).write_text(text, "utf-8", "backslashreplace")
     except (UvFailed, OSError, subprocess.CalledProcessError) as error:
         sys.exit(str(error).rstrip() or 1)
 

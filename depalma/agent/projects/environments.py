@@ -7,7 +7,6 @@ import contextlib
 import hashlib
 import logging
 import os
-import re
 import secrets
 import sys
 import time
@@ -38,6 +37,7 @@ from depalma.agent.projects.directory import (
     users_with_files,
 )
 from depalma.agent.projects.needs import EnvironmentNeed
+from depalma.agent.projects.network_variables import network_variables
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.errors import DepalmaError
 from depalma.files.package_downloads import is_reachable
@@ -62,10 +62,6 @@ _PRUNE_FOR_S = 600.0
 _REACH_S = 3.0
 _NO_IMAGES = protocol.ImageList((), {})
 _INSTALLER = os.path.join(os.path.dirname(__file__), "installer.py")
-#: The agent's variables that say how this host reaches package servers.
-_NETWORK_VARIABLES = re.compile(
-    r"(?i:https?_proxy|no_proxy)|UV_(DEFAULT_INDEX|NATIVE_TLS|SYSTEM_CERTS|PYTHON_(DOWNLOADS\w*|INSTALL_MIRROR))"
-)
 
 
 class Failure(NamedTuple):
@@ -213,7 +209,7 @@ class ProjectEnvironments:
         connection = self._connections
         try:
             self._task_directories.prepare(user_of(order.key))  # This refuses users who may run nothing here.
-            await self._images.install(order, self._task_directories, _network_variables())
+            await self._images.install(order, self._task_directories)
         except NotInstalled as error:
             return Failure(error.kind, str(error))
         except Interrupted as error:
@@ -267,7 +263,7 @@ class ProjectEnvironments:
     async def _run_installer(self, user: str, *arguments: str, timeout_s: float = _INSTALL_FOR_S) -> HostCommandResult:
         """Runs installer.py with these arguments in a user's sandbox, and returns how it ended."""
         own = self._directory(user).own
-        variables = _network_variables() | {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
+        variables = network_variables(user) | {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
         self._task_directories.prepare(user)
         argv, output = [sys.executable, _INSTALLER, *arguments], own / f"{secrets.token_hex(8)}.log"
         try:
@@ -417,14 +413,6 @@ class ProjectEnvironments:
                 self._prune_at[user] = time.time() + _SETTLE_S
             finally:
                 self._size_bytes.pop(user, None)
-
-
-def _network_variables() -> dict[str, str]:
-    """Returns the agent's proxy and index settings that an installation may see."""
-    # An address with an `@` holds credentials, which the code of a package could read.
-    return {
-        name: value for name, value in os.environ.items() if _NETWORK_VARIABLES.fullmatch(name) and "@" not in value
-    }
 
 
 async def _reach(question: protocol.AskReach) -> protocol.Reach:

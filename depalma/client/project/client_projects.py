@@ -172,6 +172,12 @@ class ClientProjects:
         if image is None or not (in_loop and is_current):
             from depalma.client.images import ImageSender
 
+            # A task's own Python may lack the libraries that read these settings.
+            if request.packages and not (inherited_image() or inherited_project()):
+                from depalma.client.unused_package_settings import unused_settings_warning
+
+                if warning := unused_settings_warning(request):
+                    _warn_once(warning)
             image = ImageSender(self._cluster, run, self._tell).send(request)
             self._images[request] = image, time.time(), version
         return image

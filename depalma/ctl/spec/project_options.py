@@ -122,22 +122,33 @@ def image_of(
         is_plain = defaults and not given and metadata is None
         if inherited := _image_of_task(given, defaults=defaults):
             if not is_plain:
-                added = request_in_image(inherited, default_options(), given)
-                inherited = with_more_packages(inherited, added._replace(script_metadata=metadata))
+                added = request_in_image(inherited, default_options(), given)._replace(script_metadata=metadata)
+                _warn_of_unused_settings(session, added, script)
+                inherited = with_more_packages(inherited, added)
             return replace(inherited, python="")
         if is_plain and inherited_project():
             return None
         request = request_of(**layered(default_options() if defaults else {}, given))
         if request is None or not request.image:
             return None
+        request = request._replace(script_metadata=metadata)
+        _warn_of_unused_settings(session, request, script)
         if options.get("image") is None and (earlier := earlier_job(options).image):
-            return with_new_packages(earlier, request._replace(script_metadata=metadata))
+            return with_new_packages(earlier, request)
         if not upload:
             return Image(request.image)
         from depalma.client.images import ImageSender
 
         sender = ImageSender(" ".join(session.connection.masters), session.run, session.narrate)
-        return session.upload(lambda: sender.send(request._replace(script_metadata=metadata)))
+        return session.upload(lambda: sender.send(request))
+
+
+def _warn_of_unused_settings(session: CliSession, request: ProjectRequest, script: Script | None) -> None:
+    if request.packages or request.script_metadata:
+        from depalma.client.unused_package_settings import unused_settings_warning
+
+        if warning := unused_settings_warning(request, script.path if script else None):
+            session.warn(warning)
 
 
 def _image_of_task(given: Mapping[str, Any], *, defaults: bool) -> Image | None:
