@@ -283,6 +283,19 @@ def test_a_job_that_requeues_itself_within_a_save_commits_nothing(call, submit, 
     assert "what attempt 1 had written since its last commit was dropped" in call(f"show {job}")
 
 
+@pytest.mark.parametrize(
+    ("output", "found"), [("/dev/null", "saved"), ("$DEPALMA_CHECKPOINT/half", "")], ids=["idle", "writes"]
+)
+def test_a_program_beside_a_requeue_costs_the_save_only_if_it_writes_there(call, submit, output, found):
+    script = f"""[ -z "$SLURM_RESTART_COUNT" ] || exec ls $DEPALMA_CHECKPOINT
+trap 'touch $DEPALMA_CHECKPOINT/saved; scontrol requeue $SLURM_JOB_ID; exit 0' USR1
+(kill -USR1 $$; exec sleep 900) >{output} & sleep 900 & wait"""
+    job = submit(script, "--checkpoint state")
+    call(f"wait --timeout 60 {job}")
+    assert call(f"logs {job}.0") == found
+    assert ("the checkpoint is committed, but" in call(f"show {job}")) == bool(found)
+
+
 def test_a_requeue_says_why_its_save_was_not_committed(call, submit, signals, wait_until):
     job = submit(SAVING_RANKS.replace("saved.touch()", "sys.exit(3)"), "--checkpoint state")
     wait_until(lambda: len(list(signals.iterdir())) == 2)

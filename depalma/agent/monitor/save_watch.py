@@ -33,6 +33,7 @@ class SaveWatch:
         self._processes: dict[int, TaskProcess] = {}
         self._awaited: list[TaskProcess] = []
         self._requeuers: dict[TaskProcess, bool] = {}  #: those that have asked for the signal; True if they write
+        self._beside_requeue: set[TaskProcess] = set()  #: others that its signal has found not to be writing
         self._signals: set[int] = set()
         self._pidfds: dict[int, int] = {}
         #: These serve only a warning: a script may pass over the failure of an inner one, and still have a good save.
@@ -48,6 +49,9 @@ class SaveWatch:
         for process in processes:
             self._processes[process.pid] = process
             self._requeuers.update(requeuers(process, self._checkpoint_mark))
+        if self._requeuers and (mark := self._checkpoint_mark):
+            others = (one for one in processes if one.role is Role.OTHER)
+            self._beside_requeue = {one for one in others if not process_tree.may_write_in(one.pid, mark)}
         savers = [one for one in processes if one.role is Role.SAVER]
         readers = [one for one in awaited if one.role is Role.READER]
         inner_scripts = [one for one in processes if one.role is Role.SCRIPT and one.pid != self._main_pid]
@@ -101,7 +105,7 @@ class SaveWatch:
         if any(self._was_killed(one, Role.SAVER) for one in deciding):  # Its readers have only waited for it.
             deciding.sort(key=lambda one: self._was_killed(one, Role.READER))
         exits = [(one.name, self._code(one)) for one in deciding]
-        if any(self._had_to_save_first(one) and self._was_interrupted(one) for one in self._processes.values()):
+        if self._has_died_of_own_requeue():
             exits.append(OWN_REQUEUE)
         return tuple(dict.fromkeys(exits))
 
@@ -134,6 +138,9 @@ class SaveWatch:
             return is_writing or not self._was_interrupted(process)
         if process.role is Role.SCRIPT:
             return not self._was_interrupted(process)
+        # In `trap 'save; scontrol requeue ...' USR1; program & wait`, the script has chosen to end its program.
+        if process in self._beside_requeue and self._was_interrupted(process) and self._has_died_of_own_requeue():
+            return False
         # A process that the signal has killed may be the one that wrote the files, and the saver a mere logger beside
         # it. Only a command that exits with 0 all the same shows that the death was expected.
         return process.role is Role.SAVER or self._reaped[self._main_pid] != 0
@@ -150,6 +157,11 @@ class SaveWatch:
         if reader.is_alive() or reader.pid in self._reaped or reader.pid in self._seen_dead:
             return False
         return any(not self._was_interrupted(above) for above in reader.ancestors())
+
+    def _has_died_of_own_requeue(self) -> bool:
+        """Returns whether the signal has ended a process that had asked for it."""
+        asking = (self._processes[one.pid] for one in self._requeuers if one.pid in self._processes)
+        return any(self._had_to_save_first(one) and self._was_interrupted(one) for one in asking)
 
     def _had_to_save_first(self, process: TaskProcess) -> bool:
         """Returns whether a process has asked for the signal, and so had to save before it came."""
