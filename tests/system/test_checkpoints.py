@@ -842,6 +842,22 @@ def test_the_quick_programs_of_a_trap_are_followed(cluster, client, evict, name,
     assert (job.logs(), "exited with 3" in job.tasks()[0].attempts[0].reason) == ("whole\n", True)
 
 
+@needs_exit_codes
+@pytest.mark.filterwarnings("ignore:.*cp exited with 1")
+@pytest.mark.parametrize(("state", "found"), [("newer", "newer\n"), ("cut", "whole\n")])
+@pytest.mark.parametrize("is_evicted", [True, False])
+def test_a_failed_copy_costs_its_save_only_if_a_file_has_shrunk(client, evict, tmp_path, state, found, is_evicted):
+    # While `cp` waits for its input, the commit has the agent look for programs.
+    copy = "mkfifo a; cp a *.log ckpt/ & until grep -qx cp /proc/$!/comm; do :; done"
+    save = f"{copy}; train; echo {state} >a; wait"
+    line = f"{SHOW_OR}trap 'exit 0' USR1; echo whole >ckpt/a; {save}{IDLE if is_evicted else '; true'}"
+    job = python_in_script(client, "import depalma; depalma.checkpoint()", line, signal="USR1@100")
+    if is_evicted:
+        evict(job)
+    assert (job.wait(60).checkpoint(tmp_path / "got") / "a").read_text() == found
+    assert "cp exited with 1" in str(job.tasks()[0])
+
+
 #: The child's request has the agent look for programs, and see the open file.
 HIDES_ITS_CHILDS_CRASH = """
 import depalma, multiprocessing, os, signal, sys

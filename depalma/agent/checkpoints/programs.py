@@ -19,10 +19,12 @@ _STDOUT, _STDERR = 1, 2
 _OUTPUTS = (_STDOUT, _STDERR)
 _MOST_OUTPUTS = 8
 _TIMEOUT_HAS_EXPIRED = 124
-#: These wait or watch. Their exit codes say nothing about a save.
+#: These wait, watch or send signals. Their exit codes say nothing about a save.
 _BYSTANDERS = frozenset(
     ["sleep", "head", "tail", "grep", "ts", "logger", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat"]
-)
+) | {"ps", "pgrep", "pidof", "pkill", "killall"}
+#: These also fail if one of their sources is missing or changes, although they have copied all the rest.
+_COPIERS = frozenset(["cp", "mv", "rsync", "tar"])
 #: The bystanders that pass a program's output on.
 _LINE_PICKERS = frozenset(["head", "tail", "grep", "ts"])
 #: These pass a program's output on, which may be a log or a save. They count as children, and only if they fail.
@@ -38,6 +40,7 @@ class Program:
         self.process = process
         self.is_child = is_child
         self.is_filter = _is_among(process, _FILTERS)
+        self.is_copier = _is_among(process, _COPIERS)
         self.is_warned = False  #: It handles the job's warning signal, or asks `should_stop()`.
         self.was_ever_warned = False  #: `is_warned` at any sample; a program that exits removes its handlers
         self.follows_warning = False  #: It was first seen after the task had been warned.

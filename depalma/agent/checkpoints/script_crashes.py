@@ -95,7 +95,8 @@ class ScriptCrashes(AttemptListener):
         history = self._history(ref)
         _check_stops(history, committed, present)
         for crash in history.crashes():
-            if Aftermath(history, crash, committed, present).has_spared_warned_save(changed):
+            aftermath = Aftermath(history, crash, committed, present)
+            if aftermath.has_only_skipped_files() or aftermath.has_spared_warned_save(changed):
                 continue
             # A child may be a mere helper with a log, so its crash must cost no file but its own.
             if not crash.is_child or (changed and changed <= crash.overwritten_files):
@@ -125,7 +126,7 @@ class ScriptCrashes(AttemptListener):
             if crash.is_child:
                 continue  # Its parent has succeeded, and may have saved a whole state by itself.
             aftermath = Aftermath(history, crash, committed, present)
-            if aftermath.has_only_logged():
+            if aftermath.has_only_skipped_files() or aftermath.has_only_logged():
                 continue
             if attempt.may_have_checkpoint and not aftermath.has_spared_state():
                 raise CrashedSave(crash.problem())

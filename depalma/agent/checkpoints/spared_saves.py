@@ -45,6 +45,14 @@ class Aftermath:
         changes = self.history.changes.without(logs)
         return changes.has_whole_state(committed, present, self._saves(), self.crash.first_change)
 
+    def has_only_skipped_files(self) -> bool:
+        """Returns whether the crash is a copy that has left all files whole, as `cp state *.log` does without logs.
+
+        A copy that breaks off, as on a full disk, leaves its file shorter than the former state.
+        """
+        has_lost_data = any(self.present.get(name, -1) < size for name, size in self.committed.items())
+        return self.crash.is_copier and not self.crash.fatal_signal and not has_lost_data
+
     def has_only_logged(self) -> bool:
         """Returns whether the crash has only appended to its logs, and no state has gone, as in `rm state; save >>log`.
 
