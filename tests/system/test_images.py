@@ -430,23 +430,25 @@ def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):
         ann.map(abs, [1], image=registry.push(layout, "old"))
 
 
-def test_an_index_with_a_login_serves_the_shared_token_and_others_are_told(own, registry, layout):
-    with serving() as lab, serving() as public:
-        for server, version in ((lab, "1.0"), (public, "9.9")):
-            server.wheel("extra", version)
-            server.files["extra/"] = f'<a href="/extra-{version}-py3-none-any.whl">x</a>'.encode()
-        layout.add("indexed", base="debian", config=(f"env=UV_DEFAULT_INDEX={public.url}",))
-        restart_without_root(own, "h1", variables=[f"UV_DEFAULT_INDEX={lab.url.replace('//', '//lab:sesame@')}"])
+@pytest.mark.parametrize(
+    ("login", "version", "cause"), [("", "1.0", "replaces"), ("lab:sesame@", "9.9", "has a login")]
+)
+def test_a_job_is_told_which_index_was_left_out(start_cluster, top, registry, layout, login, version, cause):
+    with serving() as lab, serving() as public, cluster_without_root(start_cluster, top / version, hosts=1) as own:
+        for server, offered in ((lab, "1.0"), (public, "9.9")):
+            server.wheel("extra", offered)
+            server.files["extra/"] = f'<a href="/extra-{offered}-py3-none-any.whl">x</a>'.encode()
+        layout.add(f"indexed-{version}", base="debian", config=(f"env=UV_DEFAULT_INDEX={public.url}",))
+        image = registry.push(layout, f"indexed-{version}")
+        restart_without_root(own, "h1", variables=[f"UV_DEFAULT_INDEX={lab.url.replace('//', f'//{login}')}"])
         command = ["python3", "-c", "import extra; print(extra.VERSION)"]
-        with own.client() as shared, Client(own.masters, token=shared.add_user("ann").token, ca=own.ca) as ann:
-            image = registry.push(layout, "indexed")
-            for client, version, cause in ((shared, "1.0", "replaces the image's"), (ann, "9.9", "has a login")):
-                job = client.command(command, image=image, packages=["extra"])
-                assert output_of(job) == version
-                assert f"the agent's UV_DEFAULT_INDEX {cause}" in job.view().warnings[0]
-                (failed,) = client.command(command, image=image, packages=["missing"]).wait(100).tasks()
-                assert ("the agent's UV_DEFAULT_INDEX cannot be used" in failed.error) == (client is ann)
-                assert "sesame" not in failed.error
+        with own.client() as client:
+            job = client.command(command, image=image, packages=["extra"])
+            assert output_of(job) == version
+            assert f"the agent's UV_DEFAULT_INDEX {cause}" in job.view().warnings[0]
+            (failed,) = client.command(command, image=image, packages=["missing"]).wait(100).tasks()
+        assert ("the agent's UV_DEFAULT_INDEX cannot be used" in failed.error) == bool(login)
+        assert "sesame" not in failed.error
 
 
 def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until):

@@ -22,9 +22,10 @@ from depalma.agent.images.launcher import CANNOT_ENTER, HOST
 from depalma.agent.images.orders import ORDER, PROGRESS, ROOT, UnpackOrder
 from depalma.agent.images.runtime import ImageRuntime, variables_of
 from depalma.agent.images.user_warnings import REPLACED_PACKAGES
+from depalma.agent.images.uv_settings import DEFAULT_INDEX, OTHER_PACKAGE
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX, UPPER
 from depalma.agent.projects.directory import EXIT_CODES
-from depalma.agent.projects.network_variables import DEFAULT_INDEX, network_variables, withheld_variables
+from depalma.agent.projects.network_variables import network_variables, withheld_variables
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.errors import DepalmaError
@@ -79,7 +80,7 @@ class ImageInstallation:
         self._work = work
         self._own = own
         self._stem = f"{own}/image-{work.name}"  #: of its files in `own`
-        self._network = network_variables(self._user)
+        self._network = network_variables()
         self._percent = 0
         self.layers: list[tuple[str, Layer]] = []
 
@@ -181,8 +182,8 @@ class ImageInstallation:
         if done.exit_code:
             kind: FailureKind = "network" if "Failed to fetch" in done.output else "lock"
             summary = f"{', '.join(image.packages)} cannot be added to {image.reference}"
-            if withheld := withheld_variables(self._user):
-                summary += f"; the agent's {', '.join(withheld)} cannot be used, since a user's sandbox gets no login"
+            if withheld := withheld_variables():
+                summary += f"; the agent's {', '.join(withheld)} cannot be used, since an image gets no login"
             raise NotInstalled("host" if os.strerror(errno.ENOSPC) in done.output else kind, done.output + summary)
         packed = f"{self._stem}.tar"
         command = [sys.executable, "-I", "-S", _PACKER, upper, packed]
@@ -194,13 +195,13 @@ class ImageInstallation:
     def _unused_index(self) -> str:
         """Returns a clause if the agent or the image names an index that the installer does not get; else nothing."""
         of_image = variables_of(self._image).get(DEFAULT_INDEX, "").rstrip("/")
-        if DEFAULT_INDEX in withheld_variables(self._user):
-            cause = f"the agent's {DEFAULT_INDEX} has a login, which a user's sandbox does not get"
+        if DEFAULT_INDEX in withheld_variables():
+            cause = f"the agent's {DEFAULT_INDEX} has a login, which an image does not get"
         elif of_image and self._network.get(DEFAULT_INDEX, of_image).rstrip("/") != of_image:
             cause = f"the agent's {DEFAULT_INDEX} replaces the image's"
         else:
             return ""
-        return f"{cause}, so a package may be another one of the same name"
+        return f"{cause}, {OTHER_PACKAGE}"
 
     async def _run_inside(self, command: list[str], timeout_s: float) -> HostCommandResult:
         """Runs a program inside the image. Errors: NotInstalled if the image cannot be entered or nothing starts."""

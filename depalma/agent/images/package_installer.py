@@ -37,7 +37,7 @@ from depalma.agent.images.installed_packages import (
 from depalma.agent.images.launcher import TOOLS
 from depalma.agent.images.other_pythons import other_pythons
 from depalma.agent.images.pip_settings import constraint_lines, unused_index
-from depalma.agent.images.uv_settings import diverting_settings
+from depalma.agent.images.uv_settings import diverting_settings, replaced_index
 from depalma.model.images import IMAGE_PYTHON
 
 _PRINT_FACTS = "import json, sys; print(json.dumps([sys.executable, sys.prefix, sys.version_info[:3], sys.path]))"
@@ -78,7 +78,7 @@ class PackageInstaller:
         before, after = self._image_packages, self._installed()
         replaced = list(replacements(before, after, unlisted))
         of_files = covered_files(self._overlay, programs, before, after, replaced)
-        of_settings = [*diverting_settings(), *unused_index(self._python.prefix)]
+        of_settings = [*diverting_settings(), *replaced_index(), *unused_index(self._python.prefix)]
         return [*of_settings, *self._overridden(texts), *(each.clause for each in replaced), *of_files]
 
     def _overridden(self, texts: Sequence[str]) -> Iterator[str]:

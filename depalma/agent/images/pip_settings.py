@@ -9,6 +9,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from depalma.agent.images.uv_settings import OTHER_PACKAGE
+
 _INCLUDE = re.compile(r"(?:-c|-r|--constraint|--requirement)[=\s]*(\S+)")
 _INDEXES_OF_UV = ("UV_DEFAULT_INDEX", "UV_INDEX", "UV_INDEX_URL", "UV_EXTRA_INDEX_URL")
 _COMMENT_OR_HASHES = re.compile(r"(^|\s)(#|--hash).*")
@@ -28,7 +30,7 @@ def unused_index(prefix: str) -> Iterator[str]:
     extra = os.environ.get("PIP_EXTRA_INDEX_URL") or _configured(prefix, "extra-index-url")
     of_uv = " ".join(os.environ.get(name, "") for name in _INDEXES_OF_UV)
     if any(address.rstrip("/") not in of_uv for address in f"{first} {extra}".split()):
-        yield "the image's index for pip is not used, so a package may be another one of the same name"
+        yield f"the image's index for pip is not used, {OTHER_PACKAGE}"
 
 
 def _configured(prefix: str, name: str) -> str:

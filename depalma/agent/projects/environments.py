@@ -37,7 +37,7 @@ from depalma.agent.projects.directory import (
     users_with_files,
 )
 from depalma.agent.projects.needs import EnvironmentNeed
-from depalma.agent.projects.network_variables import network_variables
+from depalma.agent.projects.network_variables import network_variables, without_logins
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.errors import DepalmaError
 from depalma.files.package_downloads import is_reachable
@@ -235,7 +235,8 @@ class ProjectEnvironments:
                 return Failure("host", lacking)
             if done.exit_code:
                 kind = next((kind for kind, code in EXIT_CODES.items() if code == done.exit_code), None)
-                return Failure(kind or "host", (done.output if kind else f"{done.output}{done.reason}").strip())
+                output = done.output if kind else f"{done.output}{done.reason}"
+                return Failure(kind or "host", without_logins(output).strip())
             await asyncio.to_thread(directory.mark_ready, digest)
         except Interrupted as error:
             return Failure(None, str(error))
@@ -263,7 +264,7 @@ class ProjectEnvironments:
     async def _run_installer(self, user: str, *arguments: str, timeout_s: float = _INSTALL_FOR_S) -> HostCommandResult:
         """Runs installer.py with these arguments in a user's sandbox, and returns how it ended."""
         own = self._directory(user).own
-        variables = network_variables(user) | {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
+        variables = network_variables() | {"PATH": await asyncio.to_thread(pythons.search_path), "PWD": str(own)}
         self._task_directories.prepare(user)
         argv, output = [sys.executable, _INSTALLER, *arguments], own / f"{secrets.token_hex(8)}.log"
         try:

@@ -12,13 +12,16 @@ import zipfile
 from pathlib import Path
 
 import pytest
+import tomli_w
 
 from depalma.agent.images.covered_files import Overlay
 from depalma.agent.images.package_installer import PackageInstaller, UvFailed
+from depalma.agent.images.uv_settings import replaced_index
 from depalma.files.package_files import uv_program
 from tests.support.vendor_wheels import wheel
 
 VENDORS = "2.6.0a0+nv25"
+LAB = "https://lab.example/simple"
 
 
 class ImagePython:
@@ -362,6 +365,18 @@ def test_what_depalma_lends_is_not_taken_for_the_images(image, monkeypatch):
     image.write("later/site-packages/torch.py")
     (image.site / "zz_depalma.pth").write_text(f"{image.later}/site-packages")
     assert image.add("torch") == []
+
+
+@pytest.mark.parametrize(
+    "settings", [{"index-url": LAB}, {"pip": {"index-url": LAB}}, {"index": [{"url": LAB, "default": True}]}]
+)
+def test_an_index_of_the_image_that_the_agents_replaces_is_warned_of(tmp_path, monkeypatch, settings):
+    (tmp_path / "uv.toml").write_text(tomli_w.dumps(settings))
+    monkeypatch.setenv("UV_CONFIG_FILE", str(tmp_path / "uv.toml"))
+    monkeypatch.delenv("UV_INDEX_URL", raising=False)
+    for of_agent, warnings in (("", 0), (f"{LAB}/", 0), ("https://mirror.example/simple", 1)):
+        monkeypatch.setenv("UV_DEFAULT_INDEX", of_agent)
+        assert len(list(replaced_index())) == warnings
 
 
 @pytest.mark.parametrize("source", ["PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "pip.conf"])
