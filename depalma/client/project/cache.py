@@ -24,7 +24,7 @@ from depalma.model.environments import ClusterNeeds
 from depalma.model.package_sources import COMPILED_SUFFIXES
 from depalma.model.projects import Environment
 
-_FORMAT = 4  #: Raise it when the same files would be resolved differently, so that old entries are not used.
+_FORMAT = 5  #: Raise it when the same files would be resolved differently, so that old entries are not used.
 #: How the names of variables begin that can change a resolution.
 _VARIABLES = ("UV_", "PIP_", "CONDA_OVERRIDE_", "POETRY_", "PDM_", "PIXI_ENVIRONMENT_NAME", "PIXI_PROJECT_ROOT")
 _UNUSED_S = 30 * 86400

@@ -172,12 +172,8 @@ class ClientProjects:
         if image is None or not (in_loop and is_current):
             from depalma.client.images import ImageSender
 
-            # A task's own Python may lack the libraries that read these settings.
-            if request.packages and not (inherited_image() or inherited_project()):
-                from depalma.client.unused_package_settings import unused_settings_warning
-
-                if warning := unused_settings_warning(request):
-                    _warn_once(warning)
+            if request.packages:
+                _warn_of_unused_settings(request)
             image = ImageSender(self._cluster, run, self._tell).send(request)
             self._images[request] = image, time.time(), version
         return image
@@ -253,6 +249,15 @@ def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
         _warn_once(warning)
     env = prepared.spec.env | host_cwd_variables(prepared.spec.cwd, was_relative=prepared.was_cwd_relative)
     return replace(prepared, spec=replace(prepared.spec, image=image, python="", env=env))
+
+
+def _warn_of_unused_settings(request: ProjectRequest) -> None:
+    try:
+        from depalma.client.unused_package_settings import unused_settings_warning
+    except ImportError:  # A task with another version of Python than its agent's gets fewer libraries.
+        return
+    if warning := unused_settings_warning(request):
+        _warn_once(warning)
 
 
 @cache

@@ -1,4 +1,4 @@
-"""Finds the index that pip is set up for. uv ignores pip's settings, but many labs name their mirror only there."""
+"""Finds the indexes that pip would use. uv ignores pip's settings, but many labs name their mirror only there."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import configparser
 import os
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from depalma.client.project.cache import WatchedFiles
@@ -14,6 +14,8 @@ from depalma.client.project.request import ProjectError
 
 #: How requirements, uv's settings and a script's metadata replace PyPI.
 _CHOICE_OF_INDEX = re.compile(r"(?m)^\s*(-i|(--)?(index-url|no-index))|^[^#\n]*\bdefault\s*=\s*true")
+_MAIN_INDEX = r"^(-i|--index-url)[\s=]*"
+_INDEX_OPTION = r"(?m)^[ \t]*((?:-[if]|--(?:(?:extra-)?index-url|find-links|no-index))[^\r\n]*)"
 
 
 def pip_index_variables(watched: WatchedFiles, texts: Iterable[str] = ()) -> dict[str, str]:
@@ -27,12 +29,28 @@ def pip_index_variables(watched: WatchedFiles, texts: Iterable[str] = ()) -> dic
     settings = [Path(path) for path in watched.fingerprints if path.endswith((".toml", ".txt", ".in"))]
     if any(_CHOICE_OF_INDEX.search(text) for text in (*texts, *map(watched.text, settings))):
         return {}
-    index = os.environ.get("PIP_INDEX_URL") or _configured_index(watched)
+    index = pip_setting("index-url", watched)
     return {"UV_DEFAULT_INDEX": index} if index else {}
 
 
-def _configured_index(watched: WatchedFiles) -> str:
-    """Returns the `index-url` of pip's configuration files; empty if they have none. Errors: ConfigError."""
+def index_options(requirements: str) -> list[str]:
+    """Returns the lines of a requirements file that say where packages come from."""
+    return re.findall(_INDEX_OPTION, requirements.replace("\\\n", "").replace("\\\r\n", ""))
+
+
+def as_further_indexes(options: Iterable[str], is_main_overruled: Callable[[], bool]) -> list[str]:
+    """Returns `index_options` in a form that keeps the default index for the packages that theirs lack."""
+    lines = [line for line in dict.fromkeys(options) if not line.startswith("--no-index")]
+    main = [line for line in lines if re.match(_MAIN_INDEX, line)]
+    further = [line for line in lines if line not in main]
+    # As in uv, the main index comes last.
+    return further + [re.sub(_MAIN_INDEX, "--extra-index-url ", line) for line in main if not is_main_overruled()]
+
+
+def pip_setting(name: str, watched: WatchedFiles) -> str:
+    """Returns a setting such as `index-url` from pip's variable or files; empty if unset. Errors: ConfigError."""
+    if value := os.environ.get(f"PIP_{name.upper().replace('-', '_')}"):
+        return value
     settings = configparser.RawConfigParser()
     for file in _configuration_files():
         try:
@@ -40,7 +58,7 @@ def _configured_index(watched: WatchedFiles) -> str:
         except configparser.Error:  # Its message quotes the line, which may have a password.
             raise ProjectError(f"{file} is not a valid configuration of pip; `pip config list` says why") from None
     for section in ("install", "global"):
-        for key in ("index-url", "index_url"):
+        for key in (name, name.replace("-", "_")):
             if settings.has_option(section, key):
                 return settings.get(section, key).strip()
     return ""

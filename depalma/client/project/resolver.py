@@ -34,11 +34,12 @@ from depalma.client.project.managers.pins import Pin, PinnedLock, keep_locked_fi
 from depalma.client.project.managers.pipenv import PipenvLock
 from depalma.client.project.managers.poetry import PoetryLock
 from depalma.client.project.managers.tool import unusable
-from depalma.client.project.pip_index import pip_index_variables
+from depalma.client.project.pip_index import as_further_indexes, index_options, pip_index_variables
 from depalma.client.project.python_version import choose_python
 from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest, parse_toml, table_at
 from depalma.client.project.resolving_place import resolving_place
-from depalma.client.project.uv_settings import read_settings, settings_for_hosts
+from depalma.client.project.uv_files import has_default_index, read_settings
+from depalma.client.project.uv_settings import settings_for_hosts
 from depalma.client.project.workspace import members_of
 from depalma.errors import ConfigError
 from depalma.files.package_files import PackageProblem, is_needed, run_tool, uv_program
@@ -74,6 +75,7 @@ class Resolver:
         self.fetched: FetchedSettings | None = None  #: set if the packages are those of a job whose code was fetched
         self._requirement_files: list[Path] = []  #: the copies for the next call of uv
         self._requirements = ""  #: the text of all requirements files that were read
+        self._index_options: list[str] = []  #: the lines of those files that name indexes
         self._request = request
         self._added = list(request.packages)  #: the requirements of `--with` that are still to be resolved
         self._scratch = scratch
@@ -102,7 +104,9 @@ class Resolver:
             if not self.python:
                 raise ProjectError(f"packages cannot be added, because {self.source} has no Python")
             self.is_locked = False
-            added = self._compile([*self._special_builds(packages), *self._added], preferred=packages)
+            # Without the indexes of the project's requirements, a private package would come from PyPI.
+            indexes = as_further_indexes(self._index_options, lambda: has_default_index(self.uv_settings, self.watched))
+            added = self._compile([*indexes, *self._special_builds(packages), *self._added], preferred=packages)
             packages = overlaid(packages, added)
         return packages
 
@@ -552,7 +556,9 @@ class Resolver:
         self._requirements += f"{text}\n"
         # The copy has the name of the original, because uv's messages mention that name.
         target = Path(tempfile.mkdtemp(dir=self._scratch), including[-1].name if including else "packages.txt")
-        target.write_text(re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " ")) + "\n", encoding="utf-8")
+        copied = re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " "))
+        target.write_text(f"{copied}\n", encoding="utf-8")
+        self._index_options += index_options(copied)
         self._requirement_files.append(target)
         return target
 
