@@ -10,9 +10,9 @@ from typing import Any
 
 from depalma.client.image_packages import packages_of
 from depalma.client.project.cache import WatchedFiles
-from depalma.client.project.pip_index import index_options, pip_setting
+from depalma.client.project.pip_index import names_index, pip_setting
 from depalma.client.project.request import ProjectRequest, inherited_image, parse_toml, table_at
-from depalma.client.project.uv_files import files_of_this_machine, indexes_of, read_settings
+from depalma.client.project.uv_files import read_settings
 from depalma.errors import ConfigError
 from depalma.model.images import package_name
 
@@ -69,7 +69,7 @@ def _unused_settings(request: ProjectRequest, script: Path | None, names: Collec
         if any(_chooses(read_settings(directory.absolute(), watched), names) for directory in directories):
             yield "your project's settings for uv"
     with suppress(ConfigError):
-        if index_options(watched.text(directories[0] / "requirements.txt")):
+        if names_index(watched.text(directories[0] / "requirements.txt")):
             yield "the indexes of requirements.txt"
         pyproject = watched.toml(directories[0] / "pyproject.toml")
         if any(table_at(pyproject, "tool", tool).get("source") for tool in ("poetry", "pdm")):
@@ -77,7 +77,7 @@ def _unused_settings(request: ProjectRequest, script: Path | None, names: Collec
     if inherited_image():  # The other settings are then those of an image.
         return
     yield from (f"your {name}" for name in _CHOOSING_VARIABLES if os.environ.get(name))
-    for file in files_of_this_machine():
+    for file in _files_of_this_machine():
         with suppress(ConfigError):
             if _chooses(watched.toml(file), names):
                 yield str(file)
@@ -85,10 +85,24 @@ def _unused_settings(request: ProjectRequest, script: Path | None, names: Collec
         yield from (f"pip's {name}" for name in _CHOOSING_FOR_PIP if pip_setting(name, watched))
 
 
+def _files_of_this_machine() -> list[Path]:
+    """Returns the files with the settings of the user and of the system."""
+    if named := os.environ.get("UV_CONFIG_FILE"):
+        return [Path(named)]
+    of_user = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    return [Path(directory, "uv/uv.toml") for directory in (of_user, "/etc")]
+
+
+def _indexes_of(settings: dict[str, Any]) -> list[dict[str, Any]]:
+    """Returns the tables `[[index]]`."""
+    indexes = settings.get("index")
+    return [one for one in indexes if isinstance(one, dict)] if isinstance(indexes, list) else []
+
+
 def _chooses(settings: dict[str, Any], names: Collection[str]) -> bool:
     """Returns whether uv's settings bear on these packages. An explicit index serves only those with a source."""
     return (
         any(settings.get(key) or table_at(settings, "pip").get(key) for key in _CHOOSING_KEYS)
-        or any(not index.get("explicit") for index in indexes_of(settings))
+        or any(not index.get("explicit") for index in _indexes_of(settings))
         or any(package_name(name) in names for name in table_at(settings, "sources"))
     )

@@ -6,7 +6,7 @@ import configparser
 import os
 import re
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 
 from depalma.client.project.cache import WatchedFiles
@@ -14,8 +14,7 @@ from depalma.client.project.request import ProjectError
 
 #: How requirements, uv's settings and a script's metadata replace PyPI.
 _CHOICE_OF_INDEX = re.compile(r"(?m)^\s*(-i|(--)?(index-url|no-index))|^[^#\n]*\bdefault\s*=\s*true")
-_MAIN_INDEX = r"^(-i|--index-url)[\s=]*"
-_INDEX_OPTION = r"(?m)^[ \t]*((?:-[if]|--(?:(?:extra-)?index-url|find-links|no-index))[^\r\n]*)"
+_INDEX_OPTION = r"(?m)^[ \t]*(-[if]|--((extra-)?index-url|find-links|no-index))"
 
 
 def pip_index_variables(watched: WatchedFiles, texts: Iterable[str] = ()) -> dict[str, str]:
@@ -33,18 +32,9 @@ def pip_index_variables(watched: WatchedFiles, texts: Iterable[str] = ()) -> dic
     return {"UV_DEFAULT_INDEX": index} if index else {}
 
 
-def index_options(requirements: str) -> list[str]:
-    """Returns the lines of a requirements file that say where packages come from."""
-    return re.findall(_INDEX_OPTION, requirements.replace("\\\n", "").replace("\\\r\n", ""))
-
-
-def as_further_indexes(options: Iterable[str], is_main_overruled: Callable[[], bool]) -> list[str]:
-    """Returns `index_options` in a form that keeps the default index for the packages that theirs lack."""
-    lines = [line for line in dict.fromkeys(options) if not line.startswith("--no-index")]
-    main = [line for line in lines if re.match(_MAIN_INDEX, line)]
-    further = [line for line in lines if line not in main]
-    # As in uv, the main index comes last.
-    return further + [re.sub(_MAIN_INDEX, "--extra-index-url ", line) for line in main if not is_main_overruled()]
+def names_index(requirements: str) -> bool:
+    """Returns whether a requirements file says where packages come from."""
+    return bool(re.search(_INDEX_OPTION, requirements))
 
 
 def pip_setting(name: str, watched: WatchedFiles) -> str:

@@ -34,11 +34,11 @@ from depalma.client.project.managers.pins import Pin, PinnedLock, keep_locked_fi
 from depalma.client.project.managers.pipenv import PipenvLock
 from depalma.client.project.managers.poetry import PoetryLock
 from depalma.client.project.managers.tool import unusable
-from depalma.client.project.pip_index import as_further_indexes, index_options, pip_index_variables
+from depalma.client.project.pip_index import names_index, pip_index_variables
 from depalma.client.project.python_version import choose_python
 from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest, parse_toml, table_at
 from depalma.client.project.resolving_place import resolving_place
-from depalma.client.project.uv_files import has_default_index, read_settings
+from depalma.client.project.uv_files import read_settings
 from depalma.client.project.uv_settings import settings_for_hosts
 from depalma.client.project.workspace import members_of
 from depalma.errors import ConfigError
@@ -75,7 +75,6 @@ class Resolver:
         self.fetched: FetchedSettings | None = None  #: set if the packages are those of a job whose code was fetched
         self._requirement_files: list[Path] = []  #: the copies for the next call of uv
         self._requirements = ""  #: the text of all requirements files that were read
-        self._index_options: list[str] = []  #: the lines of those files that name indexes
         self._request = request
         self._added = list(request.packages)  #: the requirements of `--with` that are still to be resolved
         self._scratch = scratch
@@ -104,9 +103,13 @@ class Resolver:
             if not self.python:
                 raise ProjectError(f"packages cannot be added, because {self.source} has no Python")
             self.is_locked = False
-            # Without the indexes of the project's requirements, a private package would come from PyPI.
-            indexes = as_further_indexes(self._index_options, lambda: has_default_index(self.uv_settings, self.watched))
-            added = self._compile([*indexes, *self._special_builds(packages), *self._added], preferred=packages)
+            # With these indexes, an old copy in PyTorch's or a build for other GPUs could replace a project's package.
+            if names_index(self._requirements):
+                self.warnings.append(
+                    "added packages are not looked for in the indexes of the project's requirements; "
+                    "list a package there to get it from them"
+                )
+            added = self._compile([*self._special_builds(packages), *self._added], preferred=packages)
             packages = overlaid(packages, added)
         return packages
 
@@ -556,9 +559,7 @@ class Resolver:
         self._requirements += f"{text}\n"
         # The copy has the name of the original, because uv's messages mention that name.
         target = Path(tempfile.mkdtemp(dir=self._scratch), including[-1].name if including else "packages.txt")
-        copied = re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " "))
-        target.write_text(f"{copied}\n", encoding="utf-8")
-        self._index_options += index_options(copied)
+        target.write_text(re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " ")) + "\n", encoding="utf-8")
         self._requirement_files.append(target)
         return target
 

@@ -26,31 +26,6 @@ def read_settings(workspace: Path, watched: WatchedFiles) -> dict[str, Any]:
     return {}
 
 
-def files_of_this_machine() -> list[Path]:
-    """Returns the files with the settings of the user and of the system."""
-    if named := os.environ.get("UV_CONFIG_FILE"):
-        return [Path(named)]
-    of_user = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    return [Path(directory, "uv/uv.toml") for directory in (of_user, "/etc")]
-
-
-def indexes_of(settings: dict[str, Any]) -> list[dict[str, Any]]:
-    """Returns the tables `[[index]]`."""
-    indexes = settings.get("index")
-    return [one for one in indexes if isinstance(one, dict)] if isinstance(indexes, list) else []
-
-
-def has_default_index(of_project: dict[str, Any], watched: WatchedFiles) -> bool:
-    """Returns whether uv is given an index in place of PyPI, which also overrules that of a requirements file."""
-    if os.environ.get("UV_DEFAULT_INDEX") or os.environ.get("UV_INDEX_URL"):
-        return True
-    for settings in (of_project, *map(watched.toml, files_of_this_machine())):
-        is_named = "index-url" in settings or "index-url" in table_at(settings, "pip")
-        if is_named or any(index.get("default") for index in indexes_of(settings)):
-            return True
-    return False
-
-
 def _with_absolute_paths(key: str, value: Any, directory: Path) -> Any:
     """Returns a setting of uv with its relative paths resolved against the directory of its file."""
     if isinstance(value, dict) and key in ("pip", "index"):

@@ -6,7 +6,6 @@ import configparser
 import contextlib
 import hashlib
 import json
-import os
 import random
 import sys
 import tomllib
@@ -14,7 +13,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-import tomli_w
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 
@@ -23,7 +21,6 @@ from depalma.client.project.fetching import Fetcher
 from depalma.client.project.lock import read_lock
 from depalma.client.project.managers.poetry import as_specifiers
 from depalma.client.project.managers.poetry_groups import installed_groups
-from depalma.client.project.pip_index import as_further_indexes, index_options
 from depalma.client.project.request import ProjectError, ProjectRequest, layered, request_of, script_metadata
 from depalma.client.project.resolving import resolve
 from depalma.errors import ConfigError
@@ -379,29 +376,12 @@ def test_an_old_copy_in_the_index_of_pytorch_hides_no_release_but_a_private_pack
         resolved()
 
 
-@pytest.mark.parametrize("option", ["--extra-index-url {}", "-i {}", "--index-url {}", "--no-index\n-f wheels"])
-@pytest.mark.parametrize("is_default_a_variable", [True, False])
-def test_an_added_package_comes_from_the_projects_index_if_that_has_it(
-    root, index, tmp_path, monkeypatch, option, is_default_a_variable
-):
-    if not is_default_a_variable:
-        monkeypatch.delenv("UV_DEFAULT_INDEX")
-        write(root, {"uv.toml": tomli_w.dumps({"index-url": index})})
-    for directory in (tmp_path / "index/private/apple", root / "wheels"):
-        make_wheel(directory, "apple", "7" if "wheels" in option else "0.5")
-    make_wheel(tmp_path / "index/other", "other", "1")
-    write(root, {"requirements.txt": "-r base.txt\napple", "base.txt": option.format(f"{index}/private")})
-    assert versions(resolved(request_of(".", ["apple", "other"]))) == versions(resolved()) | {"other": "1"}
-
-
-def test_the_main_index_of_the_requirements_hides_no_added_package(root, index, tmp_path, monkeypatch):
+def test_an_added_package_does_not_come_from_the_projects_index_and_a_warning_says_so(root, index, tmp_path):
     make_wheel(tmp_path / "index/private/apple", "apple", "0.5")
-    monkeypatch.delenv("UV_DEFAULT_INDEX")
-    monkeypatch.setenv("UV_CONFIG_FILE", os.devnull)
-    write(root, {"requirements.txt": f"-i {index}/private"})
-    assert versions(resolved(request_of(".", ["apple"]))) == {"apple": "0.5"}
-    options = index_options("-ihttp://a\n--no-index\napple\n-f \\\n  wheels\n-e .")
-    assert as_further_indexes(options, lambda: False) == ["-f   wheels", "--extra-index-url http://a"]
+    for text, is_warned in ((f"--extra-index-url {index}/private", True), ("", False)):
+        write(root, {"requirements.txt": "-r base.txt", "base.txt": text})
+        resolution = resolved(request_of(".", ["apple"]))
+        assert (versions(resolution), "not looked for" in str(resolution.warnings)) == ({"apple": "2.0"}, is_warned)
 
 
 @pytest.fixture
