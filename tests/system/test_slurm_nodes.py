@@ -283,17 +283,26 @@ def test_a_job_that_requeues_itself_within_a_save_commits_nothing(call, submit, 
     assert "what attempt 1 had written since its last commit was dropped" in call(f"show {job}")
 
 
-@pytest.mark.parametrize(
-    ("output", "found"), [("/dev/null", "saved"), ("$DEPALMA_CHECKPOINT/half", "")], ids=["idle", "writes"]
-)
-def test_a_program_beside_a_requeue_costs_the_save_only_if_it_writes_there(call, submit, output, found):
+WARNS_ITS_SCRIPT = "python -c 'import os, signal; {}os.kill(os.getppid(), signal.SIGUSR1); signal.pause()'"
+BESIDE_A_REQUEUE = {
+    "idle": (WARNS_ITS_SCRIPT.format(""), True),
+    "logs": (WARNS_ITS_SCRIPT.format("") + " >>$DEPALMA_CHECKPOINT/log", True),
+    "writes": (WARNS_ITS_SCRIPT.format("") + " >$DEPALMA_CHECKPOINT/half", False),
+    "takes-warnings": (WARNS_ITS_SCRIPT.format("signal.signal(signal.SIGUSR1, print); "), False),
+}
+
+
+@pytest.mark.parametrize(("program", "is_kept"), BESIDE_A_REQUEUE.values(), ids=BESIDE_A_REQUEUE)
+def test_a_program_beside_a_requeue_costs_the_save_only_if_it_may_be_saving(call, submit, program, is_kept):
     script = f"""[ -z "$SLURM_RESTART_COUNT" ] || exec ls $DEPALMA_CHECKPOINT
 trap 'touch $DEPALMA_CHECKPOINT/saved; scontrol requeue $SLURM_JOB_ID; exit 0' USR1
-(kill -USR1 $$; exec sleep 900) >{output} & sleep 900 & wait"""
+sleep 900 & {program} & wait"""
     job = submit(script, "--checkpoint state")
     call(f"wait --timeout 60 {job}")
-    assert call(f"logs {job}.0") == found
-    assert ("the checkpoint is committed, but" in call(f"show {job}")) == bool(found)
+    assert ("saved" in call(f"logs {job}.0"), "the checkpoint is committed, but" in call(f"show {job}")) == (
+        is_kept,
+        is_kept,
+    )
 
 
 def test_a_requeue_says_why_its_save_was_not_committed(call, submit, signals, wait_until):

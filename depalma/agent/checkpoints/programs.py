@@ -23,8 +23,8 @@ _TIMEOUT_HAS_EXPIRED = 124
 _BYSTANDERS = frozenset(
     ["sleep", "head", "tail", "grep", "ts", "logger", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat"]
 ) | {"ps", "pgrep", "pidof", "pkill", "killall"}
-#: These also fail if one of their sources is missing or changes, although they have copied all the rest.
-_COPIERS = frozenset(["cp", "mv", "rsync", "tar"])
+#: The exit codes for a source that is missing or changes, while all the rest is copied. `cp` and `mv` have no other.
+_CODES_OF_SKIPPING = {"cp": (1,), "mv": (1,), "rsync": (23, 24), "tar": (1,)}
 #: The bystanders that pass a program's output on.
 _LINE_PICKERS = frozenset(["head", "tail", "grep", "ts"])
 #: These pass a program's output on, which may be a log or a save. They count as children, and only if they fail.
@@ -40,7 +40,6 @@ class Program:
         self.process = process
         self.is_child = is_child
         self.is_filter = _is_among(process, _FILTERS)
-        self.is_copier = _is_among(process, _COPIERS)
         self.is_warned = False  #: It handles the job's warning signal, or asks `should_stop()`.
         self.was_ever_warned = False  #: `is_warned` at any sample; a program that exits removes its handlers
         self.follows_warning = False  #: It was first seen after the task had been warned.
@@ -99,6 +98,10 @@ class Program:
         """
         may_have_finished = self.is_filter and not (self.fatal_signal or self.process.is_compressor)
         return self.has_failed() and not may_have_finished
+
+    def may_have_skipped_sources(self) -> bool:
+        """Returns whether it is a copy whose exit code may only mean that it has left out some sources."""
+        return self.exit_code in _CODES_OF_SKIPPING.get(self.process.name, ())
 
     def has_ended_early(self) -> bool:
         """Returns whether the program failed or was killed, and so may have left work unfinished.

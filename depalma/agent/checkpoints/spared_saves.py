@@ -46,12 +46,12 @@ class Aftermath:
         return changes.has_whole_state(committed, present, self._saves(), self.crash.first_change)
 
     def has_only_skipped_files(self) -> bool:
-        """Returns whether the crash is a copy that has left all files whole, as `cp state *.log` does without logs.
+        """Returns whether the crash is a copy that seems to have left all files whole, as `cp state *.log` may.
 
-        A copy that breaks off, as on a full disk, leaves its file shorter than the former state.
+        A `cp` that breaks off has the same exit code, but mostly leaves a file shorter than in the last version.
         """
         has_lost_data = any(self.present.get(name, -1) < size for name, size in self.committed.items())
-        return self.crash.is_copier and not self.crash.fatal_signal and not has_lost_data
+        return self.crash.may_have_skipped_sources() and not has_lost_data
 
     def has_only_logged(self) -> bool:
         """Returns whether the crash has only appended to its logs, and no state has gone, as in `rm state; save >>log`.

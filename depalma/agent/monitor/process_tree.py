@@ -175,9 +175,9 @@ def _open_flags(pid: int, fd: int) -> int:
 
 
 def may_write_in(pid: int, mark: str) -> bool:
-    """Returns whether a process has a file open for writing below a `directory_mark`; True if in doubt."""
+    """Returns whether a process writes a file below a `directory_mark`, other than a log; True if in doubt."""
     try:
-        return bool(open_for_writing(pid, mark))
+        return not all(is_appending(pid, fd) for fd in open_for_writing(pid, mark))
     except OSError:
         return True
 

@@ -17,7 +17,7 @@ import signal
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.messages import OWN_REQUEUE
-from depalma.agent.monitor.process_roles import Role, TaskProcess, requeuers, signal_behind
+from depalma.agent.monitor.process_roles import Role, TaskProcess, is_launcher, requeuers, signal_behind
 from depalma.agent.monitor.script_pauses import ScriptPauses
 
 #: The monitor needs its descriptors for other tasks too.
@@ -33,7 +33,7 @@ class SaveWatch:
         self._processes: dict[int, TaskProcess] = {}
         self._awaited: list[TaskProcess] = []
         self._requeuers: dict[TaskProcess, bool] = {}  #: those that have asked for the signal; True if they write
-        self._beside_requeue: set[TaskProcess] = set()  #: others that its signal has found not to be writing
+        self._beside_requeue: set[TaskProcess] = set()  #: others that its signal has found not to be saving
         self._signals: set[int] = set()
         self._pidfds: dict[int, int] = {}
         #: These serve only a warning: a script may pass over the failure of an inner one, and still have a good save.
@@ -51,7 +51,7 @@ class SaveWatch:
             self._requeuers.update(requeuers(process, self._checkpoint_mark))
         if self._requeuers and (mark := self._checkpoint_mark):
             others = (one for one in processes if one.role is Role.OTHER)
-            self._beside_requeue = {one for one in others if not process_tree.may_write_in(one.pid, mark)}
+            self._beside_requeue = {one for one in others if not _may_be_saving(one, mark)}
         savers = [one for one in processes if one.role is Role.SAVER]
         readers = [one for one in awaited if one.role is Role.READER]
         inner_scripts = [one for one in processes if one.role is Role.SCRIPT and one.pid != self._main_pid]
@@ -198,6 +198,13 @@ class SaveWatch:
                 if status is not None:
                     return os.waitstatus_to_exitcode(status)
         return -signal.SIGKILL  # It hangs in the kernel, or has hidden its origin and is about to be killed.
+
+
+def _may_be_saving(process: TaskProcess, mark: str) -> bool:
+    """Returns whether a process writes the checkpoint, or takes warnings and so may be between two files of a save."""
+    takes_warnings = any(process_tree.handles(process.pid, number) for number in (signal.SIGUSR1, signal.SIGUSR2))
+    only_passes_them_on = process.is_shell or is_launcher(process)
+    return (takes_warnings and not only_passes_them_on) or process_tree.may_write_in(process.pid, mark)
 
 
 def _open_pidfds(processes: list[TaskProcess], pidfds: dict[int, int]) -> None:

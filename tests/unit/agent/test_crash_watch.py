@@ -456,6 +456,18 @@ def test_a_step_that_only_logs_is_excused_if_the_last_save_is_in_place(saved, st
         assert Aftermath(watch.history(), crash, {"old": 0}, present).has_only_logged() == is_excused
 
 
+@pytest.mark.parametrize(
+    ("name", "code", "is_excused"),
+    [("rsync", 23, True), ("rsync", 11, False), ("tar", 1, True), ("tar", 2, False), ("cp", -9, False)],
+)
+def test_only_the_code_for_a_skipped_source_excuses_a_copy(name, code, is_excused, tmp_path):
+    with watch_after(f"ln -s run {name}; ./{name} ckpt/new {code}", tmp_path) as watch:
+        (crash,) = watch.history().crashes()
+        assert (
+            Aftermath(watch.history(), crash, {"old": 0}, {"old": 0, "new": 5}).has_only_skipped_files() == is_excused
+        )
+
+
 def test_a_sample_from_before_its_end_does_not_make_a_program_fail_twice():
     with (
         subprocess.Popen(["sh", "-c", "read line; exit 3"], stdin=subprocess.PIPE) as program,
