@@ -27,7 +27,7 @@ from depalma.client.project import conda
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import Credentials
 from depalma.client.project.installed import installed_in
-from depalma.client.project.lock import Package, file_entries, file_name, lock_text, overlaid, read_lock
+from depalma.client.project.lock import Package, file_entries, file_name, lock_text, overlaid, read_lock, replacements
 from depalma.client.project.managers import pixi, poetry_groups
 from depalma.client.project.managers.pdm import PdmLock
 from depalma.client.project.managers.pins import Pin, PinnedLock, keep_locked_files
@@ -44,6 +44,7 @@ from depalma.client.project.workspace import members_of
 from depalma.errors import ConfigError
 from depalma.files.package_files import PackageProblem, is_needed, run_tool, uv_program
 from depalma.model.environments import Platform
+from depalma.model.images import package_name
 from depalma.model.package_sources import inline_metadata
 from depalma.model.projects import FETCHED_LOCK, CondaPackage, FetchedSettings
 
@@ -110,7 +111,9 @@ class Resolver:
                     "list a package there to get it from them"
                 )
             added = self._compile([*self._special_builds(packages), *self._added], preferred=packages)
-            packages = overlaid(packages, added)
+            own, packages = packages, overlaid(packages, added)
+            if replaced := replacements(own, packages, {package_name(one) for one in self._added}):
+                self.warnings.append(f"the added packages replace some of the project's: the job gets {replaced}")
         return packages
 
     def credentials(self) -> Credentials:
