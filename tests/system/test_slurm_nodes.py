@@ -287,6 +287,7 @@ WARNS_ITS_SCRIPT = "python -c 'import os, signal; {}os.kill(os.getppid(), signal
 BESIDE_A_REQUEUE = {
     "idle": (WARNS_ITS_SCRIPT.format(""), True),
     "logs": (WARNS_ITS_SCRIPT.format("") + " >>$DEPALMA_CHECKPOINT/log", True),
+    "appends-state": (WARNS_ITS_SCRIPT.format("") + " >>$DEPALMA_CHECKPOINT/frames.jsonl", False),
     "writes": (WARNS_ITS_SCRIPT.format("") + " >$DEPALMA_CHECKPOINT/half", False),
     "takes-warnings": (WARNS_ITS_SCRIPT.format("signal.signal(signal.SIGUSR1, print); "), False),
 }

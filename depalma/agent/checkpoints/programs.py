@@ -23,8 +23,9 @@ _TIMEOUT_HAS_EXPIRED = 124
 _BYSTANDERS = frozenset(
     ["sleep", "head", "tail", "grep", "ts", "logger", "yes", "nvidia-smi", "rocm-smi", "tensorboard", "top", "vmstat"]
 ) | {"ps", "pgrep", "pidof", "pkill", "killall"}
-#: The exit codes for a source that is missing or changes, while all the rest is copied. `cp` and `mv` have no other.
-_CODES_OF_SKIPPING = {"cp": (1,), "mv": (1,), "rsync": (23, 24), "tar": (1,)}
+#: The exit codes for a source that is missing or changes, while all the rest is copied.
+#: Only `rsync` has other codes for a copy that breaks off.
+_CODES_OF_SKIPPING = {"cp": (1,), "mv": (1,), "rsync": (23, 24), "tar": (1, 2)}
 #: The bystanders that pass a program's output on.
 _LINE_PICKERS = frozenset(["head", "tail", "grep", "ts"])
 #: These pass a program's output on, which may be a log or a save. They count as children, and only if they fail.

@@ -21,6 +21,7 @@ from typing import NamedTuple
 
 from depalma.agent.monitor.namespaces import call
 
+_LOG_ENDINGS = (".log", "/log", "/log.txt")
 _PR_SET_CHILD_SUBREAPER = 36
 _PF_EXITING = 4
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on all architectures
@@ -177,9 +178,11 @@ def _open_flags(pid: int, fd: int) -> int:
 def may_write_in(pid: int, mark: str) -> bool:
     """Returns whether a process writes a file below a `directory_mark`, other than a log; True if in doubt."""
     try:
-        return not all(is_appending(pid, fd) for fd in open_for_writing(pid, mark))
+        files = open_for_writing(pid, mark)
     except OSError:
         return True
+    # Appending alone does not make a log: a simulation appends its frames, and goes on from the last one.
+    return not all(path.endswith(_LOG_ENDINGS) and is_appending(pid, fd) for fd, path in files.items())
 
 
 def stat(pid: int) -> ProcessStat | None:
