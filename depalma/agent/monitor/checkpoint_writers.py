@@ -135,6 +135,10 @@ class CheckpointWriters:
         unfinished = *draining, *process_roles.readers_of(draining, processes), *compressors
         self._doubtful.update(one.name for one in unfinished if self._files_of(one))
 
+    def note_exec_processes(self, pids: Collection[int]) -> None:
+        """Notes the writers among what users run inside an ended command, before that is killed."""
+        self._doubtful.update(one.name for one in process_roles.look_at(pids) if self._files_of(one))
+
     def _moves_files_in(self, script: TaskProcess) -> bool:
         if script.stat.state == "D":  # Reading from a process that waits for a file server might hang.
             return False

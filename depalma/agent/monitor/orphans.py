@@ -50,6 +50,9 @@ class Orphans:
 
     def note_what_is_left(self, command: SpawnedProcess) -> None:
         """Notes the names of the processes that an ended command has left running, before they are killed."""
+        if command.checkpoint_writers is not None:
+            sessions = (one for one in command.exec_processes if one.key in self._by_key)
+            command.checkpoint_writers.note_exec_processes([pid for one in sessions for pid in one.pids()])
         orphans = self._children() - self._by_pid.keys() - self._unkillable.pids - {command.pid}
         if not orphans:
             command.ended_alone = not command.exec_processes
