@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import random
 import re
 import shlex
@@ -194,6 +195,31 @@ def test_a_password_in_a_file_that_is_sent_gets_a_warning(root):
     told = call("submit --hold --project . -- true").stderr
     assert set(re.findall(r"(\w+)\.txt has a password", told)) == {"gpu", "constraints"}
     assert "written-out" not in told
+
+
+def test_a_warning_about_packages_also_reaches_a_script_and_a_log(root, caplog):
+    write(root, {"requirements.txt": "--find-links .\napple", "graph.yaml": "jobs: {one: {command: 'true'}}"})
+    for words in ("-- true", "-f graph.yaml"):
+        assert "not looked for" in call(f"submit -q --project requirements.txt --with pie {words}").stderr
+    with Client(project="requirements.txt", packages=["pie"]) as client:
+        client.command(["true"]).wait(WAIT_S)
+    assert "not looked for" in caplog.text
+
+
+def test_the_packages_of_a_slurm_script_win_over_the_path_of_its_submitter(root, tmp_path, monkeypatch):
+    for name in ("python3", "cat"):
+        (write(tmp_path / "own", {name: "#!/bin/sh\necho own"}) / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}/own:{os.environ['PATH']}")
+    script = "#!/bin/sh\n#SBATCH --export=ALL -o out\n{}\npython3 -c 'import apple; print(apple.VERSION)'; cat\n"
+    write(root, {"plain.sh": script.format(""), "with.sh": script.format("#DEPALMA --with apple==1.0")})
+    submissions = {
+        "sbatch --wait with.sh": "1.0",
+        "sbatch --wait plain.sh": "own",
+        "submit --wait --like last --with apple==2.0": "2.0",
+    }
+    for line, expected in submissions.items():
+        call(line)
+        assert (root / "out").read_text().split() == [expected, "own"]
 
 
 def test_functions_see_edits_and_not_what_earlier_calls_wrote(root):

@@ -53,15 +53,28 @@ def _tell_terminal(text: str) -> None:
         sys.stderr.write(f"depalma: {text}\n")
 
 
+@cache
+def _warn_once(text: str) -> None:
+    """Logs a warning only once, since an executor may make a job of each call."""
+    log_warning(text)
+
+
 class ClientProjects:
     """The projects and images of one client. `options` are those of `request_of`. Errors: ConfigError.
 
     Threads need no lock here: at worst, two of them send the same project.
     """
 
-    def __init__(self, cluster: str, options: Mapping[str, Any], tell: Callable[[str], None] = _tell_terminal) -> None:
+    def __init__(
+        self,
+        cluster: str,
+        options: Mapping[str, Any],
+        tell: Callable[[str], None] = _tell_terminal,
+        warn: Callable[[str], None] = _warn_once,
+    ) -> None:
         self._cluster = cluster
         self._tell = tell
+        self._warn = warn
         self._options = {name: value for name, value in options.items() if value is not None}
         self._sent: dict[ProjectRequest, tuple[SentProject, float]] = {}  #: each with the time of sending
         self._called_s = 0.0  #: when a job last got its project, by the monotonic clock
@@ -159,7 +172,7 @@ class ClientProjects:
         if sent is None or not (in_loop and 0 <= time.time() - sent_at < _REFRESH_S and self._seems_current(sent)):
             from depalma.client.project.sending import Cluster, SentProject
 
-            sent = SentProject(request, Cluster(self._cluster, run, self._tell))
+            sent = SentProject(request, Cluster(self._cluster, run, self._tell, self._warn))
             self._sent = {request: (sent, time.time())}
         self._called_s = time.monotonic()
         return _with_project(prepared, sent.project)
@@ -258,12 +271,6 @@ def _warn_of_unused_settings(request: ProjectRequest) -> None:
         return
     if warning := unused_settings_warning(request):
         _warn_once(warning)
-
-
-@cache
-def _warn_once(text: str) -> None:
-    """Logs a warning only once, since an executor may make a job of each call."""
-    log_warning(text)
 
 
 def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:

@@ -112,7 +112,8 @@ class Resolver:
                 )
             added = self._compile([*self._special_builds(packages), *self._added], preferred=packages)
             own, packages = packages, overlaid(packages, added)
-            if replaced := replacements(own, packages, {package_name(one) for one in self._added}):
+            pinned = {package_name(one) for one in self._added if "==" in one.partition(";")[0]}
+            if replaced := replacements(own, packages, expected=pinned):
                 self.warnings.append(f"the added packages replace some of the project's: the job gets {replaced}")
         return packages
 

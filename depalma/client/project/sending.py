@@ -44,6 +44,7 @@ class Cluster(NamedTuple):
     name: str  #: identifies the cluster in the cache
     run: Callable[[ApiCall[Any]], Any]
     tell: Callable[[str], None]
+    warn: Callable[[str], None]  #: Unlike `tell`, it also reaches a script or a log.
     is_quiet: bool = False  #: `tell` prints nothing, so what is told only once has to wait
 
 
@@ -171,8 +172,8 @@ class SentProject:
         for root, snapshot in self._snapshots.items():
             for found in snapshot.files:
                 if holds_password(root, found.name):
-                    self._cluster.tell(
-                        f"warning: {_printable(str(root / found.name))} has a password in a URL, and is sent to the "
+                    self._cluster.warn(
+                        f"{_printable(str(root / found.name))} has a password in a URL, and is sent to the "
                         "cluster with the project. Move the password to ~/.netrc"
                     )
 
@@ -245,7 +246,7 @@ class SentProject:
         `project`.
         """
         for warning in resolution.warnings:
-            self._cluster.tell(f"warning: {warning}")
+            self._cluster.warn(warning)
         paths = self._delivery(resolution, entry).files | resolution.local_files
         files = [Found(name=name, status=os.stat(path), path=os.path.realpath(path)) for name, path in paths.items()]
         self.project = replace(

@@ -66,7 +66,8 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
 
     def upload_all() -> list[JobSpec]:
         """Uploads what each job of the file needs, such as its project, and returns the jobs' specs in order."""
-        projects = ClientProjects(" ".join(session.connection.masters), given_options(ctx.params), session.narrate)
+        cluster = " ".join(session.connection.masters)
+        projects = ClientProjects(cluster, given_options(ctx.params), session.narrate, session.warn)
         return [session.run(stored(projects.attach(job, session.run, in_loop=True))) for job in prepared_jobs.values()]
 
     specs = {}

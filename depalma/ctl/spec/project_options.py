@@ -178,5 +178,5 @@ def _send(session: CliSession, request: ProjectRequest) -> Project:
 
     if request.packages_from == INSTALLED:  # depalmactl may be installed as a tool, in an environment of its own.
         request = request._replace(caller_prefix=os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX", ""))
-    cluster = Cluster(" ".join(session.connection.masters), session.run, session.narrate, session.quiet)
+    cluster = Cluster(" ".join(session.connection.masters), session.run, session.narrate, session.warn, session.quiet)
     return session.upload(lambda: SentProject(request, cluster)).project
