@@ -7,8 +7,6 @@ from pathlib import PurePosixPath
 
 #: A variable of the job: the path, or nothing. Below SLURM_SUBMIT_DIR it is relative, since a host may replace that.
 SCRIPT_PATH = "SLURM_DEPALMA_SCRIPT"
-#: A variable of the task: the start of PATH that the submitter's may not hide, with a colon at its end; or nothing.
-PROJECT_PROGRAMS = "SLURM_DEPALMA_PROJECT_PATH"
 
 
 def script_path(variables: Mapping[str, str]) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import random
 import re
 import shlex
@@ -206,20 +205,16 @@ def test_a_warning_about_packages_also_reaches_a_script_and_a_log(root, caplog):
     assert "not looked for" in caplog.text
 
 
-def test_the_packages_of_a_slurm_script_win_over_the_path_of_its_submitter(root, tmp_path, monkeypatch):
-    for name in ("python3", "cat"):
-        (write(tmp_path / "own", {name: "#!/bin/sh\necho own"}) / name).chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}/own:{os.environ['PATH']}")
-    script = "#!/bin/sh\n#SBATCH --export=ALL -o out\n{}\npython3 -c 'import apple; print(apple.VERSION)'; cat\n"
+def test_sbatch_warns_that_the_exported_path_hides_the_python_of_a_job_and_its_advice_works(root):
+    script = "#!/bin/sh\n#SBATCH -o out\n{}\npython3 -c 'import apple; print(apple.VERSION)'\n"
     write(root, {"plain.sh": script.format(""), "with.sh": script.format("#DEPALMA --with apple==1.0")})
-    submissions = {
-        "sbatch --wait with.sh": "1.0",
-        "sbatch --wait plain.sh": "own",
-        "submit --wait --like last --with apple==2.0": "2.0",
-    }
-    for line, expected in submissions.items():
-        call(line)
-        assert (root / "out").read_text().split() == [expected, "own"]
+    assert "--export=NONE" in call("sbatch with.sh").stderr
+    call("wait last", code=1)
+    assert "PATH" not in call("sbatch --wait plain.sh", code=1).stderr
+    for line in ("sbatch --wait --export=NONE with.sh", "submit --wait with.sh"):
+        (root / "out").unlink()
+        assert "PATH" not in call(line).stderr
+        assert (root / "out").read_text() == "1.0\n"
 
 
 def test_functions_see_edits_and_not_what_earlier_calls_wrote(root):

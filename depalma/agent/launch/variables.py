@@ -70,10 +70,6 @@ class Variables:
         """Puts directories at the end of a search path."""
         self._extensions.append(_Extension(source, name, after=directories))
 
-    def prepended(self, name: str) -> list[str]:
-        """Returns the directories that have been put at the front of a search path, in their order there."""
-        return [one for each in reversed(self._extensions) if each.name == name for one in each.before if one]
-
     def winning(self, source: Source, values: Mapping[str, str]) -> dict[str, str]:
         """Returns those of a source's values that no stronger source overrules."""
         stronger = self._by_source[source + 1 :]

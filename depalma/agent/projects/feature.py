@@ -23,7 +23,6 @@ from depalma.model.environments import digest_of, python_of, user_of
 from depalma.model.jobs import Project
 from depalma.model.nesting import JOB_PROJECT
 from depalma.model.projects import OWN_PACKAGES
-from depalma.model.slurm_scripts import PROJECT_PROGRAMS, SCRIPT_PATH
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 
 #: This directory has `depalmactl`.
@@ -42,8 +41,7 @@ class ProjectFeature(Feature):
         pip_directory = "" if plan.has_own_root else self._runtime.pip_directory  # An image has its own pip.
         plan.variables.set(Source.TASK, {PIP_DIRECTORY: pip_directory, PIP_PYTHON: ""})
         plan.scratch_suffixes += attempt_packages.SUFFIX, COPY_SUFFIX
-        # These may describe the task that submitted the job.
-        plan.variables.withhold(JOB_PROJECT, SOURCE_TREE, PROJECT_PROGRAMS)
+        plan.variables.withhold(JOB_PROJECT, SOURCE_TREE)  # They may describe the task that submitted the job.
         project = plan.spec.project
         if project is None:
             return
@@ -52,10 +50,6 @@ class ProjectFeature(Feature):
             self._add_python(plan, project, python)
         if project.source is not None:
             self._add_project_files(plan, project, project.source.digest)
-        # A project without packages only brings its files, so a Slurm script keeps the Python of its submitter.
-        if SCRIPT_PATH in plan.spec.env and (project.package_count or project.interpreter):
-            directories = plan.variables.prepended("PATH")
-            plan.variables.set(Source.TASK, {PROJECT_PROGRAMS: "".join(f"{one}:" for one in directories)})
 
     def _add_python(self, plan: LaunchPlan, project: Project, python: str) -> None:
         """Makes a task run with its project's Python. `python` is an interpreter's path or an environment's key."""

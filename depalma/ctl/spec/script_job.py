@@ -35,7 +35,7 @@ from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.images import Image
 from depalma.model.jobs import Project
 from depalma.model.slurm_arrays import ARRAY_TAG
-from depalma.model.slurm_scripts import PROJECT_PROGRAMS, SCRIPT_PATH
+from depalma.model.slurm_scripts import SCRIPT_PATH
 
 
 def script_spec(
@@ -83,7 +83,12 @@ def script_spec(
         if not is_new_image and "ALL" in script.slurm.values.get("export", "").upper().split(","):
             session.warn("despite --export=ALL, a copy in an image keeps the variables of its job; use --env for more")
         if "PATH" in taken and "PATH" not in spec.get("env", {}):  # the host's own programs are still found
-            lines.append(f"PATH=${{{PROJECT_PROGRAMS}-}}{shlex.quote(taken.pop('PATH'))}:$PATH")
+            lines.append(f"PATH={shlex.quote(taken.pop('PATH'))}:$PATH")
+            if image is None and (project or earlier.project):
+                session.warn(
+                    "your PATH is exported and comes first, so the script may run your Python instead of the one with "
+                    "the job's packages; to get that, give --export=NONE"
+                )
         for name in [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:  # a spec holds only UTF-8
             lines.append("export " + shlex.quote(f"{name}={taken.pop(name)}"))
         spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {}) | {SCRIPT_PATH: _path_of(script)}
