@@ -202,6 +202,26 @@ def test_a_job_says_which_other_python_of_its_image_lacks_the_added_packages(cli
     assert (output_of(chosen), chosen.view().warnings) == ("", ())
 
 
+def test_a_command_says_that_the_python_on_its_path_is_not_the_chosen_one(ctl, tmp_path):
+    environment = symlink("opt/env/bin/python3", "/usr/bin/python3"), member("opt/env/pyvenv.cfg", b"home = /usr/bin")
+    layout = Layout(tmp_path / "layout")
+    layout.add("two", tar_of(*python_and_loaders(), *environment))
+    (tmp_path / "fit.py").write_text("")
+
+    def said(python, *words):
+        return ctl("run", "-q", "--image", str(layout.path), "--python", python, *words).stderr
+
+    assert "`python3` on the image's PATH is /usr/bin/python3, not" in said("/opt/env/bin/python3", "python3 -V")
+    assert "the image has no python3.1," in said("3.1", "--", "python3", "-V")
+    assert said("/usr/bin/python3", "--", "python3", "-V") == ""
+    for words in (
+        ["/opt/env/bin/python3 -V"],
+        [str(tmp_path / "fit.py")],
+        ["--env", "PATH=/opt/env/bin", "python3 -V"],
+    ):
+        assert said("/opt/env/bin/python3", *words) == ""
+
+
 @pytest.mark.parametrize(
     ("first_line", "is_other"),
     [

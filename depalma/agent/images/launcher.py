@@ -12,6 +12,7 @@ has changed, and each import delays every start.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
@@ -25,6 +26,7 @@ from typing import NamedTuple, NoReturn
 
 from depalma.agent.images import entry_point
 from depalma.agent.images.application_files import MAY_SWALLOW, ApplicationFiles, is_script_path, left_behind, listed
+from depalma.agent.images.chosen_python import chosen_python_warning
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.images.rival_modules import rival_warning, search_path_of
 from depalma.agent.images.shell_code import absolute_cd_targets, possible_paths, read_script
@@ -98,6 +100,7 @@ class Launch(NamedTuple):
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
     project_snapshot: str = ""  #: the directory with the host's copy of it
     project_directory: str = ""  #: where in the snapshot its tasks start
+    chosen_python: str = ""  #: that of `--python`, if a command has to be told that its PATH leads to another
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line that runs a program inside. It needs `environment`."""
@@ -385,6 +388,18 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
             return
 
 
+def _warn_of_other_python(launch: Launch, command: list[str], variables: dict[str, str]) -> None:
+    """Warns a command that may not run the Python of `--python`."""
+    if not launch.chosen_python:
+        return
+    text = " ".join(command)
+    if _STARTS_SCRIPT in text:  # That file names the interpreter of a Python script.
+        with contextlib.suppress(OSError), open(f"{variables['DEPALMA_SCRATCH']}/.depalma/start", "rb") as start:
+            text += os.fsdecode(start.read())
+    if warning := chosen_python_warning(launch.chosen_python, text, os.get_exec_path(variables)):
+        _warn(warning)
+
+
 def _warn_of_slurm_variables(code: str, variables: dict[str, str]) -> None:
     """Warns if the code of a Slurm job's entry point reads a variable that only the script's prologue sets."""
     if missing := sorted(set(re.findall(_OF_SLURM_PROLOGUE, code)) - variables.keys()):
@@ -481,6 +496,7 @@ def main(command: list[str]) -> NoReturn:
             if launch.is_command:
                 _warn_of_dropped_variables(command, variables)
                 _warn_of_links_to_host()
+                _warn_of_other_python(launch, command, variables)
             if launch.entry_point:
                 _note_command(launch, command)
                 if entered := os.fsencode(" ".join(absolute_cd_targets(code.text))):

@@ -1,0 +1,38 @@
+"""Tells whether a command in an image will find the Python that its job has chosen. Standard library only.
+
+`--python` leaves the image's PATH as it is, since a directory put in front would also hide other programs.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+
+def chosen_python_warning(chosen: str, command: str, search_path: Sequence[str]) -> str:
+    """Returns a warning if the text of a command does not name `chosen`, and `python` leads to another; else empty."""
+    if chosen in command:
+        return ""
+    wanted = _find(chosen, search_path)
+    if not wanted:
+        return f"the image has no {chosen}, which --python names"
+    for name in ("python", "python3"):
+        found = _find(name, search_path)
+        if found and _identity(found) != _identity(wanted):
+            return (
+                f"`{name}` on the image's PATH is {found}, not the {chosen} of --python; "
+                "to use that, name it in the command or activate its environment"
+            )
+    return ""
+
+
+def _find(program: str, search_path: Sequence[str]) -> str:
+    """Returns the path of a program; empty if there is none. Importing `shutil` would delay every start."""
+    paths = (os.path.join(directory, program) for directory in search_path)
+    return next((path for path in paths if os.access(path, os.X_OK)), "")
+
+
+def _identity(python: str) -> tuple[str, str]:
+    """Returns the real file of an interpreter, and the directory of its virtual environment if it has one."""
+    prefix = os.path.dirname(os.path.realpath(os.path.dirname(python)))
+    return os.path.realpath(python), prefix if os.path.exists(f"{prefix}/pyvenv.cfg") else ""
