@@ -63,6 +63,15 @@ repeat_first_failure() {
   tail -n 60 "$records/$part.log" | cut -c 1-300 || true
 }
 
+# name_full_disk DIRECTORY NEEDED_GIB: daemons keep some GiB of a disk free, so tests fail in odd ways before it is full.
+name_full_disk() {
+  local free_gib
+  [ -e "$records/failed" ] || return 0
+  free_gib=$(df -P -k "$1" | awk 'NR == 2 { print int($4 / 1024 / 1024) }')
+  [ "$free_gib" -lt "$2" ] || return 0
+  printf '\n== The disk of %s has only %s GiB free, and the tests need %s. That may be the cause.\n' "$1" "$free_gib" "$2"
+}
+
 # Parts share the cores, so only the processor's minutes add up. They lack the daemons that have left their parents.
 print_times() {
   printf '\n%-32s %8s %18s\n' part minutes "processor minutes"

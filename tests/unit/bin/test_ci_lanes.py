@@ -59,3 +59,10 @@ def test_a_missing_python_fails_only_for_root(tmp_path, account, code):
 
     assert done.returncode == code
     assert "missing" in done.stderr
+
+
+@pytest.mark.parametrize(("part", "needed_gib", "is_named"), [("bad", 10**9, 1), ("bad", 0, 0), ("good", 10**9, 0)])
+def test_a_failed_run_names_a_disk_that_is_nearly_full(tmp_path, part, needed_gib, is_named):
+    done = run(tmp_path, f'keep_going=1; run_part {part}; name_full_disk "$records" {needed_gib}')
+
+    assert (done.returncode, done.stdout.count(f"The disk of {tmp_path} has only")) == (0, is_named)
