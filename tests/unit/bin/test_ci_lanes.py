@@ -16,6 +16,7 @@ set -euo pipefail
 records=$1
 trap stop_lanes EXIT
 good() { echo all is well; }
+fine() { good; }
 bad() { echo the cause; false; echo not reached; }
 endless() { sleep 600; }
 """
@@ -27,9 +28,11 @@ def run(records, script):
 
 
 def test_parts_that_pass_are_shown_and_timed(tmp_path):
-    done = run(tmp_path, "begin_lane good good; begin_lane good; join_lanes; print_times; require_no_failure")
+    # Parts of one name share a log, so they must not run side by side.
+    done = run(tmp_path, "begin_lane good good; begin_lane fine; join_lanes; print_times; require_no_failure")
 
-    assert (done.returncode, done.stdout.count("all is well"), done.stdout.count("\ngood  ")) == (0, 3, 3)
+    assert (done.returncode, done.stdout.count("all is well")) == (0, 3)
+    assert (done.stdout.count("\ngood  "), done.stdout.count("\nfine  ")) == (2, 1)
 
 
 def test_a_failure_in_the_middle_of_a_part_ends_all_lanes(tmp_path):
