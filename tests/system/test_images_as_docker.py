@@ -329,6 +329,12 @@ def test_a_shell_with_any_options_runs_the_whole_command(client, image, shell_wo
     assert {job.wait(100).logs() for job in jobs} == {"[a b]"}
 
 
+@pytest.mark.parametrize("options", [["-c"], ["-e", "-o", "nounset"]])
+def test_a_command_gives_further_options_to_the_shell_of_an_entry_point(client, image, options):
+    job = client.command([*options, "words.sh 'a b'"], image=image(entrypoint=TAKES_TEXT))
+    assert job.wait(100).logs() == "[a b]"
+
+
 def test_the_parameters_of_a_login_shell_are_not_those_of_a_script(client, image):
     job = client.command(["sh", "/bin/words.sh", "a"], image=image(entrypoint=["sh", "-lc"]), env={"HOME": "/env"})
     assert job.wait(100).logs() == "[a]"
