@@ -56,6 +56,8 @@ _PINNED_LOCKS: dict[str, Callable[[Path, WatchedFiles], PinnedLock]] = {
     "pdm.lock": PdmLock,
     "Pipfile.lock": PipenvLock,
 }
+#: `numpy==2.1`, but neither `numpy==2.*` nor a comparison in a marker.
+_EXACT_VERSION = re.compile(r"[^;]*==[^;*]*(;|$)")
 #: The files that only their own tool can resolve, with that tool and its lock.
 _NEED_A_LOCK = {"Pipfile": ("pipenv", "Pipfile.lock"), "pixi.toml": ("pixi", "pixi.lock")}
 
@@ -112,7 +114,7 @@ class Resolver:
                 )
             added = self._compile([*self._special_builds(packages), *self._added], preferred=packages)
             own, packages = packages, overlaid(packages, added)
-            pinned = {package_name(one) for one in self._added if "==" in one.partition(";")[0]}
+            pinned = {package_name(one) for one in self._added if _EXACT_VERSION.match(one)}
             if replaced := replacements(own, packages, expected=pinned):
                 self.warnings.append(f"the added packages replace some of the project's: the job gets {replaced}")
         return packages

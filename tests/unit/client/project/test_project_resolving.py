@@ -385,7 +385,8 @@ def test_an_added_package_does_not_come_from_the_projects_index_and_a_warning_sa
 
 
 @pytest.mark.parametrize(
-    ("added", "is_warned"), [("pie", True), ("apple>=2", True), ("Apple==2.0", False), ("apple", False)]
+    ("added", "is_warned"),
+    [("pie", True), ("apple>=2", True), ("apple==2.*", True), ("Apple==2.0", False), ("apple", False)],
 )
 def test_a_package_of_the_project_that_an_added_one_replaces_is_named(root, index, tmp_path, added, is_warned):
     make_wheel(tmp_path / "index/pie", "pie", "1.0", "apple>=2")
