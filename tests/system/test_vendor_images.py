@@ -203,23 +203,33 @@ def test_a_job_says_which_other_python_of_its_image_lacks_the_added_packages(cli
 
 
 def test_a_command_says_that_the_python_on_its_path_is_not_the_chosen_one(ctl, tmp_path):
-    environment = symlink("opt/env/bin/python3", "/usr/bin/python3"), member("opt/env/pyvenv.cfg", b"home = /usr/bin")
+    files = [
+        *python_and_loaders(),
+        symlink("opt/env/bin/python3", "/usr/bin/python3"),
+        member("opt/env/pyvenv.cfg", b"home = /usr/bin"),
+        member("opt/start", b'#!/bin/sh\nexec "$@"', mode=0o755),
+        member("opt/plain-2-py3-none-any.whl", wheel("plain", "2")),
+        member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/opt"]'),
+    ]
     layout = Layout(tmp_path / "layout")
-    layout.add("two", tar_of(*python_and_loaders(), *environment))
+    layout.add("two", tar_of(*files))
     (tmp_path / "fit.py").write_text("")
 
     def said(python, *words):
         return ctl("run", "-q", "--image", str(layout.path), "--python", python, *words).stderr
 
-    assert "`python3` on the image's PATH is /usr/bin/python3, not" in said("/opt/env/bin/python3", "python3 -V")
-    assert "the image has no python3.1," in said("3.1", "--", "python3", "-V")
-    assert said("/usr/bin/python3", "--", "python3", "-V") == ""
+    chosen = "/opt/env/bin/python3"
     for words in (
-        ["/opt/env/bin/python3 -V"],
+        ["python3 -V"],
+        [f"{chosen} -V; python3 -V"],
         [str(tmp_path / "fit.py")],
-        ["--env", "PATH=/opt/env/bin", "python3 -V"],
+        ["--entrypoint", "/opt/start", "--with", "plain", "--", "python3", "-V"],
     ):
-        assert said("/opt/env/bin/python3", *words) == ""
+        assert f"`python3` on the image's PATH is /usr/bin/python3, not the {chosen}" in said(chosen, *words)
+    assert "does not find the python3.1 of --python" in said("3.1", "--", "python3", "-V")
+    assert said("/usr/bin/python3", "--", "python3", "-V") == ""
+    assert said(chosen, "--env", "PATH=/opt/env/bin", "python3 -V") == ""
+    assert said("env/bin/python3", "--cwd", "/opt", "--env", "PATH=/opt/env/bin", "python3 -V") == ""
 
 
 @pytest.mark.parametrize(

@@ -9,26 +9,27 @@ import os
 from collections.abc import Sequence
 
 
-def chosen_python_warning(chosen: str, command: str, search_path: Sequence[str]) -> str:
-    """Returns a warning if the text of a command does not name `chosen`, and `python` leads to another; else empty."""
-    if chosen in command:
-        return ""
+def chosen_python_warning(chosen: str, search_path: Sequence[str]) -> str:
+    """Returns a warning if `python` leads to another Python than `chosen`; else empty.
+
+    The words of the command do not matter, since any program may start `python` itself.
+    """
     wanted = _find(chosen, search_path)
     if not wanted:
-        return f"the image has no {chosen}, which --python names"
+        return f"the task does not find the {chosen} of --python in its image"
     for name in ("python", "python3"):
         found = _find(name, search_path)
         if found and _identity(found) != _identity(wanted):
             return (
-                f"`{name}` on the image's PATH is {found}, not the {chosen} of --python; "
-                "to use that, name it in the command or activate its environment"
+                f"`{name}` on the image's PATH is {found}, not the {chosen} of --python; unless its environment is "
+                f"activated, whatever the job or `exec` starts as `{name}` gets other packages"
             )
     return ""
 
 
 def _find(program: str, search_path: Sequence[str]) -> str:
     """Returns the path of a program; empty if there is none. Importing `shutil` would delay every start."""
-    paths = (os.path.join(directory, program) for directory in search_path)
+    paths = [program] if "/" in program else [os.path.join(directory, program) for directory in search_path]
     return next((path for path in paths if os.access(path, os.X_OK)), "")
 
 

@@ -95,7 +95,7 @@ class ImageFeature(Feature):
             submit_directory_id=submit_directory_id,
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
-            chosen_python=_python_to_check(spec, image),
+            chosen_python="" if image.interpreter == IMAGE_PYTHON else image.interpreter,
         )
         argv = _image_command(spec, image) if lacks_command else process.argv
         if launch.is_command and launch.entry_point:
@@ -105,12 +105,6 @@ class ImageFeature(Feature):
             variables=variables | launch.environment(),
             cwd="" if spec.cwd else process.cwd,  # It may exist only in the image, so the launcher enters it.
         )
-
-
-def _python_to_check(spec: JobSpec, image: Image) -> str:
-    """Returns the Python that a job has chosen. A job with packages and an entry point has a warning already."""
-    is_warned = image.packages and entry_point_of(spec, image)
-    return "" if is_warned or image.interpreter == IMAGE_PYTHON else image.interpreter
 
 
 def _image_command(spec: JobSpec, image: Image) -> Sequence[str]:

@@ -12,7 +12,6 @@ has changed, and each import delays every start.
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import re
@@ -100,7 +99,7 @@ class Launch(NamedTuple):
     joins: bool = False  #: it enters the namespaces of the running task that has the same `changes`
     project_snapshot: str = ""  #: the directory with the host's copy of it
     project_directory: str = ""  #: where in the snapshot its tasks start
-    chosen_python: str = ""  #: that of `--python`, if a command has to be told that its PATH leads to another
+    chosen_python: str = ""  #: that of `--python`, if the job has chosen one
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line that runs a program inside. It needs `environment`."""
@@ -388,15 +387,9 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
             return
 
 
-def _warn_of_other_python(launch: Launch, command: list[str], variables: dict[str, str]) -> None:
+def _warn_of_other_python(chosen: str, variables: dict[str, str]) -> None:
     """Warns a command that may not run the Python of `--python`."""
-    if not launch.chosen_python:
-        return
-    text = " ".join(command)
-    if _STARTS_SCRIPT in text:  # That file names the interpreter of a Python script.
-        with contextlib.suppress(OSError), open(f"{variables['DEPALMA_SCRATCH']}/.depalma/start", "rb") as start:
-            text += os.fsdecode(start.read())
-    if warning := chosen_python_warning(launch.chosen_python, text, os.get_exec_path(variables)):
+    if chosen and (warning := chosen_python_warning(chosen, os.get_exec_path(variables))):
         _warn(warning)
 
 
@@ -496,7 +489,7 @@ def main(command: list[str]) -> NoReturn:
             if launch.is_command:
                 _warn_of_dropped_variables(command, variables)
                 _warn_of_links_to_host()
-                _warn_of_other_python(launch, command, variables)
+                _warn_of_other_python(launch.chosen_python, variables)
             if launch.entry_point:
                 _note_command(launch, command)
                 if entered := os.fsencode(" ".join(absolute_cd_targets(code.text))):
