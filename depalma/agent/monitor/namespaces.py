@@ -57,12 +57,16 @@ def enter_view(view: dict[str, str], id_map: int = -1) -> None:
     _mount("proc", "/proc", "proc", _NO_SUID | _NO_DEVICES | _NO_EXEC)
     _mount("devpts", "/dev/pts", "devpts", _NO_SUID | _NO_EXEC, "newinstance,ptmxmode=666,mode=600")
     # The paths to show are opened first, because the mounts below may cover them.
-    sources = {path: os.open(path, os.O_PATH) for path, access in view.items() if access not in (HIDDEN, FRESH)}
+    sources = {}
+    for path in (path for path, access in view.items() if access not in (HIDDEN, FRESH)):
+        with _unless_removed(path, view):
+            sources[path] = os.open(path, os.O_PATH)
     covers = []
     umask = os.umask(0o022)
     for path, access in sorted(view.items()):
         if path in sources:
-            show(sources[path], os.path.realpath(path), access, id_map)
+            with _unless_removed(path, view):
+                show(sources[path], os.path.realpath(path), access, id_map)
         elif access == FRESH:
             mount_memory(path)
         elif os.path.isdir(path):
@@ -73,6 +77,16 @@ def enter_view(view: dict[str, str], id_map: int = -1) -> None:
     for path in covers:
         _make_read_only(path)  # Otherwise a task could write there, and silently lose the files.
     os.umask(umask)
+
+
+@contextlib.contextmanager
+def _unless_removed(path: str, view: dict[str, str]) -> Iterator[None]:
+    """Lets a shared entry of a `FRESH` directory be gone. In /dev/shm, those of joblib come and go."""
+    try:
+        yield
+    except FileNotFoundError:
+        if view[path] != SHARED or view.get(os.path.dirname(path)) != FRESH:
+            raise
 
 
 def mount_memory(path: str) -> None:
