@@ -329,9 +329,12 @@ def test_a_shell_with_any_options_runs_the_whole_command(client, image, shell_wo
     assert {job.wait(100).logs() for job in jobs} == {"[a b]"}
 
 
-@pytest.mark.parametrize("options", [["-c"], ["-e", "-o", "nounset"]])
-def test_a_command_gives_further_options_to_the_shell_of_an_entry_point(client, image, options):
-    job = client.command([*options, "words.sh 'a b'"], image=image(entrypoint=TAKES_TEXT))
+@pytest.mark.parametrize(
+    "command",
+    [["-c", "words.sh 'a b'"], ["-e", "-o", "nounset", 'words.sh "$0"', "a b"], ["-e", "words.sh", "a b"]],
+)
+def test_a_command_gives_further_options_to_the_shell_of_an_entry_point(client, image, command):
+    job = client.command(command, image=image(entrypoint=TAKES_TEXT))
     assert job.wait(100).logs() == "[a b]"
 
 

@@ -85,10 +85,10 @@ def arguments_for(entry_point: list[str], command: list[str]) -> list[str]:
     takes_text = text_position(entry_point) == len(entry_point)
     if not is_shell_line(command):
         # Of `python train.py`, `bash -c` would run only `python`, and succeed.
-        is_program = len(command) > 1 and _PLAIN_WORD.fullmatch(command[0])
-        words = [*entry_point, *command]
-        has_only_options_and_text = text_position(words) == len(words) - 1
-        return [shlex.join(command)] if takes_text and is_program and not has_only_options_and_text else command
+        options = _shell_options(command)
+        rest = command[len(options) :]
+        is_program = len(rest) > 1 and _PLAIN_WORD.fullmatch(rest[0])
+        return [*options, shlex.join(rest)] if takes_text and is_program else command
     has_right_shell = command[0] != "bash" or "bash" in map(os.path.basename, entry_point)
     if takes_text and command[:-1] in _PLAIN_STARTS and has_right_shell:
         return command[2:]  # The line may use what only this shell has, such as the functions of its login files.
