@@ -206,6 +206,9 @@ def test_a_command_says_that_the_python_on_its_path_is_not_the_chosen_one(ctl, t
     files = [
         *python_and_loaders(),
         symlink("opt/env/bin/python3", "/usr/bin/python3"),
+        symlink("opt/env/bin/python3.11", "/usr/bin/python3"),
+        symlink("usr/bin/python3.11", "python3"),
+        member("opt/env/bin/python", b"a copy, as of `venv --copies`", mode=0o755),
         member("opt/env/pyvenv.cfg", b"home = /usr/bin"),
         member("opt/start", b'#!/bin/sh\nexec "$@"', mode=0o755),
         member("opt/plain-2-py3-none-any.whl", wheel("plain", "2")),
@@ -225,7 +228,9 @@ def test_a_command_says_that_the_python_on_its_path_is_not_the_chosen_one(ctl, t
         [str(tmp_path / "fit.py")],
         ["--entrypoint", "/opt/start", "--with", "plain", "--", "python3", "-V"],
     ):
-        assert f"`python3` on the image's PATH is /usr/bin/python3, not the {chosen}" in said(chosen, *words)
+        assert f"`python3` on the task's PATH is /usr/bin/python3, not the {chosen}" in said(chosen, *words)
+    hidden = said("python3.11", "--env", "PATH=/opt/env/bin:/usr/bin", "python3 -V")
+    assert "is /opt/env/bin/python, not the /usr/bin/python3.11 of --python" in hidden
     assert "does not find the python3.1 of --python" in said("3.1", "--", "python3", "-V")
     assert said("/usr/bin/python3", "--", "python3", "-V") == ""
     assert said(chosen, "--env", "PATH=/opt/env/bin", "python3 -V") == ""

@@ -387,9 +387,12 @@ def _warn_of_rival_modules(launch: Launch, command: list[str], variables: dict[s
             return
 
 
-def _warn_of_other_python(chosen: str, variables: dict[str, str]) -> None:
+def _warn_of_other_python(launch: Launch, variables: dict[str, str]) -> None:
     """Warns a command that may not run the Python of `--python`."""
-    if chosen and (warning := chosen_python_warning(chosen, os.get_exec_path(variables))):
+    if not launch.chosen_python:
+        return
+    paths = os.get_exec_path(launch.variables), os.get_exec_path(variables)
+    if warning := chosen_python_warning(launch.chosen_python, *paths):
         _warn(warning)
 
 
@@ -489,7 +492,7 @@ def main(command: list[str]) -> NoReturn:
             if launch.is_command:
                 _warn_of_dropped_variables(command, variables)
                 _warn_of_links_to_host()
-                _warn_of_other_python(launch.chosen_python, variables)
+                _warn_of_other_python(launch, variables)
             if launch.entry_point:
                 _note_command(launch, command)
                 if entered := os.fsencode(" ".join(absolute_cd_targets(code.text))):
