@@ -121,6 +121,15 @@ def handles(pid: int, number: int) -> bool:
     return number in signals_in(pid, b"SigCgt")
 
 
+def blocks(pid: int, number: int) -> bool:
+    """Returns whether a thread of a process has chosen to block a signal, as for `sigwait` or `signalfd`.
+
+    A mask that has even SIGSEGV does not count. Libraries set it in their own threads, and while they start a program.
+    """
+    masks = (signals_in(int(thread), b"SigBlk") for thread in _threads(pid))
+    return any(number in mask and signal.SIGSEGV not in mask for mask in masks)
+
+
 def signals_in(pid: int, field: bytes) -> set[int]:
     """Returns the signals in a mask of `/proc/PID/status`; none if the process is gone."""
     mask = int(read(f"/proc/{pid}/status").partition(b"\n%s:" % field)[2].partition(b"\n")[0] or b"0", 16)

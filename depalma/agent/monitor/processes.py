@@ -372,7 +372,8 @@ class Monitor:
             process.kill_at = boottime() + grace_s  # Its filters would die of SIGTERM, and not be named as killed.
         elif grace_s > 0:
             self.orphans.attribute_all()
-            task_signals.terminate(process, boottime(), grace_s)
+            if warning := task_signals.terminate(process, boottime(), grace_s):
+                self._act_on(process, msg.PrintWarning(process.key, warning))
         else:
             process.kill()
 

@@ -20,15 +20,19 @@ _SPARED = (Role.LAUNCHER, Role.READER, Role.DATA_WORKER)
 _CLEANUP_PART, _MOST_CLEANUP_S = 0.2, 5.0
 
 
-def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
-    """Asks a task to end, also if it is stopped, and has what is left of it killed after the grace time."""
+def terminate(task: SpawnedProcess, now: float, grace_s: float) -> str:
+    """Asks a task to end, also if it is stopped, and has what is left of it killed after the grace time.
+
+    Returns a warning for its user if a program may save unseen.
+    """
     task.kill_at = now + grace_s
     if task.status is not None:
-        return
+        return ""
     # Here, a warning to `main:` looks like any signal of the user.
     warned = task.save_watch.savers() if task.save_watch is not None else None
     readers = task.save_watch.readers() if task.save_watch is not None else set()
     processes = process_roles.survey(task.pids(), signal.SIGTERM, ends_scripts=True)
+    warning = _warning_of_blocked_signal(task, processes, signal.SIGTERM)
     _watch(task, processes, signal.SIGTERM, awaited=processes)
     spared = [process for process in processes if process.role in _SPARED]
     pauses = task.save_watch.pauses if task.save_watch is not None else None
@@ -51,6 +55,7 @@ def terminate(task: SpawnedProcess, now: float, grace_s: float) -> None:
         _send_each([process for process in processes if not pauses.is_paused(process)], signal.SIGCONT)
     else:
         task.signal(signal.SIGCONT)
+    return warning
 
 
 def send(task: SpawnedProcess, named: str) -> str:
@@ -69,6 +74,7 @@ def send(task: SpawnedProcess, named: str) -> str:
     saving = [process for process in processes if process.role in (Role.SAVER, Role.READER)]
     _watch(task, processes, number, awaited=saving if target == SAVERS else [])
     recipients = _recipients(task, processes, target)
+    of_blocked_signal = _warning_of_blocked_signal(task, processes, number) if target in ("", SAVERS) else ""
     _send_each(recipients, number)
     if number == signal.SIGUSR2 and any(process.executable == "rsync" for process in recipients):
         return "SIGUSR2 has ended rsync, which then exits with 0 although its copy may be incomplete"
@@ -78,12 +84,29 @@ def send(task: SpawnedProcess, named: str) -> str:
         return _warning_of_first_process(processes, recipients, name)
     script = next((process for process in processes if process.is_trap_guessed), None)
     if script is None or target not in ("", SAVERS):
-        return ""
+        return of_blocked_signal
     return (
         f"whether the script {script.name!r} has a trap for SIG{name} cannot be known for certain; "
         f"{'one' if script.handles_signal else 'none'} was found in its text, and it was "
         f"{'sent' if script in recipients else 'not sent'} the signal (main:{name} always goes to the first process)"
     )
+
+
+def _warning_of_blocked_signal(task: SpawnedProcess, processes: list[TaskProcess], number: signal.Signals) -> str:
+    """Returns a warning if a program below a script may take the signal without a handler, and so save unseen.
+
+    It is not made a saver: a program may also have inherited its mask, and would then be waited for in vain.
+    """
+    if task.checkpoint_writers is None:
+        return ""
+    for program in processes:
+        is_unseen = program.role is Role.OTHER and not program.catches_signal
+        if is_unseen and process_roles.is_run_by_script(program) and process_tree.blocks(program.pid, number):
+            return (
+                f"{program.name!r} blocks {number.name} instead of handling it, so a save that it makes on this signal "
+                "may not be committed; let the script start it with `exec`"
+            )
+    return ""
 
 
 def _warning_of_wrapper(processes: list[TaskProcess], recipients: list[TaskProcess], name: str) -> str:

@@ -32,6 +32,13 @@ os.write(writer, b"x")
 print("signals:", len(os.read(reader, 100)), flush=True)
 sys.exit(int(os.environ["CODE"]))
 """
+BLOCKING_PROGRAM = """
+import signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM, signal.SIGUSR1])
+open("ready", "w")
+while not signal.sigpending():
+    time.sleep(0.01)
+"""
 WRAPPERS = [
     "exec ./train",
     "./train; true",
@@ -117,6 +124,21 @@ def test_a_program_gets_one_signal_and_time_to_save(monitor, line, message):
     (monitor.root / "go").touch()
     assert unclean_exits(monitor) == []
     assert (monitor.root / "output/1.out").read_text() == "signals: 1\n"
+
+
+@pytest.mark.parametrize("message", [TERMINATE, WARN], ids=["TERM", "USR1"])
+@pytest.mark.parametrize(("line", "is_warned"), [("./solver; true", True), ("exec ./solver", False)])
+def test_a_program_that_blocks_the_signal_below_a_script_is_named(monitor, line, is_warned, message):
+    (monitor.root / "solver").write_text(f"#!{sys.executable} -S{BLOCKING_PROGRAM}")
+    (monitor.root / "solver").chmod(0o755)
+    monitor.lease()
+    paths = {"DEPALMA_SCRATCH": str(monitor.root), "DEPALMA_CHECKPOINT": str(monitor.root / "ckpt")}
+    monitor.spawn(1, "bash", "-c", line, cwd=str(monitor.root), **paths)
+    monitor.listen((monitor.root / "ready").exists, "mask")
+    monitor.say(message)
+    monitor.exit(1)
+    stderr = "".join(path.read_text() for path in monitor.root.glob("output/1.err"))
+    assert ("'solver' blocks SIG" in stderr) == is_warned
 
 
 def test_the_reader_of_a_warned_save_is_named_if_a_helper_has_kept_it_waiting_until_sigterm(monitor):
