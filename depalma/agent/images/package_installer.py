@@ -79,7 +79,25 @@ class PackageInstaller:
         replaced = list(replacements(before, after, unlisted))
         of_files = covered_files(self._overlay, programs, before, after, replaced)
         of_settings = [*diverting_settings(), *replaced_index(), *unused_index(self._python.prefix)]
-        return [*of_settings, *self._overridden(texts), *(each.clause for each in replaced), *of_files]
+        unmet = [*self._overridden(texts), *dict.fromkeys(self._shadowed(texts, after))]
+        return [*of_settings, *unmet, *(each.clause for each in replaced), *of_files]
+
+    def _shadowed(self, texts: Sequence[str], after: Sequence[Package]) -> Iterator[str]:
+        """Yields a clause for each requirement that uv takes as met by a copy that Python does not import.
+
+        `pip install --user` over a base image leaves such a pair. `replacements` speaks only of new copies.
+        """
+        imported, seen = importable(after), self._versions()
+        found = {name: each.version for name, each in imported.items() if parsed_version(each.version)}
+        hidden = {each.name: each.version for each in self._image_packages if seen.get(each.name) == each.version}
+        # Which extras are in use is not known here, so the requirements of all count.
+        indirect = (text for each in imported.values() for text in each.requirements)
+        needed = [text for text in (*texts, *indirect) if "extra ==" in text or self._applies(text)]
+        for each in filter(None, map(_requirement, needed)):
+            is_hidden = each.name in hidden and each.name in found and hidden[each.name] != found[each.name]
+            if is_hidden and _asks_for_other(each, found) and not _asks_for_other(each, hidden):
+                version = found[each.name]
+                yield f"{each.name}{each.specifier} is not met, because Python finds the image's {version} first"
 
     def _overridden(self, texts: Sequence[str]) -> Iterator[str]:
         """Yields a clause for each named version in place of which uv has installed or kept another."""

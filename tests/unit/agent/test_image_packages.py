@@ -167,6 +167,14 @@ def test_a_version_that_the_image_shadows_is_named(image):
     assert image.add("torch==2.7") == ["torch 2.7 has no effect, because Python finds the image's 2.5 first"]
 
 
+@pytest.mark.parametrize(("added", "is_named"), [("torch>=2.6", True), ("trainer", True), ("torch", False)])
+def test_a_requirement_that_only_a_shadowed_copy_of_the_image_meets_is_named(image, added, is_named):
+    image.has("torch", "2.5", where="earlier")
+    image.has("torch", "2.7")
+    clause = "torch>=2.6 is not met, because Python finds the image's 2.5 first"
+    assert image.add(added) == ([clause] if is_named else [])
+
+
 def test_modules_that_another_distribution_overwrites_are_named(image):
     image.has("torch_gpu", "2.5", module="torch")
     assert image.add("trainer") == ["torch 2.7 replaces modules of the image's torch-gpu 2.5"]
