@@ -338,6 +338,12 @@ def test_a_command_gives_further_options_to_the_shell_of_an_entry_point(client, 
     assert job.wait(100).logs() == "[a b]"
 
 
+@pytest.mark.parametrize(("text", "printed"), [("words.sh a", "[a]"), ('words.sh a "$0"', "[a][b]")])
+def test_words_that_the_shell_of_an_entry_point_drops_are_named(client, image, text, printed):
+    job = client.command([text, "b"], image=image(entrypoint=TAKES_TEXT)).wait(100)
+    assert (job.logs(), "ignores the words after it" in job.logs(stream="stderr")) == (printed, printed == "[a]")
+
+
 def test_the_parameters_of_a_login_shell_are_not_those_of_a_script(client, image):
     job = client.command(["sh", "/bin/words.sh", "a"], image=image(entrypoint=["sh", "-lc"]), env={"HOME": "/env"})
     assert job.wait(100).logs() == "[a]"

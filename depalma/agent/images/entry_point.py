@@ -15,6 +15,7 @@ _PLAIN_STARTS = (["/bin/sh", "-c"], ["sh", "-c"], ["bash", "-c"])
 _OPTION_C = re.compile("-[a-zA-Z]*c[a-zA-Z]*")
 _OPTION_WITH_VALUE = re.compile("[-+][a-zA-Z]*[oO][a-zA-Z]*|--rcfile|--init-file")
 _PLAIN_WORD = re.compile(r"[\w@%+=:,./-]+")
+_USE_OF_ARGUMENT = re.compile(r"\$\{?[@*0-9]")
 #: Interpreters that take their first argument for a program in their own language.
 _INTERPRETER = re.compile(r"(python|pypy)[\d.]*|Rscript|julia|node|ruby")
 #: How a line names the files of a sent script. Without the variable, it would start the starter again, for ever.
@@ -49,7 +50,15 @@ def _shell_options(words: list[str]) -> list[str]:
 
 def ignores_arguments(entry_point: list[str]) -> bool:
     """Returns whether an entry point is `sh -c TEXT` with no use of its arguments, as of `ENTRYPOINT python app.py`."""
-    return text_position(entry_point) == len(entry_point) - 1 and not re.search(r"\$\{?[@*0-9]", entry_point[-1])
+    return text_position(entry_point) == len(entry_point) - 1 and not _USE_OF_ARGUMENT.search(entry_point[-1])
+
+
+def drops_words(entry_point: list[str], arguments: list[str]) -> bool:
+    """Returns whether an entry point such as `sh -c` gets a text, and then further words which that does not use."""
+    if text_position(entry_point) != len(entry_point):
+        return False
+    words = arguments[len(_shell_options(arguments)) :]
+    return len(words) > 1 and not _USE_OF_ARGUMENT.search(words[0])
 
 
 def is_bare_interpreter(entry_point: list[str]) -> bool:

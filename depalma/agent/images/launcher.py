@@ -332,7 +332,10 @@ def _with_entry_point(launch: Launch, command: list[str], variables: dict[str, s
         _warn_of_other_start(launch)
     else:
         first = _with_application_files(launch, first, command, variables)
-    return [*first, *entry_point.arguments_for(first, command)]
+    arguments = entry_point.arguments_for(first, command)
+    if entry_point.drops_words(first, arguments):
+        _warn("the entry point's shell runs the command's first word as its text, which ignores the words after it")
+    return [*first, *arguments]
 
 
 def _with_application_files(
