@@ -127,14 +127,18 @@ def test_a_program_gets_one_signal_and_time_to_save(monitor, line, message):
 
 
 @pytest.mark.parametrize("message", [TERMINATE, WARN], ids=["TERM", "USR1"])
-@pytest.mark.parametrize(("line", "is_warned"), [("./solver; true", True), ("exec ./solver", False)])
-def test_a_program_that_blocks_the_signal_below_a_script_is_named(monitor, line, is_warned, message):
+@pytest.mark.parametrize(
+    ("line", "is_warned"),
+    [("./solver; true", True), ("exec > >(tee log); exec ./solver", True), ("exec ./solver", False)],
+)
+def test_a_program_that_blocks_the_signal_below_a_script_or_before_a_pipe_is_named(monitor, line, is_warned, message):
     (monitor.root / "solver").write_text(f"#!{sys.executable} -S{BLOCKING_PROGRAM}")
     (monitor.root / "solver").chmod(0o755)
     monitor.lease()
     paths = {"DEPALMA_SCRATCH": str(monitor.root), "DEPALMA_CHECKPOINT": str(monitor.root / "ckpt")}
     monitor.spawn(1, "bash", "-c", line, cwd=str(monitor.root), **paths)
     monitor.listen((monitor.root / "ready").exists, "mask")
+    monitor.listen(lambda: "tee" not in line or named(monitor.below(), "tee"), "tee")
     monitor.say(message)
     monitor.exit(1)
     stderr = "".join(path.read_text() for path in monitor.root.glob("output/1.err"))
