@@ -13,14 +13,13 @@ from functools import lru_cache
 from itertools import islice
 from pathlib import Path
 
+from depalma.agent.images.installed_packages import SHIPPED_BY_ACCIDENT
 from depalma.agent.images.layers import entries_of
 from depalma.agent.monitor.image_roots import MAX_ENTRIES
 
 _MODULE_FILE = r"(?:\.py|\.pyc|(?:\.[\w-]+)?\.so)"
 _ADDED_MODULE = re.compile(rf"(.*/(?:site|dist)-packages)/(\w+)(?:/__init__)?{_MODULE_FILE}", re.ASCII)
 _MODULE_OR_DIRECTORY = re.compile(rf"(\w+)({_MODULE_FILE})?", re.ASCII)
-#: Many libraries install these by accident.
-_NOT_IMPORTED = frozenset({"tests", "test", "docs", "examples", "setup", "__init__"})
 _MOST_NAMED, _MOST_CHARACTERS = 3, 300
 _MOST_LINKS = 40
 
@@ -56,7 +55,7 @@ def _added_modules(layer: Path, _unpacked_ns: int) -> dict[str, set[str]]:
     """Returns the top-level modules in a layer by their directory. A layer that is made anew has another time."""
     found: dict[str, set[str]] = {}
     for entry in entries_of(layer):
-        if (match := _ADDED_MODULE.fullmatch(entry.path)) and match[2] not in _NOT_IMPORTED:
+        if (match := _ADDED_MODULE.fullmatch(entry.path)) and match[2] not in SHIPPED_BY_ACCIDENT:
             found.setdefault(os.path.join("/", match[1]), set()).add(match[2])
     return found
 

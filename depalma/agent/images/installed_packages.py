@@ -13,9 +13,12 @@ from functools import cache, partial
 from importlib import metadata
 from typing import NamedTuple
 
+from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import InvalidVersion, Version
 
+#: Many libraries install modules of these names, which nobody imports.
+SHIPPED_BY_ACCIDENT = frozenset({"tests", "test", "docs", "examples", "setup", "__init__"})
 _MODULE_ENDINGS = (".py", ".pyc", ".so")
 _METADATA_ENDINGS = (".dist-info", ".egg-info", ".egg-link")
 #: uv adds this mark to a package of the image that a job names, and leaves the package as it is.
@@ -119,14 +122,17 @@ def _module_of(path: str) -> str:
 
 def unlisted_modules(search_path: Sequence[str], packages: Sequence[Package]) -> dict[str, str]:
     """Returns the directory of each top-level module that belongs to none of the packages, nor to Python."""
-    listed = {module.partition("/")[0] for package in packages for module in package.modules}
-    listed |= sys.stdlib_module_names
-    found: dict[str, str] = {}
+    present: list[tuple[str, str]] = []
     for directory in search_path:
         with suppress(OSError):  # Python cannot import from there either.
-            for module in _top_modules(directory):
-                if module not in listed:
-                    found.setdefault(module, directory)
+            present += [(module, directory) for module in _top_modules(directory)]
+    listed = {(module.partition("/")[0], package.directory) for package in packages for module in package.modules}
+    # A module that is not in the directory of its package, as that of an editable one, may be in any other.
+    listed_anywhere = {module for module, _ in listed.difference(present)} | sys.stdlib_module_names
+    found: dict[str, str] = {}
+    for module, directory in present:
+        if module not in listed_anywhere and (module, directory) not in listed:
+            found.setdefault(module, directory)
     return found
 
 
@@ -138,6 +144,16 @@ def _top_modules(entry: str) -> Iterator[str]:
     for name in os.listdir(entry):
         if name.endswith(_MODULE_ENDINGS) or (name.isidentifier() and os.path.isdir(f"{entry}/{name}")):
             yield _module_of(name)
+
+
+def parsed_requirement(text: str) -> Requirement | None:
+    """Returns a requirement with its canonical name; None for other texts, such as a bare address."""
+    try:
+        requirement = Requirement(text)
+    except InvalidRequirement:
+        return None
+    requirement.name = canonicalize_name(requirement.name)
+    return requirement
 
 
 def parsed_version(text: str) -> Version | None:

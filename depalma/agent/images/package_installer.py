@@ -20,16 +20,18 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from packaging.requirements import InvalidRequirement, Requirement
+from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from depalma.agent.images.covered_files import Overlay, covered_files, programs_on_path
+from depalma.agent.images.hidden_requirements import hidden_requirements
 from depalma.agent.images.installed_packages import (
     Package,
     importable,
     installed_packages,
     is_vendor_build,
+    parsed_requirement,
     parsed_version,
     replacements,
     unlisted_modules,
@@ -75,52 +77,36 @@ class PackageInstaller:
         programs = programs_on_path()
         with self._placeholders(importable(self._image_packages).values()):
             self._install_with_pins(texts)
-        before, after = self._image_packages, self._installed()
+        search_path = self._search_path()
+        before, after = self._image_packages, installed_packages(search_path)
         replaced = list(replacements(before, after, unlisted))
         of_files = covered_files(self._overlay, programs, before, after, replaced)
         of_settings = [*diverting_settings(), *replaced_index(), *unused_index(self._python.prefix)]
-        unmet = [*self._overridden(texts), *dict.fromkeys(self._shadowed(texts, after))]
+        unmet = [*self._overridden(texts), *hidden_requirements(texts, before, after, search_path, self._applies)]
         return [*of_settings, *unmet, *(each.clause for each in replaced), *of_files]
-
-    def _shadowed(self, texts: Sequence[str], after: Sequence[Package]) -> Iterator[str]:
-        """Yields a clause for each requirement that uv takes as met by a copy that Python does not import.
-
-        `pip install --user` over a base image leaves such a pair. `replacements` speaks only of new copies.
-        """
-        imported, seen = importable(after), self._versions()
-        found = {name: each.version for name, each in imported.items() if parsed_version(each.version)}
-        hidden = {each.name: each.version for each in self._image_packages if seen.get(each.name) == each.version}
-        # Which extras are in use is not known here, so the requirements of all count.
-        indirect = (text for each in imported.values() for text in each.requirements)
-        needed = [text for text in (*texts, *indirect) if "extra ==" in text or self._applies(text)]
-        for each in filter(None, map(_requirement, needed)):
-            is_hidden = each.name in hidden and each.name in found and hidden[each.name] != found[each.name]
-            if is_hidden and _asks_for_other(each, found) and not _asks_for_other(each, hidden):
-                version = found[each.name]
-                yield f"{each.name}{each.specifier} is not met, because Python finds the image's {version} first"
 
     def _overridden(self, texts: Sequence[str]) -> Iterator[str]:
         """Yields a clause for each named version in place of which uv has installed or kept another."""
         versions = {name: each.version for name, each in importable(self._image_packages).items()} | self._versions()
-        for each in filter(None, map(_requirement, filter(self._applies, texts))):
+        for each in filter(None, map(parsed_requirement, filter(self._applies, texts))):
             version = versions.get(each.name, "")
             if not each.url and parsed_version(version) and _asks_for_other(each, versions):
                 yield f"{each} is not installed, because the image's settings for uv choose {version}"
 
-    def _applies(self, text: str) -> bool:
-        """Returns False for a requirement whose marker names another platform or Python than the image's."""
-        requirement = _requirement(text)
+    def _applies(self, text: str, extra: str = "") -> bool:
+        """Returns False if a requirement's marker names another extra, or a platform or Python that the image lacks."""
+        requirement = parsed_requirement(text)
         if requirement is not None and requirement.marker is not None:
             major, minor, micro = self._python.version
             versions = {"python_version": f"{major}.{minor}", "python_full_version": f"{major}.{minor}.{micro}"}
             with suppress(ValueError, KeyError):  # uv ignores a comparison that has no meaning.
-                return requirement.marker.evaluate(versions)
+                return requirement.marker.evaluate(versions | {"extra": extra})
         return True
 
     def _install_with_pins(self, texts: Sequence[str]) -> None:
         """Installs requirements while the image's vendor builds stay pinned, unless the user names other versions."""
         of_image = self._versions()
-        requirements = {text: _requirement(text) for text in texts if self._applies(text)}
+        requirements = {text: parsed_requirement(text) for text in texts if self._applies(text)}
         # These ask for a version that the image does not have, and overrule its pins and constraints.
         chosen = {text: each.name for text, each in requirements.items() if each and _asks_for_other(each, of_image)}
         constraints = self._constraints(of_image, released=set())
@@ -157,7 +143,7 @@ class PackageInstaller:
         pinned = {name for name, version in of_image.items() if is_vendor_build(version)}
         lines = []
         for line in self._image_constraints:
-            constraint = _requirement(line)
+            constraint = parsed_requirement(line)
             if constraint is None:
                 lines += [line] if line.startswith("-c ") and released.isdisjoint(of_image) else []
             elif constraint.name in of_image and _asks_for_other(constraint, of_image):
@@ -174,7 +160,7 @@ class PackageInstaller:
         """Yields what these packages of the image require without any extra."""
         for package in importable(self._image_packages).values():
             if package.name in names:
-                yield from filter(None, map(_requirement, filter(self._applies, package.requirements)))
+                yield from filter(None, map(parsed_requirement, filter(self._applies, package.requirements)))
 
     @contextmanager
     def _placeholders(self, packages: Iterable[Package]) -> Iterator[None]:
@@ -238,16 +224,6 @@ def _ask_python(interpreter: str) -> _Python:
     return _Python(*json.loads(subprocess.check_output([interpreter, "-c", _PRINT_FACTS]).splitlines()[-1]))
 
 
-def _requirement(text: str) -> Requirement | None:
-    """Returns a requirement with its canonical name; None for other texts, such as a bare address."""
-    try:
-        requirement = Requirement(text)
-    except InvalidRequirement:
-        return None
-    requirement.name = canonicalize_name(requirement.name)
-    return requirement
-
-
 def _asks_for_other(requirement: Requirement, versions: dict[str, str]) -> bool:
     """Returns whether a requirement names an address, or versions of which none is installed."""
     installed = versions.get(requirement.name)
@@ -258,7 +234,9 @@ def _asks_for_other(requirement: Requirement, versions: dict[str, str]) -> bool:
 def _advice(output: str, constraints: Sequence[str]) -> str:
     """Names the constraints in a conflict, which uv reports as if the user had given them."""
     mentioned = set(re.findall(r"([\w-]+)(?:\{[^}]*\})?[<>=!~]", output)) if _NO_SOLUTION in output else set()
-    involved = {each.name: str(each) for each in map(_requirement, constraints) if each and each.name in mentioned}
+    involved = {
+        each.name: str(each) for each in map(parsed_requirement, constraints) if each and each.name in mentioned
+    }
     if not involved:
         return ""
     return (
@@ -272,7 +250,7 @@ def _write_placeholder(package: Package, directory: Path) -> None:
     stem = f"{package.name.replace('-', '_')}-{Version(package.version)}"
     fields = ["Metadata-Version: 2.1", f"Name: {package.name}", f"Version: {package.version}"]
     fields += [f"Provides-Extra: {extra}" for extra in (*package.extras, _PLACEHOLDER_MARK)]
-    fields += [f"Requires-Dist: {text}" for text in package.requirements if _requirement(text)]
+    fields += [f"Requires-Dist: {text}" for text in package.requirements if parsed_requirement(text)]
     files = {
         "METADATA": fields,
         "WHEEL": ["Wheel-Version: 1.0", "Root-Is-Purelib: true", "Tag: py3-none-any"],

@@ -175,6 +175,61 @@ def test_a_requirement_that_only_a_shadowed_copy_of_the_image_meets_is_named(ima
     assert image.add(added) == ([clause] if is_named else [])
 
 
+@pytest.mark.parametrize(
+    ("added", "marker", "is_named"),
+    [
+        ("fit[fast]", "extra=='fast'", True),
+        ("fit", "extra == 'fast'", False),
+        ("fit[fast]", "python_version < '3.8' and extra == 'fast'", False),
+        ("six", "python_version >= '3.8'", False),
+    ],
+)
+def test_a_shadowed_copy_is_named_only_if_the_added_packages_need_it(image, added, marker, is_named):
+    image.has("torch", "2.5", where="earlier")
+    image.has("torch", "2.7")
+    image.has("fit", "1", f"torch>=2.6; {marker}")
+    image.offer("six", "1")
+    assert image.add(added) == ["torch>=2.6 is not met, because Python finds the image's 2.5 first"] * is_named
+
+
+@pytest.mark.parametrize(("of_hidden", "found"), [("torch==2.7", "2.7"), ("six", "none")])
+def test_an_extra_that_is_taken_from_a_shadowed_copy_is_named(image, of_hidden, found):
+    image.has("fit", "2", "torch==2.8; extra == 'gpu'", where="earlier")
+    image.has("fit", "1", f"{of_hidden}; extra == 'gpu'")
+    image.offer("six", "1")
+    clause = f"fit 2 needs torch==2.8 and finds {found}, because the image has a second copy of fit"
+    assert image.add("fit[gpu]") == [clause]
+
+
+@pytest.mark.parametrize(("added", "is_named"), [("torch==2.7", True), ("trainer", True), ("six", False)])
+@pytest.mark.parametrize("has_metadata", [True, False])
+def test_a_module_that_hides_a_needed_package_of_the_image_is_named(image, added, is_named, has_metadata):
+    image.has("torch", "2.7")
+    image.has("fork", "1", where="earlier", module="torch")
+    if not has_metadata:
+        shutil.rmtree(image.earlier / "fork-1.dist-info")
+    image.offer("six", "1")
+    assert image.add(added) == [f"the image's module torch in {image.earlier} hides its torch 2.7"] * is_named
+
+
+def test_a_copied_module_is_named_although_a_package_elsewhere_has_its_name(image):
+    image.has("torch", "2.5")
+    image.write("earlier/torch/__init__.py")
+    copied = f"torch 2.7 collides with the image's module torch in {image.earlier}"
+    assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5", copied]
+
+
+@pytest.mark.parametrize("added", ["torch", "torch==2.7"])
+def test_neither_its_own_source_nor_a_plain_directory_hides_a_package(image, added):
+    image.has("torch", "2.5", module="hook_of_torch")
+    (image.site / "torch-2.5.dist-info/direct_url.json").write_text(
+        '{"url": "file:///src", "dir_info": {"editable": true}}'
+    )
+    image.write("earlier/torch/__init__.py")
+    image.write("earlier/hook_of_torch/data.csv")
+    assert not any("hides" in clause for clause in image.add(added))
+
+
 def test_modules_that_another_distribution_overwrites_are_named(image):
     image.has("torch_gpu", "2.5", module="torch")
     assert image.add("trainer") == ["torch 2.7 replaces modules of the image's torch-gpu 2.5"]
