@@ -95,8 +95,8 @@ def send(task: SpawnedProcess, named: str) -> str:
 def _warning_of_blocked_signal(task: SpawnedProcess, processes: list[TaskProcess], number: signal.Signals) -> str:
     """Returns a warning if a program may take the signal without a handler, and so save unseen.
 
-    The signal then ends its script or the reader of its output. It is not made a saver: a program may also have
-    inherited its mask, and would then be waited for in vain.
+    The signal then ends a process above it or the reader of its output. It is not made a saver: a program may also
+    have inherited its mask, and would then be waited for in vain.
     """
     if task.checkpoint_writers is None:
         return ""
@@ -104,10 +104,12 @@ def _warning_of_blocked_signal(task: SpawnedProcess, processes: list[TaskProcess
         is_unseen = program.role is Role.OTHER and not program.catches_signal
         if program.is_shell or not is_unseen or not process_tree.blocks(program.pid, number):
             continue
-        if process_roles.is_run_by_script(program) or process_roles.readers_of([program], processes):
+        above = program.ancestors()
+        loses_parent = any(not (one.catches_signal or process_tree.blocks(one.pid, number)) for one in above)
+        if loses_parent or process_roles.is_run_by_script(program) or process_roles.readers_of([program], processes):
             return (
                 f"{program.name!r} blocks {number.name} instead of handling it, so a save that it makes on this signal "
-                "may not be committed; give it a handler, or start it with `exec` and without a pipe"
+                "may not be committed; give it a handler, or start it with `exec`, without a wrapper or pipe"
             )
     return ""
 

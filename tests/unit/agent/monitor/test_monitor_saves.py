@@ -129,9 +129,16 @@ def test_a_program_gets_one_signal_and_time_to_save(monitor, line, message):
 @pytest.mark.parametrize("message", [TERMINATE, WARN], ids=["TERM", "USR1"])
 @pytest.mark.parametrize(
     ("line", "is_warned"),
-    [("./solver; true", True), ("exec > >(tee log); exec ./solver", True), ("exec ./solver", False)],
+    [
+        ("./solver; true", True),
+        ("exec > >(tee log); exec ./solver", True),
+        ("exec flock solver.lock ./solver", True),
+        (f"exec {sys.executable} -S -c 'import subprocess; subprocess.run(\"./solver\")'", True),
+        ("exec ./solver", False),
+    ],
+    ids=["script", "pipe", "wrapper", "driver", "alone"],
 )
-def test_a_program_that_blocks_the_signal_below_a_script_or_before_a_pipe_is_named(monitor, line, is_warned, message):
+def test_a_program_that_blocks_the_signal_below_another_or_before_a_pipe_is_named(monitor, line, is_warned, message):
     (monitor.root / "solver").write_text(f"#!{sys.executable} -S{BLOCKING_PROGRAM}")
     (monitor.root / "solver").chmod(0o755)
     monitor.lease()
