@@ -34,7 +34,9 @@ def hidden_requirements(
     """Returns the clauses for the requirements `texts` and for all that these need."""
     imported = importable(after)
     hidden = [package for package in after if package is not imported[package.name]]
-    needs = list(_needs(texts, imported, applies))
+    # A bare address does not tell the name of its package.
+    added = [package.name for package in after if package not in before]
+    needs = list(_needs([*added, *texts], imported, applies))
     clauses = []
     for needing, needed in needs:
         found = imported.get(needed.name)

@@ -192,6 +192,13 @@ def test_a_shadowed_copy_is_named_only_if_the_added_packages_need_it(image, adde
     assert image.add(added) == ["torch>=2.6 is not met, because Python finds the image's 2.5 first"] * is_named
 
 
+def test_a_shadowed_copy_is_named_for_a_package_behind_a_bare_address(image):
+    image.has("torch", "2.5", where="earlier")
+    image.has("torch", "2.7")
+    address = image.offer("fit", "1", "torch>=2.6")
+    assert image.add(address) == ["torch>=2.6 is not met, because Python finds the image's 2.5 first"]
+
+
 @pytest.mark.parametrize(("of_hidden", "found"), [("torch==2.7", "2.7"), ("six", "none")])
 def test_an_extra_that_is_taken_from_a_shadowed_copy_is_named(image, of_hidden, found):
     image.has("fit", "2", "torch==2.8; extra == 'gpu'", where="earlier")
