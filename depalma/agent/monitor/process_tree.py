@@ -130,6 +130,11 @@ def blocks(pid: int, number: int) -> bool:
     return any(number in mask and signal.SIGSEGV not in mask for mask in masks)
 
 
+def is_in_sigwait(pid: int) -> bool:
+    """Returns whether a process waits in `sigwait` or its like. Meanwhile, its mask lacks the awaited signals."""
+    return b"sigtimedwait" in read(f"/proc/{pid}/wchan")
+
+
 def signals_in(pid: int, field: bytes) -> set[int]:
     """Returns the signals in a mask of `/proc/PID/status`; none if the process is gone."""
     mask = int(read(f"/proc/{pid}/status").partition(b"\n%s:" % field)[2].partition(b"\n")[0] or b"0", 16)

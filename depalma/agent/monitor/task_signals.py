@@ -100,9 +100,13 @@ def _warning_of_blocked_signal(task: SpawnedProcess, processes: list[TaskProcess
     """
     if task.checkpoint_writers is None:
         return ""
+    parents = {process.parent for process in processes}
     for program in processes:
-        is_unseen = program.role is Role.OTHER and not program.catches_signal
-        if program.is_shell or not is_unseen or not process_tree.blocks(program.pid, number):
+        if program.is_shell or program.role is not Role.OTHER or program.catches_signal:
+            continue
+        # A wrapper such as `tini` waits in the same way, but only to pass the signal on.
+        waits_for_signal = program not in parents and process_tree.is_in_sigwait(program.pid)
+        if not (waits_for_signal or process_tree.blocks(program.pid, number)):
             continue
         above = program.ancestors()
         loses_parent = any(not (one.catches_signal or process_tree.blocks(one.pid, number)) for one in above)

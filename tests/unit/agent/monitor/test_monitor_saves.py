@@ -152,6 +152,23 @@ def test_a_program_that_blocks_the_signal_below_another_or_before_a_pipe_is_name
     assert ("'solver' blocks SIG" in stderr) == is_warned
 
 
+@pytest.mark.parametrize(("line", "is_warned"), [("./solver; true", True), ("exec ./solver", False)])
+def test_a_program_is_named_while_sigwait_has_lifted_its_mask(monitor, line, is_warned):
+    program = "import signal; signal.pthread_sigmask(signal.SIG_BLOCK, [15]); signal.sigwait([15])"
+    (monitor.root / "solver").write_text(f"#!{sys.executable} -S\n{program}")
+    (monitor.root / "solver").chmod(0o755)
+    monitor.lease()
+    paths = {"DEPALMA_SCRATCH": str(monitor.root), "DEPALMA_CHECKPOINT": str(monitor.root / "ckpt")}
+    monitor.spawn(1, "bash", "-c", line, cwd=str(monitor.root), **paths)
+    monitor.listen(
+        lambda: any(process_tree.is_in_sigwait(one.pid) for one in named(monitor.below(), "solver")), "sigwait"
+    )
+    monitor.say(TERMINATE)
+    monitor.exit(1)
+    stderr = "".join(path.read_text() for path in monitor.root.glob("output/1.err"))
+    assert ("'solver' blocks SIG" in stderr) == is_warned
+
+
 def test_the_reader_of_a_warned_save_is_named_if_a_helper_has_kept_it_waiting_until_sigterm(monitor):
     start(monitor, "exec > >(exec tac >log); sleep 100 & ./train; true")
     interrupt(monitor, WARN)
