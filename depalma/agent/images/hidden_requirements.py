@@ -6,7 +6,6 @@ release. uv sees only the copy in its own directory. What concerns newly install
 
 from __future__ import annotations
 
-import pkgutil
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
@@ -18,6 +17,7 @@ from depalma.agent.images.installed_packages import (
     importable,
     parsed_requirement,
     parsed_version,
+    regular_modules,
 )
 
 #: Tells whether the marker of a requirement holds in the image, for an extra of the package that has the requirement.
@@ -78,8 +78,7 @@ def _meets(package: Package, needed: Requirement) -> bool:
 
 def _hiding_modules(packages: Sequence[Package], search_path: Sequence[str]) -> Iterator[str]:
     """Yields a clause for each top-level module of these packages that an earlier directory has too."""
-    # This leaves out a directory without `__init__.py`, which hides nothing.
-    present = {entry: {module.name for module in pkgutil.iter_modules([entry])} for entry in search_path}
+    present = {entry: regular_modules(entry) for entry in search_path}
     for package in packages:
         # An editable package has no modules in its directory, and those that Python finds elsewhere may be its own.
         own = (package.modules.keys() & present[package.directory]) - sys.stdlib_module_names - SHIPPED_BY_ACCIDENT

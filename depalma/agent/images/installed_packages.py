@@ -129,17 +129,26 @@ def unlisted_modules(search_path: Sequence[str], packages: Sequence[Package]) ->
     listed = {(module.partition("/")[0], package.directory) for package in packages for module in package.modules}
     # A module that is not in the directory of its package, as that of an editable one, may be in any other.
     listed_anywhere = {module for module, _ in listed.difference(present)} | sys.stdlib_module_names
+    names = {module for module, _ in listed}
     found: dict[str, str] = {}
     for module, directory in present:
-        if module not in listed_anywhere and (module, directory) not in listed:
+        if module in listed_anywhere or (module, directory) in listed:
+            continue
+        # A directory of data, such as `wandb`, does not hide the package of its name.
+        if module not in names or module in regular_modules(directory):
             found.setdefault(module, directory)
     return found
+
+
+def regular_modules(entry: str) -> set[str]:
+    """Returns the modules in an entry of `sys.path` that hide later ones. A directory needs `__init__.py` for that."""
+    return {module.name for module in pkgutil.iter_modules([entry])}
 
 
 def _top_modules(entry: str) -> Iterator[str]:
     """Yields the modules in an entry of `sys.path`, which may be a zip archive or a directory within one."""
     if not os.path.isdir(entry):
-        yield from (module.name for module in pkgutil.iter_modules([entry]))
+        yield from regular_modules(entry)
         return
     for name in os.listdir(entry):
         if name.endswith(_MODULE_ENDINGS) or (name.isidentifier() and os.path.isdir(f"{entry}/{name}")):

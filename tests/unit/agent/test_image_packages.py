@@ -226,6 +226,12 @@ def test_a_copied_module_is_named_although_a_package_elsewhere_has_its_name(imag
     assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5", copied]
 
 
+def test_a_directory_of_data_with_the_name_of_a_replaced_package_is_not_named(image):
+    image.has("torch", "2.5")
+    image.write("earlier/torch/run.log")
+    assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5"]
+
+
 @pytest.mark.parametrize("added", ["torch", "torch==2.7"])
 def test_neither_its_own_source_nor_a_plain_directory_hides_a_package(image, added):
     image.has("torch", "2.5", module="hook_of_torch")
