@@ -162,6 +162,12 @@ def save(
         warn(f"attempt {number} of task {task['id']} was not its last: its files may be incomplete")
     elif task["state"] != "succeeded":
         warn(f"task {task['id']} has not succeeded ({task['state']}): its files may be incomplete")
+    # A program that resumes at home finds its earlier files, and adds to them.
+    if attempt is None and number > 1 and task.get("checkpoint") and (is_running or set(parts) - {Part.CHECKPOINT}):
+        warn(
+            f"outside its checkpoint, task {task['id']} has only the files of attempt {number}: "
+            f"get those of an earlier one with `depalmactl result {task['id']} --attempt N --output DIR`"
+        )
     return True
 
 

@@ -843,6 +843,29 @@ def test_the_quick_programs_of_a_trap_are_followed(cluster, client, evict, name,
 
 
 @needs_exit_codes
+def test_the_quick_programs_after_should_stop_are_followed(cluster, client, evict):
+    agents = " ".join(str(entry.pid) for entry in cluster.processes if entry.id.startswith("h"))
+    poll = (
+        "import depalma, time\ndepalma.checkpoint()\nwhile not depalma.should_stop(): print('ready'); time.sleep(0.1)"
+    )
+    # With one look a second, the time to save would end before the last step.
+    save = f"for code in {'0 ' * 25} 3; do train $code {agents}; done; exit 0"
+    line = f"{SHOW_OR}echo whole >ckpt/a; {sys.executable} -u -c {shlex.quote(poll)}; {save}"
+    job = python_in_script(client, FAILS_ONCE_SEEN, line, signal="@20")
+    evict(job)
+    assert (job.logs(), "exited with 3" in job.tasks()[0].attempts[0].reason) == ("whole\n", True)
+
+
+def test_the_outputs_of_a_resumed_task_are_said_to_be_those_of_its_last_attempt(ctl, client, evict, tmp_path):
+    write = "mkdir out; echo loss >out/epoch$DEPALMA_ATTEMPT; "
+    job = shell(client, f"{write}{SHOW_OR}trap 'exit 0' TERM; echo whole >ckpt/a{IDLE}", outputs=["out"])
+    evict(job)
+    assert "--attempt" in ctl("result", str(job.id), "--output", str(tmp_path / "last")).stderr
+    ctl("result", str(job.id), "--attempt", "1", "--output", str(tmp_path / "first"))
+    assert [os.listdir(tmp_path / name / "out") for name in ("first", "last")] == [["epoch1"], ["epoch2"]]
+
+
+@needs_exit_codes
 @pytest.mark.filterwarnings("ignore:.*cp exited with 1")
 @pytest.mark.parametrize(("state", "found"), [("newer", "newer\n"), ("cut", "whole\n")])
 @pytest.mark.parametrize("is_evicted", [True, False])

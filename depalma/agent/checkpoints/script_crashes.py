@@ -194,6 +194,7 @@ class ScriptCrashes(AttemptListener):
         # A process that asks only once does so for its script, and may pass the answer on as its exit code.
         if pid in self._pollers.get(attempt.ref, ()) and (pids := process_tree.namespace_pids(pid)):
             self._runner.tell_monitor(attempt.ref, lambda key: msg.SignalTask(key, f"{msg.POLLER}{pids[-1]}:CONT"))
+            self.note_signal(attempt.ref)  # The next steps of its script may save at once.
             await self._sampler.processes()  # The monitor answers in order, so it has acted by now.
 
     async def sampled(self, running: list[Running]) -> None:
@@ -208,7 +209,7 @@ class ScriptCrashes(AttemptListener):
         await self.find_programs([each.attempt for each in running])
 
     def note_signal(self, ref: AttemptRef) -> None:
-        """Notes that an attempt is sent a signal, upon which it may save."""
+        """Notes that an attempt is sent a signal, or warned by `should_stop()`, upon which it may save."""
         if ref in self._core.attempts and _is_followed(self._core.attempts[ref]) and process_tree.tells_exits():
             self._saving_until_s[ref] = time.monotonic() + _QUICK_LOOKS_FOR_S
             self._has_saving.set()
