@@ -13,7 +13,8 @@ import os
 import shutil
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
+from io import BufferedReader
 from pathlib import Path
 from typing import ParamSpec, TypeVar
 
@@ -40,6 +41,11 @@ def blob_path(directory: Path, digest: str) -> Path:
     if is_chunked(digest):
         return directory / _CHUNKED / digest
     return directory / digest[:2] / digest[2:]
+
+
+def _close_opened(opening: Future[BufferedReader]) -> None:
+    if not opening.cancelled() and opening.exception() is None:
+        opening.result().close()
 
 
 class BlobStore:
@@ -151,9 +157,14 @@ class BlobStore:
 
     async def chunks(self, digest: str) -> AsyncIterator[bytes]:
         """Yields the bytes in chunks. Errors: FileNotFoundError."""
-        with await self._run(self.path(digest).open, "rb") as file:
+        path = self.path(digest)
+        opening = self._executor.submit(lambda: path.open("rb"))
+        try:
+            file = await asyncio.wrap_future(opening)
             while chunk := await self._run(file.read, CHUNK_BYTES):
                 yield chunk
+        finally:
+            opening.add_done_callback(_close_opened)  # After a cancellation, the thread may still be opening it.
 
     async def digest_of(self, data: bytes) -> str:
         """Returns the SHA-256 of `data`."""

@@ -144,3 +144,19 @@ def test_only_digests_become_paths(store: BlobStore, text: str) -> None:
     assert store.size(text) is None
     with pytest.raises(ValueError, match="is not a SHA-256"):
         store.path(text)
+
+
+async def test_a_reader_that_is_cancelled_while_its_file_is_opened_closes_that(tmp_path):
+    store = BlobStore(tmp_path)
+    path = store.path("0" * 64)
+    path.parent.mkdir()
+    os.mkfifo(path)
+    reading = asyncio.ensure_future(anext(store.chunks("0" * 64)))
+    await asyncio.sleep(0)
+    # This returns when the store's thread has opened the other end, of which the loop knows nothing yet.
+    with path.open("wb", buffering=0) as other_end:
+        reading.cancel()
+        await asyncio.wait([reading])
+        store.close()
+        with pytest.raises(BrokenPipeError):
+            other_end.write(b"x")
