@@ -42,6 +42,15 @@ class _Socket(ssl.SSLSocket):
         super().do_handshake(block)
         _check(self.getpeercert())
 
+    def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
+        """Also closes a socket that was reset before its handshake, which `wrap_socket` of Python 3.11.2 forgets."""
+        try:
+            return super().recv(buflen, flags)
+        except ConnectionResetError:
+            if self.version() is None:
+                self.close()
+            raise
+
 
 class _Object(ssl.SSLObject):
     def do_handshake(self) -> None:
