@@ -29,7 +29,15 @@ from depalma.errors import Rejected
 from depalma.files import merging
 from depalma.model import Payload
 from depalma.model.arrays import MAX_LISTED_INDICES
-from depalma.model.task_parts import Part, parts_of, place_of, slurm_index, task_directories
+from depalma.model.task_parts import (
+    Part,
+    may_have_resumed,
+    parts_of,
+    place_of,
+    resumed_warning,
+    slurm_index,
+    task_directories,
+)
 from depalma.model.working_directory import ALL_REMOVED
 
 if TYPE_CHECKING:
@@ -59,6 +67,8 @@ def fetch(
         if directory is None:
             target.rmdir()
         raise Rejected(f"task {task} has no output files ({view['state']})", code="no_outputs")
+    if lacks_earlier_files(view, attempt):
+        warnings.warn(resumed_warning([task]), stacklevel=1)
     return target
 
 
@@ -162,13 +172,12 @@ def save(
         warn(f"attempt {number} of task {task['id']} was not its last: its files may be incomplete")
     elif task["state"] != "succeeded":
         warn(f"task {task['id']} has not succeeded ({task['state']}): its files may be incomplete")
-    # A program that resumes at home finds its earlier files, and adds to them.
-    if attempt is None and number > 1 and task.get("checkpoint") and (is_running or set(parts) - {Part.CHECKPOINT}):
-        warn(
-            f"outside its checkpoint, task {task['id']} has only the files of attempt {number}: "
-            f"get those of an earlier one with `depalmactl result {task['id']} --attempt N --output DIR`"
-        )
     return True
+
+
+def lacks_earlier_files(task: TaskViewJson, attempt: int | None) -> bool:
+    """Returns whether what `save` gives calls for `resumed_warning`. Who names an `attempt` knows of the others."""
+    return attempt is None and may_have_resumed(task["attempt"], has_checkpoint=bool(task.get("checkpoint")))
 
 
 def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]:

@@ -14,7 +14,7 @@ from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.blob_protocol import LeftBy
 from depalma.model.features import Capability
 from depalma.model.protocol import JobOutput
-from depalma.model.task_parts import Part, parts_of, place_of, task_directories
+from depalma.model.task_parts import Part, may_have_resumed, parts_of, place_of, resumed_warning, task_directories
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
@@ -40,6 +40,7 @@ class JobFiles(Struct):
     hosts: set[str] = set()  #: where the tasks ran
     #: The hosts that have more than empty directories. Nothing fails for the lack of what the others have.
     needed_hosts: set[str] = set()
+    resumed: list[str] = []  #: the ids of the tasks that may have gone on from a checkpoint
 
     def __bool__(self) -> bool:
         return bool(self.stored or self.needed_hosts)
@@ -89,6 +90,8 @@ def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everythi
         return
     files.hosts.add(outcome.host)
     checkpoint = _newest_checkpoint(job, index)
+    if may_have_resumed(outcome.attempt, has_checkpoint=checkpoint is not None):
+        files.resumed.append(f"{job.id}.{index}")
     archives = {Part.CHECKPOINT: checkpoint, Part.OUTPUTS: outcome.outputs}
     for part in parts_of(
         has_checkpoint=checkpoint is not None,
@@ -168,10 +171,14 @@ def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
         yield replace(taken, problem=f"that {'job' if task is None else 'task'} {NO_FILES}")
     # Beside the files that a job was asked to keep, its other files must not make the next job fail.
     has_outputs = any(stored.part is Part.OUTPUTS for stored in files.stored)
-    for part, archive, directory in files.stored:
-        is_extra = has_outputs and part is Part.CHECKPOINT
+    for position, (part, archive, directory) in enumerate(files.stored):
         yield replace(
-            taken, part=part, digest=archive.digest, directory=_below(target, directory), is_optional=is_extra
+            taken,
+            part=part,
+            digest=archive.digest,
+            directory=_below(target, directory),
+            is_optional=has_outputs and part is Part.CHECKPOINT,
+            warning=resumed_warning(files.resumed) if position == 0 else "",
         )
     # The named outputs of a task that has failed are among its left files.
     are_left_extra = end == "succeeded" if source.spec.outputs else bool(files.stored)

@@ -361,6 +361,7 @@ class JobOutput(Struct, frozen=True, array_like=True, gc=False):
     may_be_gone: bool = False  #: the task gets a warning if the files are gone, even if they are not optional
     #: With `left_on`: a hash of the attempts that have left the files, which a retry of that job replaces.
     attempts_hash: str = ""
+    warning: str = ""  #: for the task, about all that it takes from this source; only the first entry has it
 
     @property
     def source(self) -> str:

@@ -7,7 +7,7 @@ parts have the same path, the newer part has the file. Clients, masters and agen
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from functools import lru_cache
 
@@ -36,6 +36,25 @@ def parts_of(*, has_checkpoint: bool, has_outputs: bool, has_left: bool, everyth
 def place_of(part: Part, checkpoint_directory: str) -> str:
     """Returns the directory, relative to the task's scratch directory, to which the names in a part are relative."""
     return checkpoint_directory if part is Part.CHECKPOINT else "."
+
+
+def may_have_resumed(last_attempt: int, *, has_checkpoint: bool) -> bool:
+    """Returns whether a task may have gone on from a checkpoint, and so without the other files of earlier attempts.
+
+    A program that resumes at home finds these files, and adds to them. The masters do not know whether there were any.
+    """
+    return last_attempt > 1 and has_checkpoint
+
+
+def resumed_warning(tasks: Sequence[str]) -> str:
+    """Returns the warning for whoever takes the files of tasks that `may_have_resumed`; empty if there are none."""
+    if not tasks:
+        return ""
+    first, others = tasks[0], len(tasks) - 1
+    fact = f"outside its checkpoint, task {first} has only the files of its last attempt"
+    if others:
+        fact = f"outside their checkpoints, task {first} and {others:,} more have only the files of their last attempts"
+    return f"{fact}: get those of an earlier one with `depalmactl result {first} --attempt N --output DIR`"
 
 
 def task_directories(tasks: range, indices: tuple[int, ...], tags: tuple[str, ...]) -> Callable[[int], str]:

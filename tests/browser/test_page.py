@@ -671,6 +671,15 @@ def test_a_task_without_steps_continues_its_curve_from_a_checkpoint(lab: Lab) ->
     assert (line.attempts, [reading.value for reading in line.curves["loss"]]) == ([1, 2], [2, 1])
 
 
+def test_the_files_of_a_resumed_task_are_said_to_be_those_of_its_last_attempt(page: Page, lab: Lab) -> None:
+    script = "[ -e saved/model ] || { touch saved/model best; exit 85; }"
+    with lab.cluster.client() as client:
+        job = client.command(["sh", "-c", script], checkpoint="saved", checkpoint_exit_code=85).wait(60)
+    visit(page, f"/jobs/{job.id}")
+
+    expect(page.locator("main")).to_contain_text(f"task {job.id}.0 has only the files of its last attempt")
+
+
 def test_a_failed_job_offers_the_files_that_it_left(page: Page, lab: Lab) -> None:
     script = "echo first > a.txt; seq 400000 > 'größe 1.log'; echo last > z.txt; ln -s /nowhere link; exit 1"
     job = lab.submit("leaves", "sh", "-c", script)

@@ -863,6 +863,23 @@ def test_the_outputs_of_a_resumed_task_are_said_to_be_those_of_its_last_attempt(
     assert "--attempt" in ctl("result", str(job.id), "--output", str(tmp_path / "last")).stderr
     ctl("result", str(job.id), "--attempt", "1", "--output", str(tmp_path / "first"))
     assert [os.listdir(tmp_path / name / "out") for name in ("first", "last")] == [["epoch1"], ["epoch2"]]
+    with pytest.warns(UserWarning, match="--attempt"):
+        next(job.as_completed()).outputs(tmp_path / "python")
+
+
+def test_whoever_takes_the_files_of_resumed_tasks_is_told_once_of_their_earlier_attempts(ctl, client, tmp_path):
+    line = "echo whole >ckpt/a; [ $DEPALMA_ATTEMPT != 1 ] || { echo best >model; exit 85; }"
+    options = ("--array", "0-2", "--checkpoint", "ckpt", "--checkpoint-exit-code", "85", "--wait")
+    job = int(ctl("submit", "-q", *options, "--", "sh", "-c", line).stdout)
+    for way in (
+        ("result", str(job), "--output", str(tmp_path / "last")),
+        ("run", "--input", f"job:{job}", "--", "true"),
+        ("data", "add", "resumed", f"job:{job}"),
+    ):
+        assert ctl(*way).stderr.count(f"task {job}.0 and 2 more have only the files of their last attempts") == 1
+    with pytest.warns(UserWarning, match=f"result {job}.1 --attempt"):
+        client.job(job).outputs(tmp_path / "python", index=1)
+    assert f"result {job}.2 --attempt" in ctl("show", f"{job}.2", "--report", "files").stderr
 
 
 @needs_exit_codes

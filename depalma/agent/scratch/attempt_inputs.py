@@ -125,6 +125,8 @@ class AttemptInputs:
                     with self._dispensing_with(output, attempt.ref):
                         digest = await self._fetch_left(output, attempt.ref, pins) if output.left_on else output.digest
                         files.add_job_output(output, await fetched(digest))
+                if output.warning:
+                    self._deliver(ev.WarnUser(attempt.ref, f"attempts of job {output.source}", output.warning))
             with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
                 files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
                 warnings = await asyncio.to_thread(self._staging.place_files, files, attempt.ref)

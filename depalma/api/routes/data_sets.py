@@ -19,6 +19,7 @@ from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, fil
 from depalma.model import Dependency, Payload
 from depalma.model.data_sets import DataSet, DataSetView
 from depalma.model.features import Capability
+from depalma.model.task_parts import resumed_warning
 from depalma.state.commands import Applied
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.handlers.data_sets import data_set_problem
@@ -86,15 +87,17 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: JobToAdd = await api.parsed(request, _ADD_JOB)
     name = request.match_info["name"]
     await _check_can_add(api, name, Capability.JOB_FILES)
+    files = _files_to_add(api, wanted.job, wanted.task)
     try:
-        tree = await store_data_set(api.services.blobs, _files_to_add(api, wanted.job, wanted.task), api.caller)
+        tree = await store_data_set(api.services.blobs, files, api.caller)
     except BadBlob as error:
         raise Problem(error.code, f"the files of job {wanted.job} cannot be stored: {error}") from error
     if tree.pending:
         return api.reply(request, JobAdded(pending=True), status=202)
     applied = await _add(api, request, DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes))
     assert isinstance(applied.value, int)
-    added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes, warning=tree.warning)
+    warning = "; ".join(filter(None, (tree.warning, resumed_warning(files.resumed))))
+    added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes, warning=warning)
     return api.reply(request, added, status=201, version=applied.version)
 
 

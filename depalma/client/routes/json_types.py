@@ -1453,6 +1453,7 @@ class TaskFailureJson(TypedDict, total=False):
 class TaskFilesJson(TypedDict, total=False):
     files: list[ResultFileJson]
     more: bool
+    warning: str
 
 
 class TaskListJson(TypedDict, total=False):

@@ -141,6 +141,7 @@ def _get_files(
     """
     from depalma.client import result_files
     from depalma.errors import ArchiveError
+    from depalma.model.task_parts import resumed_warning
 
     def warn(text: str) -> None:
         session.warn(clean(text))
@@ -152,7 +153,7 @@ def _get_files(
         why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
     alone = index is not None or view["tasks"]["total"] == 1
-    rows, is_complete = [], True
+    rows, resumed, is_complete = [], [], True
     placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
     has_ranks = (view.get("asked") or {}).get("hosts", 0) > 1
     # In a job on several hosts, a rank that has left the outputs to another one may be out of reach without harm.
@@ -174,6 +175,8 @@ def _get_files(
             )
             if session.run(saving):
                 rows.append({"task": task["id"], "folder": str(target)})
+                if result_files.lacks_earlier_files(task, attempt):
+                    resumed.append(task["id"])
         except (ArchiveError, OSError) as error:
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         except Rejected as error:
@@ -181,6 +184,8 @@ def _get_files(
                 raise
             warn(str(error))  # The hosts of other tasks may still be in reach.
             is_complete = is_complete and task["id"] in dispensable
+    if resumed:
+        warn(resumed_warning(resumed))
     if not rows and is_complete:
         where = f"job {job}" if index is None else f"task {job}.{index}"
         why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"

@@ -57,8 +57,10 @@ function Browser({ task, packedBytes, query }) {
   const read = async (name, limit) =>
     new Blob([(await request("GET", withQuery(`/v1/tasks/${task}/file`, { name, limit }))).content]);
   const readable = (file) => ({ ...file, read: (limit) => read(file.name, limit) });
-  const show = ({ files, more }) =>
-    html`<${FileList} task=${task} files=${files.map(readable)} more=${more} query=${query} parameter="file" />`;
+  const show = ({ files, more, warning }) => html`
+    <${FileList} task=${task} files=${files.map(readable)} more=${more} query=${query} parameter="file" />
+    <${Notes} notes=${warning ? [warning] : []} />
+  `;
   return loaded(view, show);
 }
 
