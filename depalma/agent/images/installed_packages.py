@@ -20,6 +20,8 @@ from packaging.version import InvalidVersion, Version
 #: Many libraries install modules of these names, which nobody imports.
 SHIPPED_BY_ACCIDENT = frozenset({"tests", "test", "docs", "examples", "setup", "__init__"})
 _MODULE_ENDINGS = (".py", ".pyc", ".so")
+#: A tree with more directories than this is taken for a package, which at worst gives a needless warning.
+_MOST_SEARCHED = 100
 _METADATA_ENDINGS = (".dist-info", ".egg-info", ".egg-link")
 #: uv adds this mark to a package of the image that a job names, and leaves the package as it is.
 _REQUESTED = ".dist-info/REQUESTED"
@@ -129,13 +131,9 @@ def unlisted_modules(search_path: Sequence[str], packages: Sequence[Package]) ->
     listed = {(module.partition("/")[0], package.directory) for package in packages for module in package.modules}
     # A module that is not in the directory of its package, as that of an editable one, may be in any other.
     listed_anywhere = {module for module, _ in listed.difference(present)} | sys.stdlib_module_names
-    names = {module for module, _ in listed}
     found: dict[str, str] = {}
     for module, directory in present:
-        if module in listed_anywhere or (module, directory) in listed:
-            continue
-        # A directory of data, such as `wandb`, does not hide the package of its name.
-        if module not in names or module in regular_modules(directory):
+        if module not in listed_anywhere and (module, directory) not in listed:
             found.setdefault(module, directory)
     return found
 
@@ -151,8 +149,17 @@ def _top_modules(entry: str) -> Iterator[str]:
         yield from regular_modules(entry)
         return
     for name in os.listdir(entry):
-        if name.endswith(_MODULE_ENDINGS) or (name.isidentifier() and os.path.isdir(f"{entry}/{name}")):
+        if name.endswith(_MODULE_ENDINGS) or (name.isidentifier() and _holds_modules(f"{entry}/{name}")):
             yield _module_of(name)
+
+
+def _holds_modules(path: str) -> bool:
+    """Returns False for a file, and for a directory of data such as `wandb`, which collides with no package."""
+    for searched, (_, directories, files) in enumerate(os.walk(path, followlinks=True)):
+        if searched == _MOST_SEARCHED or any(name.endswith(_MODULE_ENDINGS) for name in files):
+            return True
+        directories[:] = filter(str.isidentifier, directories)
+    return False
 
 
 def parsed_requirement(text: str) -> Requirement | None:

@@ -232,6 +232,18 @@ def test_a_directory_of_data_with_the_name_of_a_replaced_package_is_not_named(im
     assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5"]
 
 
+def test_a_directory_of_data_with_the_name_of_a_new_package_is_not_named(image):
+    image.write("earlier/torch/run-1/code/train.py")
+    assert image.add("torch") == []
+
+
+@pytest.mark.parametrize("module", ["mine.py", "extras/mine.py"])
+def test_a_copied_part_of_a_namespace_is_named_if_a_package_has_its_name(image, module):
+    image.has("torch", "2.5")
+    image.write(f"earlier/torch/{module}")
+    assert any("the image's module torch in" in clause for clause in image.add("trainer"))
+
+
 @pytest.mark.parametrize("added", ["torch", "torch==2.7"])
 def test_neither_its_own_source_nor_a_plain_directory_hides_a_package(image, added):
     image.has("torch", "2.5", module="hook_of_torch")
