@@ -230,7 +230,9 @@ def is_exempt_from_proxy(url: str) -> bool:
     _, host, port = origin_of(url)
     bare_host = (host or "").strip("[]")
     for entry in map(str.strip, urllib.request.getproxies().get("no", "").lower().split(",")):
-        if entry == "*" or (entry.startswith("*.") and bare_host.endswith(entry[1:])):
+        if entry == "*":
+            return True
+        if entry.startswith("*.") and any(name.endswith(entry[1:]) for name in (bare_host, f"{bare_host}:{port}")):
             return True
         with suppress(ValueError):  # The host or the entry is a name.
             if ipaddress.ip_address(bare_host) in ipaddress.ip_network(entry, strict=False):

@@ -171,6 +171,7 @@ def test_a_redirect_to_no_web_address_is_explained(location, fetch):
     [
         ("lab.example", "a.lab.example", "slab.example"),
         ("*.Lab.example", "a.lab.example:5000", "slab.example"),
+        ("*.lab.example:5000", "a.lab.example:5000", "a.lab.example"),
         ("lab.example:443", "lab.example", "lab.example:5000"),
         ("192.0.2.0/25", "192.0.2.7:5000", "192.0.2.200"),
         ("2001:db8::1", "[2001:db8::1]", "[2001:db8::2]"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import glob
 import json
 import os
 import pkgutil
@@ -11,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from importlib import metadata
+from pathlib import PurePath
 from typing import NamedTuple
 
 from packaging.requirements import InvalidRequirement, Requirement
@@ -158,7 +160,7 @@ def _holds_modules(path: str) -> bool:
     for searched, (_, directories, files) in enumerate(os.walk(path, followlinks=True)):
         if searched == _MOST_SEARCHED or any(name.endswith(_MODULE_ENDINGS) for name in files):
             return True
-        directories[:] = filter(str.isidentifier, directories)
+        directories[:] = [name for name in directories if name.isidentifier() and name != "__pycache__"]
     return False
 
 
@@ -192,7 +194,7 @@ def importable(packages: Sequence[Package]) -> dict[str, Package]:
 
 
 def replacements(
-    before: Sequence[Package], after: Sequence[Package], unlisted: Mapping[str, str]
+    before: Sequence[Package], after: Sequence[Package], unlisted: Mapping[str, str], search_path: Sequence[str]
 ) -> Iterator[Replacement]:
     """Yields a clause for each package or `unlisted` module of the image that a new one replaces, or collides with."""
     of_image, current = importable(before), importable(after)
@@ -216,8 +218,32 @@ def replacements(
         for module in sorted(new.modules.keys() & unlisted.keys()):
             clause = f"{added} collides with the image's module {module} in {unlisted[module]}"
             yield Replacement(clause, partial(_is_of_module, unlisted[module], module))
+        for module, directory in _copied_parts(new, after, search_path):
+            yield Replacement(f"{added} collides with the image's module {module} in {directory}", lambda _: False)
         for top, hiding in _hidden_namespaces(new, {*(package.directory for package in kept), *unlisted.values()}):
             yield Replacement(f"the image's {hiding} may hide the modules of {added} in {top}", lambda _: False)
+
+
+def _copied_parts(new: Package, packages: Sequence[Package], search_path: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yields each part that a package adds to a namespace, with a directory that has a copy of it without metadata."""
+    for part in sorted(filter(partial(_is_part_of_namespace, new), new.modules)):
+        for directory in search_path:
+            if any(not any(_has(each, file) for each in packages) for file in _module_files(directory, part)):
+                yield part.replace("/", "."), directory
+
+
+def _is_part_of_namespace(package: Package, module: str) -> bool:
+    """Returns whether a module lies in directories of which none has an `__init__.py`, as `google/protobuf` does."""
+    return "/" in module and not any(str(parent) in package.modules for parent in PurePath(module).parents)
+
+
+def _module_files(directory: str, module: str) -> Iterator[str]:
+    """Yields the files in an entry of `sys.path` from which Python could import a module, named as in `files`."""
+    path = glob.escape(f"{directory}/{module}")
+    for file in (*glob.glob(f"{path}.*"), *glob.glob(f"{path}/__init__.*")):
+        if file.endswith(_MODULE_ENDINGS):
+            parent, name = os.path.split(file)
+            yield os.path.join(os.path.realpath(parent), name)
 
 
 def _hidden_namespaces(new: Package, directories: set[str]) -> Iterator[tuple[str, str]]:

@@ -79,7 +79,7 @@ class PackageInstaller:
             self._install_with_pins(texts)
         search_path = self._search_path()
         before, after = self._image_packages, installed_packages(search_path)
-        replaced = list(replacements(before, after, unlisted))
+        replaced = list(replacements(before, after, unlisted, search_path))
         of_files = covered_files(self._overlay, programs, before, after, replaced)
         of_settings = [*diverting_settings(), *replaced_index(), *unused_index(self._python.prefix)]
         unmet = [*self._overridden(texts), *hidden_requirements(texts, before, after, search_path, self._applies)]

@@ -232,8 +232,9 @@ def test_a_directory_of_data_with_the_name_of_a_replaced_package_is_not_named(im
     assert image.add("trainer") == ["torch 2.7 replaces the image's 2.5"]
 
 
-def test_a_directory_of_data_with_the_name_of_a_new_package_is_not_named(image):
-    image.write("earlier/torch/run-1/code/train.py")
+@pytest.mark.parametrize("file", ["run-1/code/train.py", "__pycache__/nn.cpython-311.pyc"])
+def test_a_directory_of_data_with_the_name_of_a_new_package_is_not_named(image, file):
+    image.write(f"earlier/torch/{file}")
     assert image.add("torch") == []
 
 
@@ -313,6 +314,25 @@ def test_a_part_of_a_namespace_package_is_not_hidden_in_silence(image, of_image,
         (image.later / "debians-1.dist-info/top_level.txt").write_text("space\n")
     (image.index / "fork-1-py3-none-any.whl").write_bytes(wheel("fork", "1", module=added))
     assert image.add("fork") == ["fork 1 replaces modules of the image's debians 1"] * collides
+
+
+@pytest.mark.parametrize(
+    ("where", "file", "added", "collides"),
+    [
+        ("later", "space/part/__init__.py", "space/part", True),
+        ("earlier", "space/part.py", "space/part", True),
+        ("site", "space/part.py", "space/part/__init__", True),
+        ("later", "space/inner/part.abi3.so", "space/inner/part", True),
+        ("later", "space/other.py", "space/part", False),
+        ("later", "space/part.csv", "space/part", False),
+    ],
+)
+def test_a_copied_part_of_a_namespace_package_is_not_replaced_in_silence(image, where, file, added, collides):
+    directory = getattr(image, where)
+    image.write(str(directory / file))
+    (image.index / "fork-1-py3-none-any.whl").write_bytes(wheel("fork", "1", module=added))
+    module = added.removesuffix("/__init__").replace("/", ".")
+    assert image.add("fork") == [f"fork 1 collides with the image's module {module} in {directory}"] * collides
 
 
 def test_modules_of_an_editable_package_are_not_replaced_in_silence(image):
