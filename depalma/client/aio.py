@@ -576,6 +576,7 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
         """Returns the job's view when it is over. Errors: TimeoutError."""
         view = await self._run(calls.wait_job(self.id, timeout))
         await _in_thread(lambda: self._core.stream.notices.catch_up(self.id))
+        self._core.stream.notices.show_warnings_of(view)
         return view
 
     # ------------------------------------------------------------ inside

@@ -179,6 +179,7 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         if self._view is None or self._view.state not in FINAL_STATES:
             self._view = self._core.run(calls.wait_job(self.id, timeout))
         self._core.stream.notices.catch_up(self.id)
+        self._core.stream.notices.show_warnings_of(self._view)
         return self
 
     # ------------------------------------------------------------ what is known

@@ -1,8 +1,9 @@
-"""What a caller is told about its functions besides their results: their output, warnings, and the files they left."""
+"""What a caller is told about its tasks besides their results: their output, warnings, and the files they left."""
 
 from __future__ import annotations
 
 import logging
+import re
 import sys
 import threading
 import warnings
@@ -15,7 +16,8 @@ from depalma.client.echo import Echo
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.result_registry import ResultSink
 from depalma.client.worker_exits import PrivateWorkers
-from depalma.model import JobSpec
+from depalma.model import JobSpec, JobView
+from depalma.model.task_warnings import warning_kind
 from depalma.model.wire import TaskResult
 
 if TYPE_CHECKING:
@@ -24,8 +26,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("depalma")
 
 _CATCH_UP_S = 2.0
-#: Each task of a large job may have a warning in other words.
+#: Each task of a large job may have a warning in other words. After so many, only new kinds are shown, up to as many.
 _WARNINGS_OF_A_JOB = 5
+#: In the view of a job of several tasks, each warning begins so.
+_NAME_OF_TASK = re.compile(r"(task \d+\.\d+): ")
 
 
 class Expected(NamedTuple):
@@ -41,7 +45,7 @@ class Expected(NamedTuple):
 
 
 class Notices:
-    """Looks at the results of the function jobs that one client has submitted, on their way to their sinks."""
+    """Looks at the results that one client receives, on their way to their sinks."""
 
     def __init__(self, connections: ConnectionPool, echo_by_default: bool | None) -> None:
         self.echo = Echo(connections)
@@ -51,7 +55,8 @@ class Notices:
         self._open: set[int] = set()  #: jobs of which results are still to come
         self._changed = threading.Condition()
         self._has_warned = False
-        self.shown_warnings: set[str] = set()  #: of tasks; a loop of single calls would repeat them
+        self._shown_warnings: set[str] = set()  #: of tasks; a loop of single calls would repeat them
+        self._shown_kinds: dict[int, list[str]] = {}  #: of each of these warnings, by job
 
     def expect(self, job: int, echo: bool | None = None, spec: JobSpec | None = None) -> Expected:
         """Notes a function job that was just submitted with the option `echo`.
@@ -74,11 +79,11 @@ class Notices:
     def around(self, job: int, sink: ResultSink) -> ResultSink:
         """Wraps a job's result sink so that its results also cause echo and warnings.
 
-        Jobs that `expect` was not told of keep their sink.
+        Of a job that `expect` was not told of, such as a command, only the warnings are shown.
         """
         expected = self._expected.pop(job, None)
         if expected is None:
-            return sink
+            return _WarningSink(self, job, sink)
         self._open.add(job)
         if expected.is_echoed:
             self.echo.follow(job)
@@ -97,6 +102,27 @@ class Notices:
             self._open.discard(job)
             self._changed.notify_all()
 
+    def show_warning(self, job: int, source: str, warning: str, *, was_echoed: bool = False) -> None:
+        """Logs the warning of a task, unless the caller has seen it already, or enough of that job."""
+        with self._changed:
+            if warning in self._shown_warnings:
+                return
+            kind, shown = warning_kind(warning), self._shown_kinds.setdefault(job, [])
+            if len(shown) >= _WARNINGS_OF_A_JOB and (kind in shown or len(set(shown)) >= _WARNINGS_OF_A_JOB):
+                return
+            self._shown_warnings.add(warning)
+            shown.append(kind)
+        if not was_echoed:
+            log.warning("depalma: %s: %s", source, warning)
+
+    def show_warnings_of(self, view: JobView) -> None:
+        """Logs the warnings in the view of an ended job, whose results the program may never ask for."""
+        for warning in view.warnings:
+            if name := _NAME_OF_TASK.match(warning):
+                self.show_warning(view.id, name[1], warning[name.end() :])
+            else:
+                self.show_warning(view.id, f"job {view.id}", warning)
+
     def warn_of_files(self, job: int, result: TaskResult) -> None:
         """Warns, once for each client, that a task has left files in its scratch directory."""
         if self._has_warned:
@@ -113,6 +139,27 @@ class Notices:
             log.warning("depalma: %s", message)
 
 
+class _WarningSink:
+    """A `ResultSink` that shows the warnings of a job's results, and then passes the results on."""
+
+    def __init__(self, notices: Notices, job: int, sink: ResultSink) -> None:
+        self._notices = notices
+        self._job = job
+        self._sink = sink
+
+    def deliver(self, results: Sequence[TaskResult]) -> None:
+        for result in results:
+            for warning in result.warnings:
+                self._notices.show_warning(self._job, f"task {self._job}.{result.task}", warning)
+        self._sink.deliver(results)
+
+    def ended(self, state: str) -> None:
+        self._sink.ended(state)
+
+    def broken(self, error: Exception) -> None:
+        self._sink.broken(error)
+
+
 class _NoticingSink:
     """A `ResultSink` that shows the output and the warnings of a job's results, and then passes the results on."""
 
@@ -123,7 +170,6 @@ class _NoticingSink:
         self._workers = expected.workers
         self._is_echoed = expected.is_echoed
         self._count = 0
-        self._warning_count = 0
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
         """Shows what the tasks have printed, their warnings and left files, and then passes the results on."""
@@ -140,14 +186,9 @@ class _NoticingSink:
         self._sink.deliver(results)
 
     def _show_warning(self, result: TaskResult, warning: str) -> None:
-        """Logs a task's warning, unless the caller has seen it already. Some are also in the task's output."""
-        if warning in self._notices.shown_warnings or self._warning_count == _WARNINGS_OF_A_JOB:
-            return
-        self._notices.shown_warnings.add(warning)
-        self._warning_count += 1
+        """Logs a task's warning. Some are also in the task's output."""
         was_echoed = self._is_echoed and result.tail is not None and warning.encode() in result.tail.inline
-        if not was_echoed:
-            log.warning("depalma: task %d.%d: %s", self._job, result.task, warning)
+        self._notices.show_warning(self._job, f"task {self._job}.{result.task}", warning, was_echoed=was_echoed)
 
     def ended(self, state: str) -> None:
         self._close(is_job_over=True)

@@ -29,15 +29,7 @@ from depalma.errors import Rejected
 from depalma.files import merging
 from depalma.model import Payload
 from depalma.model.arrays import MAX_LISTED_INDICES
-from depalma.model.task_parts import (
-    Part,
-    may_have_resumed,
-    parts_of,
-    place_of,
-    resumed_warning,
-    slurm_index,
-    task_directories,
-)
+from depalma.model.task_parts import Part, parts_of, place_of, resumed_warning, slurm_index, task_directories
 from depalma.model.working_directory import ALL_REMOVED
 
 if TYPE_CHECKING:
@@ -177,7 +169,7 @@ def save(
 
 def lacks_earlier_files(task: TaskViewJson, attempt: int | None) -> bool:
     """Returns whether what `save` gives calls for `resumed_warning`. Who names an `attempt` knows of the others."""
-    return attempt is None and may_have_resumed(task["attempt"], has_checkpoint=bool(task.get("checkpoint")))
+    return attempt is None and task.get("may_have_resumed", False)
 
 
 def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]:

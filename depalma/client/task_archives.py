@@ -22,7 +22,7 @@ from depalma.model import Payload, TaskView
 from depalma.model.jobs import DataVersion
 from depalma.model.manifests import chunk_hash, is_chunked
 from depalma.model.path_claims import inputs_problem
-from depalma.model.task_parts import may_have_resumed, resumed_warning
+from depalma.model.task_parts import resumed_warning
 
 _IN_MEMORY_BYTES = 16 * 1024 * 1024
 
@@ -103,7 +103,7 @@ def fetch_outputs(task: str, directory: str | os.PathLike[str] | None, *, force:
             hint = f" in the cluster; it left files on {view.host}{loss}{advice}"
         raise Rejected(f"task {task} has no output files{hint}", code="no_outputs")
     fetched = yield from fetch_archive(view.outputs, directory, force=force)
-    if may_have_resumed(view.attempt, has_checkpoint=view.checkpoint is not None):
+    if view.may_have_resumed:
         warnings.warn(resumed_warning([task]), stacklevel=1)
     return fetched
 

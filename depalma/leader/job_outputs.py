@@ -14,9 +14,10 @@ from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.blob_protocol import LeftBy
 from depalma.model.features import Capability
 from depalma.model.protocol import JobOutput
-from depalma.model.task_parts import Part, may_have_resumed, parts_of, place_of, resumed_warning, task_directories
+from depalma.model.task_parts import Part, parts_of, place_of, resumed_warning, task_directories
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
+from depalma.state.queries.views import may_have_resumed
 from depalma.state.queue.awaited_ends import end_of
 
 #: The outputs of so many tasks can be listed without a pause, and fit into one frame.
@@ -90,7 +91,7 @@ def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everythi
         return
     files.hosts.add(outcome.host)
     checkpoint = _newest_checkpoint(job, index)
-    if may_have_resumed(outcome.attempt, has_checkpoint=checkpoint is not None):
+    if may_have_resumed(job, index, outcome.attempt):
         files.resumed.append(f"{job.id}.{index}")
     archives = {Part.CHECKPOINT: checkpoint, Part.OUTPUTS: outcome.outputs}
     for part in parts_of(

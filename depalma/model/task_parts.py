@@ -38,16 +38,8 @@ def place_of(part: Part, checkpoint_directory: str) -> str:
     return checkpoint_directory if part is Part.CHECKPOINT else "."
 
 
-def may_have_resumed(last_attempt: int, *, has_checkpoint: bool) -> bool:
-    """Returns whether a task may have gone on from a checkpoint, and so without the other files of earlier attempts.
-
-    A program that resumes at home finds these files, and adds to them. The masters do not know whether there were any.
-    """
-    return last_attempt > 1 and has_checkpoint
-
-
 def resumed_warning(tasks: Sequence[str]) -> str:
-    """Returns the warning for whoever takes the files of tasks that `may_have_resumed`; empty if there are none."""
+    """Returns the warning for whoever takes the files of tasks that may have resumed; empty if there are none."""
     if not tasks:
         return ""
     first, others = tasks[0], len(tasks) - 1

@@ -122,7 +122,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="id job index state attempt host exit_code signal started_at finished_at code_index code_digest "
         "reason attempts error_code gpus gpu_share alternative cpu_s peak_memory_bytes disk_bytes outage memory_bytes "
         "progress array_index gpu_models gpu_use gpu_busy_s peak_gpu_memory_bytes",
-        readers="error outputs failure folder left_files checkpoint warnings",
+        readers="error outputs failure folder left_files checkpoint warnings may_have_resumed",
     ),
     RankedTask: _seen_by(
         everybody="job name archived task index array_index state host attempt started_at finished_at progress",

@@ -27,6 +27,7 @@ from depalma.model import Payload, TaskState
 from depalma.model.cards import GpuUse
 from depalma.model.output_tail import OutputTail
 from depalma.model.progress import LastValues
+from depalma.model.task_warnings import WarnedTask, most_varied
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.steps import BATCH, Steps, batches
 from depalma.state.unmet_needs import UnmetNeed, need_in_words
@@ -115,8 +116,6 @@ class Columns(Struct, frozen=True, gc=False):
 
 #: Stands for a task's own index in the reason of its cancellation, so that many tasks can share the reason.
 OWN_INDEX = "{index}"
-#: The view of a job has the warnings of so many tasks.
-WARNED_TASKS = 5
 #: Most tasks that are sorted in one step.
 _MOST_SORTED = 20_000
 
@@ -158,7 +157,8 @@ class Completions(Sequence[int]):
         self.has_gpu_use = False
         self.has_values = False  #: some task has reported
         self.has_warnings = False
-        self.last_warned: tuple[int, ...] = ()  #: the last tasks that ended with a warning, so that no view searches
+        #: A few tasks that ended with warnings, the last first, so that no view searches.
+        self.last_warned: Sequence[WarnedTask] = ()
 
     def __len__(self) -> int:
         return len(self._tasks) + self.bulk_count
@@ -533,8 +533,9 @@ class Completions(Sequence[int]):
 
     def _note_if_warned(self, index: int, outcome_number: int) -> None:
         """Adds a task to the short list of the latest ones with warnings, if its outcome has any."""
-        if self._table[outcome_number].warnings:
-            self.last_warned = (*self.last_warned, index)[-WARNED_TASKS:]
+        if warnings := self._table[outcome_number].warnings:
+            others = (each for each in self.last_warned if each.task != index)  # A retried task ends twice.
+            self.last_warned = most_varied([WarnedTask(index, warnings), *others])
 
     def _add_outcome(self, outcome: SharedOutcome, key: OutcomeKey) -> int:
         """Appends an outcome to the table and returns its number. It is cached under `key` if others may share it."""

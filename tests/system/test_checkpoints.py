@@ -882,6 +882,20 @@ def test_whoever_takes_the_files_of_resumed_tasks_is_told_once_of_their_earlier_
     assert f"result {job}.2 --attempt" in ctl("show", f"{job}.2", "--report", "files").stderr
 
 
+@pytest.mark.parametrize(
+    "finish", [lambda job: job.wait(60), lambda job: list(job.results(60))], ids=["wait", "results"]
+)
+def test_python_logs_the_warnings_of_a_command_once(client, caplog, finish):
+    resumed = shell(client, "echo whole >ckpt/a; [ $DEPALMA_ATTEMPT != 1 ] || exit 85", checkpoint_exit_code=85).wait(
+        60
+    )
+    job = client.command(["true"], array=2, inputs=[f"job:{resumed.id}"])
+    finish(job)
+    assert caplog.text.count(f"result {resumed.id}.0 --attempt") == 1
+    job.wait(60)
+    assert caplog.text.count(f"result {resumed.id}.0 --attempt") == 1
+
+
 @needs_exit_codes
 @pytest.mark.filterwarnings("ignore:.*cp exited with 1")
 @pytest.mark.parametrize(("state", "found"), [("newer", "newer\n"), ("cut", "whole\n")])

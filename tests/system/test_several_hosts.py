@@ -246,6 +246,17 @@ def test_a_crash_that_an_eviction_has_caused_fails_nothing(lab: SeparateHosts, c
     assert job.logs(0) == job.logs(1) == "rank 0\n"
 
 
+def test_every_rank_of_a_resumed_job_is_said_to_lack_its_earlier_files(client: Client, tmp_path: Path) -> None:
+    script = 'echo $DEPALMA_ATTEMPT >rows; echo saved >state/a; test "$DEPALMA_ATTEMPT" != 1 || sleep 300'
+    job = client.command(["sh", "-c", script], hosts=2, checkpoint="state", checkpoint_every_s=1, outputs=["rows"])
+    eventually(lambda: job.tasks()[0].checkpoint)
+    client.post(f"/v1/jobs/{job.id}/requeue", {"tasks": [0]})
+    assert job.wait(120).state == "succeeded"
+    with pytest.warns(UserWarning, match=f"result {job.id}.1 --attempt"):
+        job.outputs(tmp_path / "second", index=1)
+    assert f"result {job.id}.1 --attempt" in client.get(f"/v1/tasks/{job.id}.1/files")["warning"]
+
+
 def test_dask_shuffles_across_a_change_of_the_leader_and_scales(lab: SeparateHosts, client: Client) -> None:
     def unfinished() -> list[str]:
         return sorted(job.name for job in client.jobs(name="dask-*", state="queued,running"))

@@ -1524,6 +1524,7 @@ class TaskViewJson(TypedDict, total=False):
     gpu_busy_s: float | None
     peak_gpu_memory_bytes: int | None
     warnings: list[str]
+    may_have_resumed: bool
 
 
 class TasksAddedJson(TypedDict, total=False):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from depalma.model.progress import PROGRESS, CurrentGpuUse, CurrentUse, LastValues, Progress, TaskSample
+from depalma.model.task_warnings import WarnedTask, most_varied
 from depalma.state.cluster_state import ClusterState
-from depalma.state.completions import WARNED_TASKS
 from depalma.state.jobs import Job
 from depalma.state.steps import BATCH, Steps, batches
 
@@ -111,8 +111,9 @@ def job_warnings(state: ClusterState, job: Job) -> tuple[str, ...]:
     if job.total == 1:
         return task_warnings(state, job, job.first)
     running = sorted(sample.task for sample in live_samples(state, job) if sample.warnings)
-    indices = list(dict.fromkeys([*running, *job.done.last_warned]))[:WARNED_TASKS]
-    return tuple(f"task {job.id}.{index}: {text}" for index in indices for text in task_warnings(state, job, index))
+    indices = dict.fromkeys([*running, *(each.task for each in reversed(job.done.last_warned))])
+    shown = most_varied([WarnedTask(index, task_warnings(state, job, index)) for index in indices])
+    return tuple(f"task {job.id}.{index}: {text}" for index, warnings in shown for text in warnings)
 
 
 def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:

@@ -33,6 +33,7 @@ from depalma.state.jobs import Attempt, Job
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.placement_reasons import suspended_reason, telling_task, waiting_reason
 from depalma.state.queries.progress import job_progress, task_gpu_use, task_progress, task_warnings
+from depalma.state.queue.gangs import checkpoint_owner
 from depalma.state.queue.resource_requests import gpu_share, shown
 from depalma.state.task_states import QUEUED, UNBLOCKED, UNENDED, WAITING_WORDS, WORDS
 
@@ -130,13 +131,25 @@ def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
     if (job.spec.memory_max_bytes or job.earlier_requests) and view.host:
         view = replace(view, alternative=0, memory_bytes=job.spec_of(view.alternative).memory_bytes)
     if job.resumption is not None:
-        view = replace(view, checkpoint=_checkpoint_view(state, job, index))
+        checkpoint = _checkpoint_view(state, job, index)
+        view = replace(view, checkpoint=checkpoint, may_have_resumed=may_have_resumed(job, index, view.attempt))
     if (array_index := job.array_index(index)) is not None:
         view = replace(view, array_index=array_index)
     if warnings := task_warnings(state, job, index):
         view = replace(view, warnings=warnings)
     progress = task_progress(state, job, index)
     return view if progress is None else replace(view, progress=progress)
+
+
+def may_have_resumed(job: Job, index: int, attempt: int) -> bool:
+    """Returns whether an attempt may have gone on from a checkpoint, and so without the other files of earlier ones.
+
+    A program that resumes at home finds these files, and adds to them. The masters do not know whether there were any.
+    """
+    if attempt <= 1 or job.resumption is None:
+        return False
+    versions = job.resumption.checkpoints.get(checkpoint_owner(job, index))
+    return versions is not None and versions.newest is not None
 
 
 def _checkpoint_view(state: ClusterState, job: Job, index: int) -> CheckpointView | None:

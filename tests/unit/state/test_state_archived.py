@@ -17,10 +17,11 @@ from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.accounting import JobUse
 from depalma.model.submit_directory import SUBMIT_DIR
+from depalma.model.task_warnings import WARNED_TASKS
 from depalma.model.working_directory import DirectoryReport
 from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
-from depalma.state.completions import WARNED_TASKS, Completions
+from depalma.state.completions import Completions
 from depalma.state.jobs import Job
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.progress import job_warnings
@@ -182,6 +183,20 @@ def test_errors_of_many_tasks_are_cut_to_their_ends(bench):
     assert sum(length == records.ERROR_CHARACTERS for length in lengths) == records.LONG_ERRORS
     assert lengths.count(records.LINE_CHARACTERS) == 5
     assert all(back.outcome(index).error.endswith("ValueError: the end") for index in range(count))  # type: ignore[union-attr]
+
+
+def test_a_warning_that_all_tasks_have_does_not_hide_that_of_one(bench):
+    bench.host("h1", slots=20)
+    number = bench.ok(c.SubmitJob("s", JobSpec(kind="command", argv=("true",), count=20), bench.now))
+    refs = tuple((number, index, 1) for index in range(20))
+    bench.ok(c.AssignTasks(1, "h1", "h1-1", refs, bench.now))
+    warnings = [(f"task 7.{index} has resumed", *["a file is lost"] * (index == 1)) for index in range(20)]
+    reports = tuple(Report(*ref, "succeeded", warnings=own) for ref, own in zip(refs, warnings, strict=True))
+    bench.ok(c.FinishTasks("h1", "h1-1", reports, bench.now))
+    job = bench.state.jobs[number]
+    for shown in (job, records.unpack(archived(job).detail)):
+        assert f"task {number}.1: a file is lost" in job_warnings(bench.state, shown)
+        assert len(job_warnings(bench.state, shown)) == WARNED_TASKS + 1
 
 
 def test_warnings_are_stored_until_their_tasks_run_again(bench):
