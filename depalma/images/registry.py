@@ -204,7 +204,8 @@ class Registry(ImageOrigin):
         try:
             token = decode(whole(self._session.download(request, restart=received.clear), received), _Token)
         except BadStatus as refusal:
-            if refusal.status in _DENIALS:
+            # OAuth refuses an expired refresh token with 400 (RFC 6749, section 5.2).
+            if refusal.status in _DENIALS or (body and refusal.status == HTTPStatus.BAD_REQUEST):
                 raise self._denial() from None
             raise
         return token.token or token.access_token or ""

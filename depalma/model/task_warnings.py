@@ -6,12 +6,15 @@ A warning that all tasks have, such as one about their image, must not crowd out
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
 #: The view of a job has the warnings of so many tasks.
 WARNED_TASKS = 5
+#: The apostrophe of "the image's" begins no quotation.
+_QUOTED = re.compile(r"""(?<!\w)(['"`]).*?\1(?!\w)""")
 
 
 class WarnedTask(NamedTuple):
@@ -23,19 +26,18 @@ class WarnedTask(NamedTuple):
 
 @lru_cache(maxsize=64)
 def warning_kind(text: str) -> str:
-    """Returns what a warning has in common with those that only name another task, attempt or amount."""
-    return re.sub(r"\d+", "", text)
+    """Returns a warning's plain words, which it shares with those that only name another task, file or amount."""
+    words = (word.strip(",;:()") for word in _QUOTED.sub("", text).split())
+    return " ".join(filter(str.isalpha, words))
 
 
 def most_varied(tasks: Sequence[WarnedTask]) -> Sequence[WarnedTask]:
-    """Returns `WARNED_TASKS` tasks in their order: those that first have some kind of warning, and then the first."""
-    seen: set[str] = set()
-    telling, repeating = [], []
+    """Returns `WARNED_TASKS` tasks in their order: the first with each kind of warning, then the second, and so on."""
+    seen: Counter[str] = Counter()
+    repeats = {}  # by position: how many earlier tasks have the rarest of its kinds
     for position, task in enumerate(tasks):
-        kinds = set(map(warning_kind, task.warnings))
-        if kinds <= seen:
-            repeating.append(position)
-        else:
-            telling.append(position)
-            seen |= kinds
-    return [tasks[position] for position in sorted([*telling, *repeating][:WARNED_TASKS])]
+        if kinds := set(map(warning_kind, task.warnings)):
+            repeats[position] = min(seen[kind] for kind in kinds)
+            seen.update(kinds)
+    chosen = sorted(repeats, key=repeats.__getitem__)[:WARNED_TASKS]
+    return [tasks[position] for position in sorted(chosen)]

@@ -131,7 +131,7 @@ class Hub(BaseHTTPRequestHandler):
     def do_POST(self):
         form = self.rfile.read(int(self.headers["Content-Length"]))
         is_form = self.headers["Content-Type"] == "application/x-www-form-urlencoded"
-        self.answer(200 if is_form and b"&refresh_token=r&" in form else 401, b'{"token": null, "access_token": "t"}')
+        self.answer(200 if is_form and b"&refresh_token=r&" in form else 400, b'{"token": null, "access_token": "t"}')
 
     def answer(self, status, body, header=("Server", "hub")):
         self.send_response_only(status)
@@ -185,6 +185,13 @@ def add_image(hub, architecture, **of_layer):
 def test_a_challenge_may_have_any_spelling_of_the_standard(hub, challenge):
     hub.challenge, digest = challenge, add_image(hub, "amd64")["digest"]
     assert Registry(f"{hub.url}/lab", may_log_in=True).pin() == digest
+
+
+def test_an_expired_identity_token_calls_for_a_new_login(hub, tmp_path):
+    logins = {hub.url.removeprefix("https://"): {"identitytoken": "expired"}}
+    (tmp_path / "auth.json").write_text(json.dumps({"auths": logins}))
+    with pytest.raises(ImageError, match=r"refuses your login.*docker login"):
+        Registry(f"{hub.url}/lab", may_log_in=True).pin()
 
 
 def test_a_registry_on_loopback_that_refuses_plain_http_gets_a_hint():

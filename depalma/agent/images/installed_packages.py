@@ -7,12 +7,13 @@ import glob
 import json
 import os
 import pkgutil
+import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from importlib import metadata
-from pathlib import PurePath
+from itertools import accumulate
 from typing import NamedTuple
 
 from packaging.requirements import InvalidRequirement, Requirement
@@ -22,6 +23,8 @@ from packaging.version import InvalidVersion, Version
 #: Many libraries install modules of these names, which nobody imports.
 SHIPPED_BY_ACCIDENT = frozenset({"tests", "test", "docs", "examples", "setup", "__init__"})
 _MODULE_ENDINGS = (".py", ".pyc", ".so")
+#: Programs find the libraries of NVIDIA's packages by importing their directory, which has nothing else.
+_SHARED_LIBRARY = re.compile(r"\.so(\.\d+)+$")
 #: A tree with more directories than this is taken for a package, which at worst gives a needless warning.
 _MOST_SEARCHED = 100
 _METADATA_ENDINGS = (".dist-info", ".egg-info", ".egg-link")
@@ -91,7 +94,8 @@ def _modules(distribution: metadata.Distribution, name: str) -> dict[str, str]:
     rows = sorted(filter(None, csv.reader((record or "").splitlines())))
     on_path = [each for row in rows if row[0].endswith(".pth") for each in _directories_in(distribution, row[0])]
     for row in rows:
-        if len(row) > 1 and row[0].endswith(_MODULE_ENDINGS) and "__pycache__/" not in row[0]:
+        is_module = row[0].endswith(_MODULE_ENDINGS) or _SHARED_LIBRARY.search(row[0])
+        if len(row) > 1 and is_module and "__pycache__/" not in row[0]:
             directory = next((each for each in on_path if row[0].startswith(each)), "")
             module = _module_of(row[0].removeprefix(directory))
             modules[module] = modules.get(module, "") + (row[1] or unknown_hash)
@@ -218,29 +222,42 @@ def replacements(
         for module in sorted(new.modules.keys() & unlisted.keys()):
             clause = f"{added} collides with the image's module {module} in {unlisted[module]}"
             yield Replacement(clause, partial(_is_of_module, unlisted[module], module))
-        for module, directory in _copied_parts(new, after, search_path):
-            yield Replacement(f"{added} collides with the image's module {module} in {directory}", lambda _: False)
-        for top, hiding in _hidden_namespaces(new, {*(package.directory for package in kept), *unlisted.values()}):
-            yield Replacement(f"the image's {hiding} may hide the modules of {added} in {top}", lambda _: False)
+        for parts, directory in _copied_parts(new, after, search_path):
+            yield Replacement(f"{added} collides with the image's module {parts} in {directory}", lambda _: False)
+        for space, hiding in _hidden_namespaces(new, {*(package.directory for package in kept), *unlisted.values()}):
+            yield Replacement(f"the image's {hiding} may hide the modules of {added} in {space}", lambda _: False)
 
 
 def _copied_parts(new: Package, packages: Sequence[Package], search_path: Sequence[str]) -> Iterator[tuple[str, str]]:
-    """Yields each part that a package adds to a namespace, with a directory that has a copy of it without metadata."""
-    for part in sorted(filter(partial(_is_part_of_namespace, new), new.modules)):
-        for directory in search_path:
-            if any(not any(_has(each, file) for each in packages) for file in _module_files(directory, part)):
-                yield part.replace("/", "."), directory
+    """Yields the names of a package's parts of namespaces that have copies without metadata, for each directory."""
+    namespaces = _namespaces(new)
+    parts = sorted(module for module in new.modules if os.path.dirname(module) in namespaces)
+
+    def is_copied(file: str) -> bool:
+        return not any(_has(package, file) for package in packages)
+
+    for directory in search_path:
+        if copied := [part for part in parts if any(map(is_copied, _module_files(directory, part)))]:
+            others = f" and {len(copied) - 1} more" if len(copied) > 1 else ""
+            yield copied[0].replace("/", ".") + others, directory
 
 
-def _is_part_of_namespace(package: Package, module: str) -> bool:
-    """Returns whether a module lies in directories of which none has an `__init__.py`, as `google/protobuf` does."""
-    return "/" in module and not any(str(parent) in package.modules for parent in PurePath(module).parents)
+def _namespaces(package: Package) -> set[str]:
+    """Returns the namespaces that a package adds to, such as `google` and `google/cloud`."""
+    found = set()
+    for module in package.modules:
+        for directory in accumulate(module.split("/")[:-1], os.path.join):
+            is_importable = os.path.basename(directory).isidentifier() and directory not in SHIPPED_BY_ACCIDENT
+            if directory in package.modules or not is_importable:  # An `__init__.py` ends the namespace.
+                break
+            found.add(directory)
+    return found
 
 
 def _module_files(directory: str, module: str) -> Iterator[str]:
-    """Yields the files in an entry of `sys.path` from which Python could import a module, named as in `files`."""
+    """Yields the files of a module and of its direct submodules in an entry of `sys.path`, named as in `files`."""
     path = glob.escape(f"{directory}/{module}")
-    for file in (*glob.glob(f"{path}.*"), *glob.glob(f"{path}/__init__.*")):
+    for file in (*glob.glob(f"{path}.*"), *glob.glob(f"{path}/*")):
         if file.endswith(_MODULE_ENDINGS):
             parent, name = os.path.split(file)
             yield os.path.join(os.path.realpath(parent), name)
@@ -248,10 +265,10 @@ def _module_files(directory: str, module: str) -> Iterator[str]:
 
 def _hidden_namespaces(new: Package, directories: set[str]) -> Iterator[tuple[str, str]]:
     """Yields each namespace of a package with a regular module of its name, which wins anywhere on Python's path."""
-    for top in sorted({module.partition("/")[0] for module in new.modules} - new.modules.keys()):
-        if top.isidentifier() and not os.path.isfile(f"{new.directory}/{top}/__init__.py"):
-            files = (f"{each}/{top}{ending}" for each in sorted(directories) for ending in ("/__init__.py", ".py"))
-            yield from ((top, file) for file in files if os.path.isfile(file))
+    for space in sorted(_namespaces(new)):
+        if not os.path.isfile(f"{new.directory}/{space}/__init__.py"):
+            files = (f"{each}/{space}{ending}" for each in sorted(directories) for ending in ("/__init__.py", ".py"))
+            yield from ((space, file) for file in files if os.path.isfile(file))
 
 
 def _is_only_of(copies: Sequence[Package], kept: Sequence[Package], path: str) -> bool:

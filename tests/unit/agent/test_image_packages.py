@@ -323,6 +323,7 @@ def test_a_part_of_a_namespace_package_is_not_hidden_in_silence(image, of_image,
         ("earlier", "space/part.py", "space/part", True),
         ("site", "space/part.py", "space/part/__init__", True),
         ("later", "space/inner/part.abi3.so", "space/inner/part", True),
+        ("earlier", "space/part/module.py", "space/part/__init__", True),
         ("later", "space/other.py", "space/part", False),
         ("later", "space/part.csv", "space/part", False),
     ],
@@ -333,6 +334,21 @@ def test_a_copied_part_of_a_namespace_package_is_not_replaced_in_silence(image, 
     (image.index / "fork-1-py3-none-any.whl").write_bytes(wheel("fork", "1", module=added))
     module = added.removesuffix("/__init__").replace("/", ".")
     assert image.add("fork") == [f"fork 1 collides with the image's module {module} in {directory}"] * collides
+
+
+def test_many_copied_parts_of_one_package_take_one_clause(image):
+    for name in "abc":
+        image.write(f"later/space/{name}.py")
+    image.offer("fork", "1", data={f"purelib/space/{name}.py": "" for name in "abc"})
+    assert image.add("fork") == [f"fork 1 collides with the image's module space.a and 2 more in {image.later}"]
+
+
+def test_a_namespace_with_only_shared_libraries_is_not_hidden_in_silence(image):
+    """NVIDIA's packages for CUDA 13 are like that, and those for CUDA 12 have `nvidia/__init__.py`."""
+    image.has("runtime", "13", where="later")
+    (image.later / "runtime-13.dist-info/RECORD").write_text("space/lib/libruntime.so.13,,\n")
+    (image.index / "tools-12-py3-none-any.whl").write_bytes(wheel("tools", "12", module="space/__init__"))
+    assert image.add("tools") == ["tools 12 replaces modules of the image's runtime 13"]
 
 
 def test_modules_of_an_editable_package_are_not_replaced_in_silence(image):
@@ -443,7 +459,16 @@ def test_a_named_package_that_the_image_has_is_not_said_to_be_replaced(image):
 
 
 @pytest.mark.parametrize("where", ["earlier", "later"])
-def test_a_part_of_a_namespace_package_that_a_regular_package_hides_is_named(image, where):
+@pytest.mark.parametrize("space", ["space", "space/inner"])
+def test_a_part_of_a_namespace_package_that_a_regular_package_hides_is_named(image, where, space):
+    image.write(f"{where}/{space}/__init__.py")
+    (image.index / "plugin-1-py3-none-any.whl").write_bytes(wheel("plugin", "1", module=f"{space}/part"))
+    hiding = getattr(image, where) / space / "__init__.py"
+    assert image.add("plugin") == [f"the image's {hiding} may hide the modules of plugin 1 in {space}"]
+
+
+@pytest.mark.parametrize("where", ["earlier", "later"])
+def test_a_part_of_a_namespace_package_that_an_installed_package_hides_is_named(image, where):
     image.has("regular", "1", where=where, module="space/__init__")
     (image.index / "plugin-1-py3-none-any.whl").write_bytes(wheel("plugin", "1", module="space/part"))
     hiding = getattr(image, where) / "space/__init__.py"
