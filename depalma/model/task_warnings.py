@@ -14,7 +14,8 @@ from typing import NamedTuple
 #: The view of a job has the warnings of so many tasks.
 WARNED_TASKS = 5
 #: The apostrophe of "the image's" begins no quotation.
-_QUOTED = re.compile(r"""(?<!\w)(['"`]).*?\1(?!\w)""")
+_QUOTED = re.compile(r"""(?<!\w)(['"`]).*?\1(?!\w)""", re.ASCII)
+_PLAIN_WORD = re.compile(r"[A-Za-z]+")
 
 
 class WarnedTask(NamedTuple):
@@ -27,8 +28,8 @@ class WarnedTask(NamedTuple):
 @lru_cache(maxsize=64)
 def warning_kind(text: str) -> str:
     """Returns a warning's plain words, which it shares with those that only name another task, file or amount."""
-    words = (word.strip(",;:()") for word in _QUOTED.sub("", text).split())
-    return " ".join(filter(str.isalpha, words))
+    words = (word.strip(",;:()") for word in _QUOTED.sub("", text).split(" "))
+    return " ".join(word for word in words if _PLAIN_WORD.fullmatch(word))
 
 
 def most_varied(tasks: Sequence[WarnedTask]) -> Sequence[WarnedTask]:
@@ -36,7 +37,7 @@ def most_varied(tasks: Sequence[WarnedTask]) -> Sequence[WarnedTask]:
     seen: Counter[str] = Counter()
     repeats = {}  # by position: how many earlier tasks have the rarest of its kinds
     for position, task in enumerate(tasks):
-        if kinds := set(map(warning_kind, task.warnings)):
+        if kinds := sorted({warning_kind(text) for text in task.warnings}):
             repeats[position] = min(seen[kind] for kind in kinds)
             seen.update(kinds)
     chosen = sorted(repeats, key=repeats.__getitem__)[:WARNED_TASKS]
