@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import threading
@@ -10,9 +11,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from chaos.marks import PREFIX, is_left_over, mark
+from chaos.waiting import wait_until
 
 _CGROUP = Path("/sys/fs/cgroup/cpu")
 _PERIOD_US = 100_000
+_DISSOLVED_S = 30.0
 
 
 @contextmanager
@@ -44,9 +47,21 @@ def sweep() -> None:
 
 
 def _dissolve(group: Path) -> None:
+    wait_until(lambda: _try_to_dissolve(group), within_s=_DISSOLVED_S, what=f"the end of {group}")
+
+
+def _try_to_dissolve(group: Path) -> bool:
+    """Returns False if the group is still in use: a member has forked meanwhile, or is exiting and cannot be moved."""
     for member in (group / "cgroup.procs").read_text().split():
-        (_CGROUP / "cgroup.procs").write_text(member)
-    group.rmdir()
+        with suppress(ProcessLookupError):
+            (_CGROUP / "cgroup.procs").write_text(member)
+    try:
+        group.rmdir()
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        return False
+    return True
 
 
 @contextmanager

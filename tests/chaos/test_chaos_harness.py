@@ -22,6 +22,7 @@ from chaos.mounts import MountedFileSystems, mounted_below, power_cut
 from chaos.network import Network
 from chaos.scenarios.disk import lose_power
 from chaos.shell import ToolFailed, run
+from chaos.slow import slowed
 from chaos.strace import injected
 from chaos.sweep import sweep
 from chaos.trial import Trial
@@ -188,6 +189,17 @@ def test_a_run_that_is_killed_is_swept_away_by_the_next(needs: Callable[..., Non
         what="no loop device is left",
     )
     assert not group.exists()
+
+
+def test_a_process_that_forks_all_the_time_is_slowed_and_released() -> None:
+    with subprocess.Popen(["sh", "-c", "while :; do /bin/true; done"]) as forking:
+        try:
+            for _ in range(30):
+                with slowed(forking.pid, 0.5):
+                    pass
+        finally:
+            forking.kill()
+    assert not list(Path("/sys/fs/cgroup").glob(f"*/{mark()}*"))
 
 
 def test_a_pid_that_is_used_again_does_not_hide_what_was_left() -> None:
