@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import signal
 import time
 from collections import deque
@@ -165,10 +166,12 @@ class ScriptCrashes(AttemptListener):
             pids = (await self._sampler.processes()).get(attempt.ref)
         except TimeoutError:
             return True
-        if pids is None or not pids.own:
+        if pids is None:  # The report of a command's exit is on its way.
+            return not attempt.job.is_function
+        if not pids.own:
             return False
         main = pids.own[0]
-        if process_tree.stat(main) is not None and process_tree.is_stuck(main):
+        if _has_ended(main):
             return True
         if attempt.job.is_function or not _has_heard_notice(attempt):
             return False
@@ -289,3 +292,14 @@ def _is_followed(attempt: LocalAttempt) -> bool:
 
 def _has_heard_notice(attempt: LocalAttempt) -> bool:
     return attempt.notice is not None and attempt.notice.heard
+
+
+def _has_ended(pid: int) -> bool:
+    """Returns whether a process is exiting or reaped. The monitor lists a reaped one until its children are gone."""
+    if process_tree.stat(pid) is not None:
+        return process_tree.is_stuck(pid)
+    try:
+        os.kill(pid, 0)
+    except OSError as error:  # /proc may hide the living processes of another account.
+        return isinstance(error, ProcessLookupError)
+    return False
