@@ -7,9 +7,9 @@ import contextlib
 import ctypes
 import os
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Coroutine, Mapping, Sequence
 from errno import ENOEXEC
-from typing import NoReturn
+from typing import Any, NoReturn, TypeVar
 
 from depalma.ctl.slurm.steps.limits import adopt
 
@@ -17,6 +17,23 @@ _PR_SET_PDEATHSIG = 1
 _NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as in a shell
 #: All signals that a process can handle.
 SIGNALS = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
+
+
+T = TypeVar("T")
+
+
+class _QuietLoop(asyncio.SelectorEventLoop):
+    """asyncio closes the socket that signals write to before its handlers go. A signal in between prints an error."""
+
+    def close(self) -> None:
+        signal.set_wakeup_fd(-1)
+        super().close()
+
+
+def run_with_children(main: Coroutine[Any, Any, T]) -> T:
+    """Does what `asyncio.run` does, for a process whose children may end at any moment."""
+    with asyncio.Runner(loop_factory=_QuietLoop) as runner:
+        return runner.run(main)
 
 
 class Children:

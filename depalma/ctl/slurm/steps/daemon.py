@@ -13,7 +13,7 @@ from typing import Any
 
 from depalma.ctl.slurm.steps import channel, naming, nodes, variables
 from depalma.ctl.slurm.steps.channel import Channel
-from depalma.ctl.slurm.steps.children import SIGNALS, Children
+from depalma.ctl.slurm.steps.children import SIGNALS, Children, run_with_children
 from depalma.ctl.slurm.steps.limits import raise_file_limit
 from depalma.ctl.slurm.steps.node_tasks import Launch, NodeTasks
 from depalma.ctl.slurm.steps.nodes import Node
@@ -24,7 +24,7 @@ _RETRY_S = 0.05
 def main(environ: Mapping[str, str]) -> int:
     """Runs until the script has ended. On the first node, it prints the script's variables when all are ready."""
     raise_file_limit()
-    asyncio.run(Daemon(environ).run())
+    run_with_children(Daemon(environ).run())
     return 0
 
 

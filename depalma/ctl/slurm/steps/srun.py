@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import os
 import signal
@@ -13,6 +12,7 @@ from pathlib import Path
 
 from depalma.ctl.slurm.options import SLURM_RELEASE, STEP, streams_of_srun
 from depalma.ctl.slurm.steps import allocation, limits, nodes, unhonoured, variables
+from depalma.ctl.slurm.steps.children import run_with_children
 from depalma.ctl.slurm.steps.node_tasks import Launch
 from depalma.ctl.slurm.steps.request import Request
 from depalma.ctl.slurm.steps.step import Step
@@ -43,7 +43,7 @@ def main(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     if "test-only" in options:
         sys.stderr.write(f"srun: the step would run {request.tasks} task(s) on {request.node_count} node(s)\n")
         return 0
-    return asyncio.run(_step(request, environ, job_nodes, own).run())
+    return run_with_children(_step(request, environ, job_nodes, own).run())
 
 
 def _say_once(warning: str, environ: Mapping[str, str]) -> None:

@@ -1,0 +1,23 @@
+"""The event loop of `srun` and of the daemon of a node."""
+
+import subprocess
+import sys
+
+PROGRAM = """
+import os, subprocess
+from depalma.ctl.slurm.steps.children import Children, run_with_children
+
+async def main():
+    Children()
+
+storm = subprocess.Popen(["sh", "-c", f"echo; while kill -CHLD {os.getpid()}; do :; done"], stdout=subprocess.PIPE)
+storm.stdout.readline()
+for _ in range(300):
+    run_with_children(main())
+storm.kill()
+"""
+
+
+def test_a_child_that_ends_while_the_loop_closes_prints_nothing():
+    done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
+    assert "Bad file descriptor" not in done.stderr
