@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import signal
 import time
 from collections import deque
@@ -171,7 +170,7 @@ class ScriptCrashes(AttemptListener):
         if not pids.own:
             return False
         main = pids.own[0]
-        if _has_ended(main):
+        if process_tree.has_ended(main):  # The monitor lists a reaped one until its children are gone.
             return True
         if attempt.job.is_function or not _has_heard_notice(attempt):
             return False
@@ -292,14 +291,3 @@ def _is_followed(attempt: LocalAttempt) -> bool:
 
 def _has_heard_notice(attempt: LocalAttempt) -> bool:
     return attempt.notice is not None and attempt.notice.heard
-
-
-def _has_ended(pid: int) -> bool:
-    """Returns whether a process is exiting or reaped. The monitor lists a reaped one until its children are gone."""
-    if process_tree.stat(pid) is not None:
-        return process_tree.is_stuck(pid)
-    try:
-        os.kill(pid, 0)
-    except OSError as error:  # /proc may hide the living processes of another account.
-        return isinstance(error, ProcessLookupError)
-    return False

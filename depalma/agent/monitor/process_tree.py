@@ -207,6 +207,22 @@ def stat(pid: int) -> ProcessStat | None:
     return ProcessStat(words[0].decode(), int(words[1]), int(words[2]), int(words[3]), int(words[_START_FIELD]))
 
 
+def is_hidden(pid: int) -> bool:
+    """Returns whether a process exists although /proc does not show it, as `hidepid` does for other accounts."""
+    if stat(pid) is not None:
+        return False
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True
+
+
+def has_ended(pid: int) -> bool:
+    """Returns whether a process is exiting or gone."""
+    return is_stuck(pid) if stat(pid) is not None else not is_hidden(pid)
+
+
 def stat_fields(path: str) -> list[bytes]:
     """Returns the fields of the `stat` file of a process or a thread, from the state on; none if it is gone."""
     data = read(path)

@@ -7,7 +7,6 @@ first process, and ended when she has had none for a while.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import logging
 import math
@@ -23,13 +22,13 @@ from typing import Any
 
 from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor import messages as msg
-from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.monitor.messages import LEASE_OVER, SENT_TERMINAL, ExecRequest, ProcessExit, SpawnRequest
 from depalma.agent.monitor_link import MonitorConnection, MonitorLink, OnMessages
 from depalma.agent.sandboxes.layout import Sandboxes
+from depalma.agent.sandboxes.outer_pids import NO_PROCESS, OuterPids
 
 log = logging.getLogger(__name__)
 
@@ -379,8 +378,8 @@ class MonitorRouter(MonitorLink):
         below = dict(found)
         for one, its in answers.items():
             assert one is not None
-            outer = _outer_pids(below[one.key][0]) if one.key in below else {}
-            found += [(key, [outer[pid] for pid in pids if pid in outer]) for key, pids in its if key in one.keys]
+            outer = OuterPids(below[one.key][0] if one.key in below else NO_PROCESS)
+            found += [(key, outer.of_tree(pids)) for key, pids in its if key in one.keys]
         self._deliver([msg.Pong(asked.number) if isinstance(asked, msg.Ping) else msg.ProcessList(asked.number, found)])
 
 
@@ -389,15 +388,3 @@ def _explained(end: ProcessExit) -> ProcessExit:
     if end.status == _CANNOT_START and end.error.startswith(("working directory", "/")):
         return end._replace(error=f"{end.error} (the agent's home is hidden, except settings.shared_folders)")
     return end
-
-
-def _outer_pids(sandbox: int) -> dict[int, int]:
-    """Maps the process ids inside a sandbox to those that the agent sees; `sandbox` is the id of its outer process."""
-    # Listed here, since the outer monitor's answer may be older than the sandbox's.
-    pids = [pid for pid, _ in process_tree.descendants(sandbox)]
-    level = len(process_tree.namespace_pids(os.getpid()))
-    found = {pid: pid for pid in pids}  # without a process namespace they are the same
-    for pid in pids:
-        with contextlib.suppress(IndexError):
-            found[process_tree.namespace_pids(pid)[level]] = pid
-    return found
