@@ -87,7 +87,7 @@ class Notices:
         self._open.add(job)
         if expected.is_echoed:
             self.echo.follow(job)
-        return _NoticingSink(self, job, sink, expected)
+        return _NoticingSink(self, job, _WarningSink(self, job, sink, is_echoed=expected.is_echoed), expected)
 
     def catch_up(self, job: int) -> None:
         """Waits briefly for the last results of a job that is over, so that their output is shown before the program
@@ -142,16 +142,22 @@ class Notices:
 class _WarningSink:
     """A `ResultSink` that shows the warnings of a job's results, and then passes the results on."""
 
-    def __init__(self, notices: Notices, job: int, sink: ResultSink) -> None:
+    def __init__(self, notices: Notices, job: int, sink: ResultSink, *, is_echoed: bool = False) -> None:
         self._notices = notices
         self._job = job
         self._sink = sink
+        self._is_echoed = is_echoed
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
         for result in results:
             for warning in result.warnings:
-                self._notices.show_warning(self._job, f"task {self._job}.{result.task}", warning)
+                self._show_warning(result, warning)
         self._sink.deliver(results)
+
+    def _show_warning(self, result: TaskResult, warning: str) -> None:
+        """Logs a task's warning. Some are also in the task's output."""
+        was_echoed = self._is_echoed and result.tail is not None and warning.encode() in result.tail.inline
+        self._notices.show_warning(self._job, f"task {self._job}.{result.task}", warning, was_echoed=was_echoed)
 
     def ended(self, state: str) -> None:
         self._sink.ended(state)
@@ -161,7 +167,7 @@ class _WarningSink:
 
 
 class _NoticingSink:
-    """A `ResultSink` that shows the output and the warnings of a job's results, and then passes the results on."""
+    """A `ResultSink` that shows the output of a job's tasks, and then passes their results on."""
 
     def __init__(self, notices: Notices, job: int, sink: ResultSink, expected: Expected) -> None:
         self._notices = notices
@@ -172,7 +178,7 @@ class _NoticingSink:
         self._count = 0
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
-        """Shows what the tasks have printed, their warnings and left files, and then passes the results on."""
+        """Shows what the tasks have printed and warns of left files, and then passes the results on."""
         self._count += len(results)
         if self._workers is not None:
             self._workers.note(results)
@@ -181,14 +187,7 @@ class _NoticingSink:
         for result in results:
             if result.leftover_files:
                 self._notices.warn_of_files(self._job, result)
-            for warning in result.warnings:
-                self._show_warning(result, warning)
         self._sink.deliver(results)
-
-    def _show_warning(self, result: TaskResult, warning: str) -> None:
-        """Logs a task's warning. Some are also in the task's output."""
-        was_echoed = self._is_echoed and result.tail is not None and warning.encode() in result.tail.inline
-        self._notices.show_warning(self._job, f"task {self._job}.{result.task}", warning, was_echoed=was_echoed)
 
     def ended(self, state: str) -> None:
         self._close(is_job_over=True)

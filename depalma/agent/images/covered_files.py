@@ -13,8 +13,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from depalma.agent.images.installed_packages import Package, Replacement
+from depalma.agent.images.installed_packages import Package
 from depalma.agent.images.package_layer import LEFT_OUT, is_opaque
+from depalma.agent.images.replacements import Replacement
 
 
 class Overlay(NamedTuple):

@@ -33,12 +33,12 @@ from depalma.agent.images.installed_packages import (
     is_vendor_build,
     parsed_requirement,
     parsed_version,
-    replacements,
     unlisted_modules,
 )
 from depalma.agent.images.launcher import TOOLS
 from depalma.agent.images.other_pythons import other_pythons
 from depalma.agent.images.pip_settings import constraint_lines, unused_index
+from depalma.agent.images.replacements import replacements
 from depalma.agent.images.uv_settings import diverting_settings, replaced_index
 from depalma.model.images import IMAGE_PYTHON
 
