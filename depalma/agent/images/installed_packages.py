@@ -20,9 +20,9 @@ from packaging.version import InvalidVersion, Version
 
 #: Many libraries install modules of these names, which nobody imports.
 SHIPPED_BY_ACCIDENT = frozenset({"tests", "test", "docs", "examples", "setup", "__init__"})
-MODULE_ENDINGS = (".py", ".pyc", ".so")
+_MODULE_ENDINGS = (".py", ".pyc", ".so")
 #: Programs find the libraries of NVIDIA's packages by importing their directory, which has nothing else.
-_SHARED_LIBRARY = re.compile(r"\.so(\.\d+)+$")
+_SHARED_LIBRARY = re.compile(r"(.+\.so\.\d+)(\.\d+)*")
 #: A tree with more directories than this is taken for a package, which at worst gives a needless warning.
 _MOST_SEARCHED = 100
 #: uv adds this mark to a package of the image that a job names, and leaves the package as it is.
@@ -84,8 +84,7 @@ def _modules(distribution: metadata.Distribution, name: str) -> dict[str, str]:
     rows = sorted(filter(None, csv.reader((record or "").splitlines())))
     on_path = [each for row in rows if row[0].endswith(".pth") for each in _directories_in(distribution, row[0])]
     for row in rows:
-        is_module = row[0].endswith(MODULE_ENDINGS) or _SHARED_LIBRARY.search(row[0])
-        if len(row) > 1 and is_module and "__pycache__/" not in row[0]:
+        if len(row) > 1 and is_module_file(row[0]) and "__pycache__/" not in row[0]:
             directory = next((each for each in on_path if row[0].startswith(each)), "")
             module = module_of(row[0].removeprefix(directory))
             modules[module] = modules.get(module, "") + (row[1] or unknown_hash)
@@ -112,8 +111,15 @@ def _is_editable(distribution: metadata.Distribution) -> bool:
         return False
 
 
+def is_module_file(path: str) -> bool:
+    """Returns whether a file's name is that of a module or of a shared library."""
+    return path.endswith(_MODULE_ENDINGS) or _SHARED_LIBRARY.fullmatch(path) is not None
+
+
 def module_of(path: str) -> str:
     """Returns `a/b` for `a/b.py`, `a/b.abi3.so` and `a/b/__init__.py`, of which Python imports only one."""
+    if library := _SHARED_LIBRARY.fullmatch(path):
+        return library[1]  # Major versions of a library work side by side.
     directory, file = os.path.split(path)
     return os.path.join(directory, file.partition(".")[0]).removesuffix("/__init__")
 
@@ -145,14 +151,14 @@ def _top_modules(entry: str) -> Iterator[str]:
         yield from regular_modules(entry)
         return
     for name in os.listdir(entry):
-        if name.endswith(MODULE_ENDINGS) or (name.isidentifier() and _holds_modules(f"{entry}/{name}")):
+        if is_module_file(name) or (name.isidentifier() and _holds_modules(f"{entry}/{name}")):
             yield module_of(name)
 
 
 def _holds_modules(path: str) -> bool:
     """Returns False for a file, and for a directory of data such as `wandb`, which collides with no package."""
     for searched, (_, directories, files) in enumerate(os.walk(path, followlinks=True)):
-        if searched == _MOST_SEARCHED or any(name.endswith(MODULE_ENDINGS) for name in files):
+        if searched == _MOST_SEARCHED or any(map(is_module_file, files)):
             return True
         directories[:] = [name for name in directories if name.isidentifier() and name != "__pycache__"]
     return False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import accumulate
 from typing import NamedTuple
@@ -12,10 +12,10 @@ from typing import NamedTuple
 from packaging.utils import canonicalize_name
 
 from depalma.agent.images.installed_packages import (
-    MODULE_ENDINGS,
     SHIPPED_BY_ACCIDENT,
     Package,
     importable,
+    is_module_file,
     is_vendor_build,
     module_of,
 )
@@ -57,7 +57,7 @@ def replacements(
             yield Replacement(clause, partial(_is_of_module, unlisted[module], module))
         for parts, directory in _copied_parts(new, after, search_path):
             yield Replacement(f"{added} collides with the image's module {parts} in {directory}", lambda _: False)
-        for space, hiding in _hidden_namespaces(new, {*(package.directory for package in kept), *unlisted.values()}):
+        for space, hiding in _hidden_namespaces(new, search_path):
             yield Replacement(f"the image's {hiding} may hide the modules of {added} in {space}", lambda _: False)
 
 
@@ -79,7 +79,7 @@ def _namespaces(package: Package) -> set[str]:
     """Returns the namespaces that a package adds to, such as `google` and `google/cloud`."""
     found = set()
     for module in package.modules:
-        for directory in accumulate(module.split("/")[:-1], os.path.join):
+        for directory in _directories_above(module):
             is_importable = os.path.basename(directory).isidentifier() and directory not in SHIPPED_BY_ACCIDENT
             if directory in package.modules or not is_importable:  # An `__init__.py` ends the namespace.
                 break
@@ -87,21 +87,34 @@ def _namespaces(package: Package) -> set[str]:
     return found
 
 
+def _directories_above(module: str) -> Iterator[str]:
+    """Yields `a` and `a/b` for `a/b/c`."""
+    return accumulate(module.split("/")[:-1], os.path.join)
+
+
+def _files_named(path: str) -> list[str]:
+    """Returns the files from which Python could import a path without an ending, such as `a/b.py` for `a/b`."""
+    return sorted(filter(is_module_file, glob.glob(glob.escape(path)) + glob.glob(f"{glob.escape(path)}.*")))
+
+
 def _module_files(directory: str, module: str) -> Iterator[str]:
-    """Yields the files of a module and of its direct submodules in an entry of `sys.path`, named as in `files`."""
-    path = glob.escape(f"{directory}/{module}")
-    for file in (*glob.glob(f"{path}.*"), *glob.glob(f"{path}/*")):
-        if file.endswith(MODULE_ENDINGS):
-            parent, name = os.path.split(file)
-            yield os.path.join(os.path.realpath(parent), name)
+    """Yields the files of a module and of all its submodules in an entry of `sys.path`, named as in `files`."""
+    for file in _files_named(f"{directory}/{module}"):
+        parent, name = os.path.split(file)
+        yield os.path.join(os.path.realpath(parent), name)
+    for parent, directories, names in os.walk(os.path.realpath(f"{directory}/{module}")):
+        directories[:] = [name for name in directories if name.isidentifier() and name != "__pycache__"]
+        yield from (os.path.join(parent, name) for name in names if is_module_file(name))
 
 
-def _hidden_namespaces(new: Package, directories: set[str]) -> Iterator[tuple[str, str]]:
+def _hidden_namespaces(new: Package, search_path: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yields each namespace of a package with a regular module of its name, which wins anywhere on Python's path."""
     for space in sorted(_namespaces(new)):
-        if not os.path.isfile(f"{new.directory}/{space}/__init__.py"):
-            files = (f"{each}/{space}{ending}" for each in sorted(directories) for ending in ("/__init__.py", ".py"))
-            yield from ((space, file) for file in files if os.path.isfile(file))
+        if os.path.isfile(f"{new.directory}/{space}/__init__.py"):
+            continue  # The package's modules have joined a regular package.
+        for directory in search_path:
+            files = _files_named(f"{directory}/{space}/__init__") or _files_named(f"{directory}/{space}")
+            yield from ((space, file) for file in files[:1])
 
 
 def _is_only_of(copies: Sequence[Package], kept: Sequence[Package], path: str) -> bool:
@@ -133,13 +146,26 @@ def _top_entry(directory: str, path: str) -> str:
 
 
 def _collide(new: Package, old: Package) -> bool:
-    common = new.modules.keys() & old.modules.keys()
-    if new.directory == old.directory:
-        return any(new.modules[module] != old.modules[module] for module in common)
+    """Returns whether a new package overwrites or hides a module of an old one."""
+    is_beside = new.directory == old.directory
+    if any(not is_beside or new.modules[each] != old.modules[each] for each in new.modules.keys() & old.modules.keys()):
+        return True
     # Even an equal `__init__.py` hides the modules beside the other one, and the parts of a namespace package.
-    tops = {module.partition("/")[0] for module in old.modules}
-    related = [module for module in new.modules if module.partition("/")[0] in tops]
-    return bool(common) or any(module in tops or _is_in(old, module) for module in related)
+    names = _with_directories(old.modules)
+    related = [module for module in new.modules if module.partition("/")[0] in names]
+    if not is_beside:
+        return any(module in names or _is_in(old, module) for module in related)
+    # In one directory the packages merge, except where a file has the name of a directory.
+    shared = (name for name in _with_directories(related) if name in names or _is_in(old, name))
+    return any(_is_file_and_directory(f"{new.directory}/{name}") for name in shared)
+
+
+def _with_directories(modules: Iterable[str]) -> set[str]:
+    return {name for module in modules for name in (module, *_directories_above(module))}
+
+
+def _is_file_and_directory(path: str) -> bool:
+    return os.path.isdir(path) and bool(_files_named(path))
 
 
 def _is_in(package: Package, module: str) -> bool:

@@ -351,6 +351,18 @@ def test_a_namespace_with_only_shared_libraries_is_not_hidden_in_silence(image):
     assert image.add("tools") == ["tools 12 replaces modules of the image's runtime 13"]
 
 
+@pytest.mark.parametrize(("version", "collides"), [("12", True), ("12.1.3", True), ("11", False)])
+@pytest.mark.parametrize("is_copied", [True, False])
+def test_only_a_shared_library_of_the_same_major_version_collides(image, is_copied, version, collides):
+    file = f"space/lib/libblas.so.{version}"
+    image.write(f"later/{file}")
+    if not is_copied:
+        image.has("vendors", "1", where="later")
+        (image.later / "vendors-1.dist-info/RECORD").write_text(f"{file},,\n")
+    image.offer("blas", "12", data={"purelib/space/lib/libblas.so.12": ""})
+    assert len(image.add("blas")) == collides
+
+
 def test_modules_of_an_editable_package_are_not_replaced_in_silence(image):
     """Its list of files has only the import hook, as with setuptools."""
     image.has("fork", "1", module="hook_of_fork")
