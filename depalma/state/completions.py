@@ -132,7 +132,7 @@ class Completions(Sequence[int]):
     __slots__ = (
         "_finished", "_first", "_last_result", "_ordinals", "_outcome_ids", "_outcomes", "_results", "_started",
         "_table", "_tails", "_tasks", "_usage", "_withdrawn", "bulk_at", "bulk_count", "bulk_first", "bulk_time",
-        "has_directories", "has_gpu_use", "has_values", "has_warnings", "last_warned",
+        "has_directories", "has_gpu_use", "has_values", "has_warnings", "warned_failures", "warned_successes",
     )  # fmt: skip
 
     def __init__(self, first_index: int) -> None:
@@ -157,8 +157,10 @@ class Completions(Sequence[int]):
         self.has_gpu_use = False
         self.has_values = False  #: some task has reported
         self.has_warnings = False
-        #: A few tasks that ended with warnings, the last first, so that no view searches.
-        self.last_warned: Sequence[WarnedTask] = ()
+        #: A few tasks that ended with warnings, the last first, so that no view searches. A retry withdraws the
+        #: failures, so they must not displace the successes.
+        self.warned_failures: Sequence[WarnedTask] = ()
+        self.warned_successes: Sequence[WarnedTask] = ()
 
     def __len__(self) -> int:
         return len(self._tasks) + self.bulk_count
@@ -532,10 +534,15 @@ class Completions(Sequence[int]):
         self.bulk_count, self.bulk_time = record.bulk_count, record.bulk_time
 
     def _note_if_warned(self, index: int, outcome_number: int) -> None:
-        """Adds a task to the short list of the latest ones with warnings, if its outcome has any."""
-        if warnings := self._table[outcome_number].warnings:
-            others = (each for each in self.last_warned if each.task != index)  # A retried task ends twice.
-            self.last_warned = most_varied([WarnedTask(index, warnings), *others])
+        """Adds a task to a short list of the latest ones with warnings, if its outcome has any."""
+        outcome = self._table[outcome_number]
+        if not outcome.warnings:
+            return
+        task = WarnedTask(index, outcome.warnings)
+        if outcome.error or outcome.exit_code or outcome.signal:
+            self.warned_failures = _with_latest(self.warned_failures, task)
+        else:
+            self.warned_successes = _with_latest(self.warned_successes, task)
 
     def _add_outcome(self, outcome: SharedOutcome, key: OutcomeKey) -> int:
         """Appends an outcome to the table and returns its number. It is cached under `key` if others may share it."""
@@ -574,6 +581,11 @@ class Completions(Sequence[int]):
 def reason_for(index: int, reason: str) -> str:
     """Returns why a waiting task was cancelled, from the reason that it shares with others."""
     return reason.replace(OWN_INDEX, str(index))
+
+
+def _with_latest(tasks: Sequence[WarnedTask], latest: WarnedTask) -> Sequence[WarnedTask]:
+    others = (each for each in tasks if each.task != latest.task)  # A retried task ends twice.
+    return most_varied([latest, *others])
 
 
 def _is_of_many(outcome: SharedOutcome) -> bool:

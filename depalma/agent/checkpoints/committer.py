@@ -265,8 +265,9 @@ class Committer(AttemptListener):
                 continue
             problem, topic = "", _NOT_COMMITTED
             try:
-                if await self._commit_if_quiet(attempt, quiet_s):
-                    due_s = time.monotonic() + every_s
+                has_committed = await self._commit_if_quiet(attempt, quiet_s)
+                # While there is nothing to commit, the next commit stays due, but does not become late.
+                due_s = time.monotonic() + (every_s if has_committed else 0.0)
             except NotReady as error:
                 if time.monotonic() > due_s + every_s:  # a whole interval late, so the user should know
                     due_s, problem = time.monotonic(), str(error)

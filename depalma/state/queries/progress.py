@@ -111,7 +111,8 @@ def job_warnings(state: ClusterState, job: Job) -> tuple[str, ...]:
     if job.total == 1:
         return task_warnings(state, job, job.first)
     running = sorted(sample.task for sample in live_samples(state, job) if sample.warnings)
-    indices = dict.fromkeys([*running, *(each.task for each in reversed(job.done.last_warned))])
+    ended = [*reversed(job.done.warned_failures), *reversed(job.done.warned_successes)]
+    indices = dict.fromkeys([*running, *(each.task for each in ended)])
     shown = most_varied([WarnedTask(index, task_warnings(state, job, index)) for index in indices])
     return tuple(f"task {job.id}.{index}: {text}" for index, warnings in shown for text in warnings)
 

@@ -1,4 +1,4 @@
-"""When `--checkpoint-every` must leave a command's files to the report of its exit."""
+"""When `--checkpoint-every` must wait, and when it says so."""
 
 import asyncio
 import os
@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from depalma.agent.checkpoints import committer
 from depalma.agent.checkpoints.script_crashes import ScriptCrashes
 from depalma.agent.sampler import AttemptPids
 
@@ -29,3 +30,41 @@ def test_a_command_that_is_reaped_but_not_yet_reported_is_awaited(is_listed):
         command.wait()
     pids = [command.pid, os.getpid()]
     assert must_await_exit({REF: AttemptPids(pids, pids)} if is_listed else {})
+
+
+class ScriptedLooks(committer.Committer):
+    """Each look at the directory takes the quiet time, and finds it unchanged (`.`) or in mid-save (`s`)."""
+
+    def __init__(self, looks):
+        self.looks, self.now_s, self.problems = list(looks), 0.0, []
+
+    def _runs(self, attempt):
+        return bool(self.looks)
+
+    def _warn(self, attempt, problem, topic=""):
+        self.problems.append(problem)
+
+    async def _watch_other_rank(self, attempt):
+        pass
+
+    async def report_late_failure(self, ref):
+        pass
+
+    async def sleep(self, seconds):
+        self.now_s += seconds
+
+    async def _commit_if_quiet(self, attempt, quiet_s):
+        await self.sleep(quiet_s)
+        if self.looks.pop(0) == "s":
+            raise committer.NotReady("a file is open")
+        return False
+
+
+@pytest.mark.parametrize(("saving_looks", "is_late"), [(3, False), (6, True)])
+def test_a_commit_is_late_only_if_a_save_outlasts_the_interval(monkeypatch, saving_looks, is_late):
+    looks = ScriptedLooks("." * 20 + "s" * saving_looks + ".")
+    monkeypatch.setattr(committer, "time", SimpleNamespace(monotonic=lambda: looks.now_s))
+    monkeypatch.setattr(committer, "asyncio", SimpleNamespace(sleep=looks.sleep))
+    job = SimpleNamespace(spec=SimpleNamespace(checkpoint_every_s=8))
+    asyncio.run(looks.started(SimpleNamespace(ref=REF, executor=1, keeps_checkpoints=True, job=job)))
+    assert looks.problems == ["a file is open"] * is_late

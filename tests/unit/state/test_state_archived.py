@@ -207,6 +207,18 @@ def test_warnings_are_stored_until_their_tasks_run_again(bench):
     assert job_warnings(bench.state, job) == ()
 
 
+def test_the_warnings_of_retried_tasks_have_not_displaced_those_of_others(bench):
+    bench.host("h1", slots=20)
+    number = bench.ok(c.SubmitJob("s", JobSpec(kind="command", argv=("true",), count=20), bench.now))
+    refs = tuple((number, index, 1) for index in range(20))
+    bench.ok(c.AssignTasks(1, "h1", "h1-1", refs, bench.now))
+    failures = (Report(*ref, "failed", exit_code=1, warnings=("take care",)) for ref in refs[1:])
+    reports = (Report(*refs[0], "succeeded", exit_code=0, warnings=("take care",)), *failures)
+    bench.ok(c.FinishTasks("h1", "h1-1", reports, bench.now))
+    bench.ok(c.RetryJobs("again", (number,), bench.now))
+    assert job_warnings(bench.state, bench.state.jobs[number]) == (f"task {number}.0: take care",)
+
+
 def test_a_large_job_takes_some_bytes_a_task(bench):
     """A map of tasks that end in about the order of their index, at times that have nothing round."""
     job = Job(1, JobSpec(kind="command", argv=("true", "{}"), count=20_000), 0, AT)
