@@ -37,6 +37,7 @@ def replacements(
     of_image, current = importable(before), importable(after)
     kept = [package for name, package in sorted(of_image.items()) if current.get(name) == package]
     of_vendor = {name for name, package in of_image.items() if is_vendor_build(package.version)}
+    names_of = {package.name: _with_directories(package.modules) for package in kept}
     installed = [package for package in after if package not in before]
     # A warning shows only the beginning of a long list, and a vendor's builds matter most.
     for new in sorted(installed, key=lambda package: (package.name not in of_vendor, package.name)):
@@ -48,9 +49,15 @@ def replacements(
             copies = [package for package in before if package.name == new.name]
             yield Replacement(f"{added} replaces the image's {old.version}", partial(_is_only_of, copies, kept))
         # Distributions of different names may have the same modules, as onnxruntime and onnxruntime-gpu do.
+        tops = {module.partition("/")[0] for module in new.modules}
         for other in kept:
-            if other.name != new.name and _collide(new, other):
-                clause = f"{added} replaces modules of the image's {other.name} {other.version}"
+            names = names_of[other.name]
+            if other.name != new.name and not tops.isdisjoint(names) and _collide(new, other, names):
+                theirs = f"modules of the image's {other.name} {other.version}"
+                if _is_found_first(other, new, search_path):
+                    clause = f"{added} collides with {theirs}, which Python may find first"
+                else:
+                    clause = f"{added} replaces {theirs}"
                 yield Replacement(clause, partial(_is_overwritten_module, new, other))
         for module in sorted(new.modules.keys() & unlisted.keys()):
             clause = f"{added} collides with the image's module {module} in {unlisted[module]}"
@@ -110,9 +117,9 @@ def _module_files(directory: str, module: str) -> Iterator[str]:
 def _hidden_namespaces(new: Package, search_path: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yields each namespace of a package with a regular module of its name, which wins anywhere on Python's path."""
     for space in sorted(_namespaces(new)):
-        if os.path.isfile(f"{new.directory}/{space}/__init__.py"):
-            continue  # The package's modules have joined a regular package.
-        for directory in search_path:
+        # If its modules have joined a regular package, only an earlier one can hide them.
+        has_joined = os.path.isfile(f"{new.directory}/{space}/__init__.py")
+        for directory in search_path[: search_path.index(new.directory)] if has_joined else search_path:
             files = _files_named(f"{directory}/{space}/__init__") or _files_named(f"{directory}/{space}")
             yield from ((space, file) for file in files[:1])
 
@@ -145,19 +152,27 @@ def _top_entry(directory: str, path: str) -> str:
     return path.removeprefix(f"{directory}/").partition("/")[0]
 
 
-def _collide(new: Package, old: Package) -> bool:
-    """Returns whether a new package overwrites or hides a module of an old one."""
+def _collide(new: Package, old: Package, names: set[str]) -> bool:
+    """Returns whether two packages compete for a module. `names` has those of the old one, and their directories."""
     is_beside = new.directory == old.directory
     if any(not is_beside or new.modules[each] != old.modules[each] for each in new.modules.keys() & old.modules.keys()):
         return True
     # Even an equal `__init__.py` hides the modules beside the other one, and the parts of a namespace package.
-    names = _with_directories(old.modules)
     related = [module for module in new.modules if module.partition("/")[0] in names]
     if not is_beside:
         return any(module in names or _is_in(old, module) for module in related)
     # In one directory the packages merge, except where a file has the name of a directory.
     shared = (name for name in _with_directories(related) if name in names or _is_in(old, name))
     return any(_is_file_and_directory(f"{new.directory}/{name}") for name in shared)
+
+
+def _is_found_first(old: Package, new: Package, search_path: Sequence[str]) -> bool:
+    """Returns whether Python may prefer the old one of two colliding packages: by its place, or as a directory."""
+    if old.directory != new.directory:
+        return search_path.index(old.directory) < search_path.index(new.directory)
+    directory = os.path.realpath(new.directory)
+    markers = (f"{directory}/{module}/__init__.py" for module in new.modules)
+    return any(marker not in new.files and os.path.isfile(marker) for marker in markers)
 
 
 def _with_directories(modules: Iterable[str]) -> set[str]:

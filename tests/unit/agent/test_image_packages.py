@@ -487,6 +487,22 @@ def test_a_part_of_a_namespace_package_that_an_installed_package_hides_is_named(
     assert image.add("plugin") == [f"the image's {hiding} may hide the modules of plugin 1 in space"]
 
 
+@pytest.mark.parametrize("where", ["earlier", "later"])
+def test_a_part_that_joins_a_regular_package_is_hidden_only_by_an_earlier_copy(image, where):
+    for directory in ("site", where):
+        image.has("regular", "1", where=directory, module="space/__init__")
+    (image.index / "plugin-1-py3-none-any.whl").write_bytes(wheel("plugin", "1", module="space/part"))
+    clause = f"the image's {image.earlier}/space/__init__.py may hide the modules of plugin 1 in space"
+    assert image.add("plugin") == [clause] * (where == "earlier")
+
+
+@pytest.mark.parametrize(("where", "module"), [("site", "torch/__init__"), ("earlier", "torch")])
+def test_a_module_that_python_finds_first_is_not_said_to_be_replaced(image, where, module):
+    image.has("fork", "1", where=where, module=module)
+    clause = "torch 2.7 collides with modules of the image's fork 1, which Python may find first"
+    assert (image.add("torch"), image.imports("torch")) == ([clause], "1")
+
+
 @pytest.mark.parametrize("where", ["site", "later"])
 def test_a_module_that_a_pth_file_adds_is_compared_too(image, where):
     image.has("viewer", "1", where=where)
