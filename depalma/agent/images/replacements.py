@@ -55,7 +55,7 @@ def replacements(
             if other.name != new.name and not tops.isdisjoint(names) and _collide(new, other, names):
                 theirs = f"modules of the image's {other.name} {other.version}"
                 if _is_found_first(other, new, search_path):
-                    clause = f"{added} collides with {theirs}, which Python may find first"
+                    clause = f"{added} collides with {theirs}, and either may hide the other"
                 else:
                     clause = f"{added} replaces {theirs}"
                 yield Replacement(clause, partial(_is_overwritten_module, new, other))

@@ -499,7 +499,7 @@ def test_a_part_that_joins_a_regular_package_is_hidden_only_by_an_earlier_copy(i
 @pytest.mark.parametrize(("where", "module"), [("site", "torch/__init__"), ("earlier", "torch")])
 def test_a_module_that_python_finds_first_is_not_said_to_be_replaced(image, where, module):
     image.has("fork", "1", where=where, module=module)
-    clause = "torch 2.7 collides with modules of the image's fork 1, which Python may find first"
+    clause = "torch 2.7 collides with modules of the image's fork 1, and either may hide the other"
     assert (image.add("torch"), image.imports("torch")) == ([clause], "1")
 
 
