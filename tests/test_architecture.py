@@ -63,6 +63,8 @@ HOMES = {
 }
 #: Small modules of values that every package may import.
 SHARED = ("errors", "items", "model", "back_off")
+#: It knows today's form of whatever it upgrades, and each package calls it where an old form comes in.
+UPGRADES = "upgrades"
 #: Each package or top-level module, and the further ones that it may import, also for annotations. A package imports
 #: only those above it, so none import each other.
 MAY_IMPORT = {
@@ -200,12 +202,12 @@ def parts_imported_by(part: str) -> dict[str, str]:
                 imported = name.split(".")[1] if name.startswith("depalma.") else part
                 # Plugins of other programs use the package as its users do.
                 is_public_name = part == "integrations" and imported not in MAY_IMPORT
-                if imported not in (part, "__version__") and not is_public_name:
+                if imported not in (part, "__version__", UPGRADES) and not is_public_name:
                     found[imported] = f"depalma/{name_of(path)}:{line} imports {name}"
     return found
 
 
-@pytest.mark.parametrize("part", sorted({part_of(path) for path in MODULES}))
+@pytest.mark.parametrize("part", sorted({part_of(path) for path in MODULES} - {UPGRADES}))
 def test_a_part_imports_just_what_is_listed(part: str) -> None:
     listed, imported = set(MAY_IMPORT[part].split()), parts_imported_by(part)
 

@@ -1,0 +1,15 @@
+"""Turns what the agents of earlier releases have reported into today's form. [pure]"""
+
+from __future__ import annotations
+
+from depalma.model import HostFacts, Report
+
+
+def upgraded_facts(facts: HostFacts) -> HostFacts:
+    """Returns the facts of a host in today's form. Those that have that form already are returned as they are."""
+    return facts
+
+
+def upgraded_report(report: Report) -> Report:
+    """Returns the report of an attempt in today's form. One that has that form already is returned as it is."""
+    return report
