@@ -340,10 +340,6 @@ class Master:
         """Returns how many connections the API's port refused, by reason."""
         return dict(self._listener.refused) if self._listener is not None else {}
 
-    async def masters_have(self, level: int) -> bool:
-        """Returns whether the release of every master supports this feature level, and so its log commands."""
-        return self._runner is not None and await self._runner.app[API].features.allows(level)
-
     async def record_masters(self) -> None:
         """Puts the member list into the log, if it has none. Errors: MembershipRefused, NotLeader, OutcomeUnknown."""
         if self.state.masters and self.replica.members_recorded:
@@ -422,7 +418,6 @@ class Master:
             asyncio.create_task(self.archive.run(), name="archive"),
             asyncio.create_task(self.archive.keep_curves(), name="archive of curves"),
             asyncio.create_task(self.history.run(), name="history"),
-            asyncio.create_task(self._runner.app[API].features.raise_when_possible(), name="feature level"),
         ]
         for task in self._background_tasks:
             task.add_done_callback(self._task_ended)

@@ -98,7 +98,6 @@ from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
 from depalma.loop_errors import error_in
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.model.isolation import Isolation
 from depalma.model.protocol import (
     AskCurves,
@@ -279,9 +278,7 @@ class Agent:
         self._homes = Homes(self._root, self._blobs.cache, partial(needs_home, self._core))
         user_files = UserFiles(self._runner.output.root, self._homes)
         self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust, user_files)
-        self._staging = StagingDirectory(
-            self._root, self._settings.max_blob_bytes, in_use=self._inheritance is not None
-        )
+        self._staging = StagingDirectory(self._root, in_use=self._inheritance is not None)
         self._inputs = AttemptInputs(self._root, self._core, self._blobs, self._staging, self.deliver)
         self._code_reconciler = self._make_code_reconciler()
         self._images = ImageRuntime(self._root, self._settings.shared_folders)
@@ -302,7 +299,6 @@ class Agent:
             self._code_reconciler.sync,
             self._staging,
             tails,
-            self._settings.max_blob_bytes,
             self.deliver,
             partial(may_wait_for_room, self._core),
         )
@@ -529,8 +525,6 @@ class Agent:
         self._outdated_monitor.version = inheritance.notes.monitor_version
         owner_activity.inherited_monitors.add(inheritance.monitor_pid)
         self._owner_watch.welcomed(inheritance.notes.welcome)
-        # Commands that have ended upload before the next welcome, and a plain blob would go past the budgets.
-        self._blobs.cluster_takes_chunks = inheritance.notes.welcome.feature_level >= Capability.CHUNKED_BLOBS
         # `deliver` would carry out the actions at once, but the runner has to learn of the attempts first.
         actions = self._core.handle(inheritance.event(), boottime())
         self._runner.take_over(inheritance, self._core.attempts)
@@ -827,14 +821,14 @@ class Agent:
         elif not isinstance(frame, MastersChanged):  # the session has handled these
             self.deliver(frame)
             if isinstance(frame, Welcome):
-                self._code_reconciler.welcomed(frame.takes_problems)
+                self._code_reconciler.welcomed()
                 self._owner_watch.welcomed(frame)
                 for listener in self._sampler.listeners:
                     listener.welcomed(frame)
-                self._environments.welcomed(frame)
+                self._environments.welcomed()
                 self._needed_versions.welcomed()
                 self._blobs.cache.spared = set(self._blobs.cache.chunked.sizes if frame.is_restored else ())
-                self._blob_link.welcomed(url, self._core.incarnation, frame.feature_level)
+                self._blob_link.welcomed(url, self._core.incarnation)
                 self._meter.period_s = meter_period_s(frame.heartbeat_s)
                 self._welcome = frame
                 self._leave_notes()

@@ -18,7 +18,6 @@ from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.model.protocol import GangIdle
 
 #: Servers that wait for work stay below these.
@@ -60,9 +59,9 @@ class IdleTasks(AttemptListener):
                 idleness.since_s = now
                 self._judge(attempt, 0.0)
             attempt.was_used = False
-            if len(attempt.argument.gang) > 1 and self._core.feature_level >= Capability.IDLE_GANGS:
+            if len(attempt.argument.gang) > 1:
                 attempt.idle_in_gang_s = now - idleness.since_s
-            elif not attempt.job.spec.hosts or attempt.rank == 0:  # Under older masters, the first host decides.
+            else:
                 self._judge(attempt, now - idleness.since_s)
 
     def take_answer(self, answer: GangIdle) -> None:

@@ -19,10 +19,8 @@ from aiohttp.typedefs import Handler, Middleware
 from depalma.api import origins
 from depalma.api.caller import CALLER, SERVED
 from depalma.api.context import Api, now
-from depalma.api.feature_level import FeatureGate
 from depalma.api.forwarding import FORWARDED, Forwarder
 from depalma.api.job_totals import JobTotals
-from depalma.api.master_status import ask_status
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import check_query, query_choice, too_large
 from depalma.api.route import Mode, Route
@@ -180,7 +178,6 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
     totals = JobTotals()
     services.notifier.watch(totals.changed)
     api = Api(services, forwarder, streams, totals, routes)
-    api.features = FeatureGate(services, partial(ask_status, api))
     app = web.Application(
         middlewares=[_guard(api)],
         client_max_size=services.config.settings.max_body_bytes,

@@ -31,7 +31,6 @@ from depalma.state.commands.origin import Origin
 from depalma.state.steps import listed
 
 if TYPE_CHECKING:
-    from depalma.api.feature_level import FeatureGate
     from depalma.api.forwarding import Forwarder
     from depalma.api.job_totals import JobTotals
     from depalma.api.listener import Listener
@@ -70,7 +69,6 @@ class Api:
         self.authentication = Authentication(services)
         self.access = Access(self)
         self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
-        self.features: FeatureGate  #: set by `make_api`
         self._code_names = CodeNames(services)
         # The owner of a name in the code log, or of a schedule, must not change between the permission check of a log
         # command and its commit. So these log commands are proposed one at a time.
@@ -150,13 +148,12 @@ class Api:
         return self._request_locks.setdefault(request_id, asyncio.Lock())
 
     async def execute(self, command: AnyLogCommand) -> Applied:
-        """Commits a log command in the caller's name, after checking feature level, quotas and permissions.
+        """Commits a log command in the caller's name, after checking quotas and permissions.
 
         The log command carries its origin, from which the state makes the entry of the audit log.
 
-        Errors: Problem of status 401 or 403, Problem old_masters, Rejected, NotLeader, OutcomeUnknown.
+        Errors: Problem of status 401 or 403, Rejected, NotLeader, OutcomeUnknown.
         """
-        await self.features.require(command.needed_level())
         command = await as_stored(command, self.state)
         await admit_work(self, command)
         command = await with_data_versions(self, command)
@@ -205,7 +202,7 @@ class Api:
 
     async def record(self, action: str, target: str = "") -> None:
         """Writes an action that has no log command of its own into the audit log. Errors: NotLeader, OutcomeUnknown."""
-        # An empty ForgetJobs carries the entry: it changes nothing, and masters of every release know it.
+        # An empty ForgetJobs carries the entry: it changes nothing.
         await self.services.execute(ForgetJobs((), now()), self.origin(None, action, target[:2000]))
 
     def visible(self, value: T) -> T:

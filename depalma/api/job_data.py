@@ -16,7 +16,6 @@ from depalma.api.submission import prepare_payload
 from depalma.event_loop import Slices
 from depalma.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
 from depalma.model.data_sets import DataSet
-from depalma.model.features import Capability
 from depalma.model.jobs import DataVersion, Dependency, JobSpec, checkpoint_dependency, takes_job_outputs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
@@ -75,8 +74,8 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
     _check_checkpoint(api, spec)
     for dependency in spec.after:
         if dependency.files:
-            await _check_has_files(api, dependency, graph)
-    if graph and api.state.feature_level >= Capability.TASK_FILES:
+            _check_has_files(api, dependency, graph)
+    if graph:
         spec = replace(spec, after=tuple(_with_job_name(one, graph) for one in spec.after))
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
 
@@ -132,7 +131,7 @@ def _check_checkpoint(api: Api, spec: JobSpec) -> None:
             raise Problem("job_removed" if source.removed else "bad_field", f"checkpoint: {error}") from None
 
 
-async def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
+def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
     """Refuses an input from a job or task that is already known to have no files.
 
     An unknown source, or one that the caller may not read, passes here and is refused by later checks.
@@ -142,7 +141,6 @@ async def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[Job
     if job is not None and api.caller.may_read(job):
         if job.removed:
             raise Problem("job_removed", f"inputs: the files of job {job_id} were removed")
-        source = job.spec
         if task is not None and not job.has(task) and not job.open:
             raise Problem("unknown_task", f"inputs: {job.no_such_task(task)}")
         is_due = must_have_files(job, dependency) and end_of(job, task) == "succeeded"
@@ -152,10 +150,6 @@ async def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[Job
         source = graph[-1 - job_id]
         if task is not None and not source.open and not 0 <= task - source.first_index < source.count:
             raise Problem("unknown_task", f"inputs: job {source.name!r} of the graph has no task {task}")
-    else:
-        return
-    if not source.outputs:  # An older leader would start the tasks without any files.
-        await api.features.require(Capability.JOB_FILES)
 
 
 async def _version_of(api: Api, wanted: DataVersion) -> DataVersion:

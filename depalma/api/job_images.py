@@ -8,14 +8,12 @@ from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.images.errors import ImageError
 from depalma.images.references import parse_reference
-from depalma.model.features import Capability
 from depalma.model.images import ImageAnswer
 from depalma.model.jobs import JobSpec
 
 
 async def find_image(api: Api, reference: str) -> ImageAnswer:
     """Asks hosts to resolve an image reference, and returns their answer. Errors: Problem."""
-    await api.features.require(Capability.IMAGES)
     try:
         if reference:
             parse_reference(reference)

@@ -28,10 +28,8 @@ from depalma.model.blob_protocol import (
     PackLeftFiles,
     UploadPacked,
 )
-from depalma.model.features import Capability, release_of_level
 
 _PENDING = Packed(pending=True)
-_NEW_ENOUGH = f"Depalma {release_of_level(Capability.JOB_FILES)}"
 
 
 class _NotFromHost(BadBlob):
@@ -86,8 +84,7 @@ async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Pa
     archives = (*stored, *((packed.digest, ".") for packed in elsewhere))
     for digest, _ in archives:
         links.locations.allow(packer, digest)
-    compact = links.state().lowest_level() >= Capability.COMPACT_FILES
-    order = PackDataSet(tuple(files.left.get(packer, ())), archives, compact)
+    order = PackDataSet(tuple(files.left.get(packer, ())), archives, compact=True)
     tree = await _ask(links, packer, order)
     if tree.pending:
         return _PENDING
@@ -110,9 +107,9 @@ def _packing_host(links: HostLinks, files: JobFiles) -> str:
     """
     if files.left:
         return max(files.left, key=lambda host: len(files.left[host]))
-    usable = [link for link in links.connected() if links.understands(link, Capability.JOB_FILES)]
+    usable = links.connected()
     if not usable:
-        raise BadBlob(f"no connected host has {_NEW_ENOUGH} or newer, which is needed to pack them", code=NOT_PACKED)
+        raise BadBlob("no host is connected that could pack them", code=NOT_PACKED)
 
     def fitness(link: HostLink) -> tuple[bool, int, str]:
         """Ranks a host: first by whether it ran the job, then by its disk budget. The name breaks ties."""
@@ -128,8 +125,6 @@ async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
         raise _NotFromHost(name, f"host {name}, which had them, has left the cluster", FILES_GONE)
     if host.state in ("lost", "down") or host.is_silent:
         raise _NotFromHost(name, f"host {name}, which has them, does not answer; try again when it is back", NOT_PACKED)
-    if host.feature_level < Capability.JOB_FILES:
-        raise BadBlob(f"host {name} needs {_NEW_ENOUGH} to pass them on", code=FILES_GONE)
     if link := links.of(name):
         try:
             with contextlib.suppress(Unreachable):

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import get_args
 
 import aiohttp
 import msgspec
-from msgspec.structs import replace
 
 import depalma
 from depalma.api.context import Api
@@ -15,15 +13,9 @@ from depalma.api.schemas import MasterStatus
 from depalma.blobs.service import master_token
 from depalma.leader.known_masters import known_masters
 from depalma.model import MasterAddress, MasterView
-from depalma.model.features import (
-    UNNUMBERED,
-)
 from depalma.security.trust import verifying
-from depalma.state.commands import AnyLogCommand
 
 ASK_MASTER_S = 0.5
-#: The kinds of log commands that this release knows. Leaders of 0.2 and 0.3 check this list before they propose one.
-_COMMANDS = tuple(str(kind.__struct_config__.tag) for kind in get_args(AnyLogCommand))
 _status = msgspec.json.Decoder(MasterStatus)
 
 
@@ -54,7 +46,7 @@ def own_view(api: Api) -> MasterView:
 def own_status(api: Api) -> MasterStatus:
     """Returns what this master reports to the others."""
     replica, masters = api.services.replica, known_masters(api.state, api.services.config)
-    return MasterStatus(own_view(api), dict(replica.contacts()), _COMMANDS, api.authentication.used_at, masters)
+    return MasterStatus(own_view(api), dict(replica.contacts()), api.authentication.used_at, masters)
 
 
 async def master_statuses(api: Api) -> list[MasterStatus]:
@@ -76,16 +68,6 @@ async def ask_status(api: Api, master: MasterAddress, within_s: float = ASK_MAST
         async with api.forwarder.http().get(
             url, headers=headers, timeout=timeout, allow_redirects=False, ssl=verifying(api.services.trust)
         ) as answer:
-            return _with_true_release(_status.decode(await answer.read())) if answer.status == 200 else None
+            return _status.decode(await answer.read()) if answer.status == 200 else None
     except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
         return None
-
-
-def _with_true_release(status: MasterStatus) -> MasterStatus:
-    """Corrects the version in the status of a master of 0.2 or 0.3, which report the same version as 0.1.
-
-    Their fields tell them apart: 0.2 added `commands`, and 0.3 added `masters`.
-    """
-    if status.view.version != UNNUMBERED or not status.commands:
-        return status
-    return replace(status, view=replace(status.view, version="0.3.0" if status.masters else "0.2.0"))

@@ -274,7 +274,6 @@ class LeaderView(Struct, frozen=True):
 
 class MasterList(Struct, frozen=True):
     masters: list[MasterView]
-    feature_level: int  #: N: what release 0.N has added may be used; 1 until all masters run 0.4 or newer
 
 
 class MasterStatus(Struct, frozen=True):
@@ -282,9 +281,8 @@ class MasterStatus(Struct, frozen=True):
 
     view: MasterView
     contacts: dict[str, float | None]
-    commands: tuple[str, ...] = ()  #: the kinds of log commands that it knows; since 0.2
     token_uses: dict[str, float] = {}  #: when it last saw personal tokens, by id
-    masters: tuple[MasterAddress, ...] = ()  #: as its state has them; since 0.3
+    masters: tuple[MasterAddress, ...] = ()  #: as its state has them
 
 
 class WebhookList(Struct, frozen=True):

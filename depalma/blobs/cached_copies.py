@@ -19,7 +19,6 @@ from depalma.blobs.service import BlobService
 from depalma.event_loop import Slices, in_slices
 from depalma.model.blob_protocol import Keep, Spare
 from depalma.model.digests import is_chunked
-from depalma.model.features import Capability
 from depalma.model.restores import HOLD_S, CommitNote, Restore
 
 _ANSWER_S = 5.0
@@ -88,7 +87,7 @@ class CachedCopies:
     async def _tell(self, link: HostLink, digests: set[str]) -> None:
         """Tells a host which cached blobs to spare from eviction, unless it has been told just these."""
         with contextlib.suppress(BadBlob):  # The next review tries again.
-            if self._spared[link] != digests and self._blobs.hosts.understands(link, Capability.COMMIT_NOTES):
+            if self._spared[link] != digests:
                 await link.call(Spare(sorted(digests)), _ANSWER_S)
             self._spared[link] = digests
 

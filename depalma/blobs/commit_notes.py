@@ -13,7 +13,6 @@ from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import NoteCommit
 from depalma.model.digests import is_chunked
-from depalma.model.features import Capability
 from depalma.model.restores import CommitNote
 from depalma.state.queries.noted_versions import notes_of_archives
 from depalma.state.steps import Steps
@@ -85,13 +84,12 @@ async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> bool:
 
     A host that cannot write notes counts as told, since it must not hold up a drain for ever.
     """
-    if blobs.hosts.understands(link, Capability.COMMIT_NOTES):
-        blobs.hosts.locations.allow(link.host, note.digest)
-        try:
-            await link.call(NoteCommit(note), _ANSWER_S)
-        except (UnknownBlob, BadBlob) as error:
-            log.warning("version %d of task %d.%d is not noted: %s", note.version, note.job, note.task, error)
-            return not isinstance(error, Unreachable)
+    blobs.hosts.locations.allow(link.host, note.digest)
+    try:
+        await link.call(NoteCommit(note), _ANSWER_S)
+    except (UnknownBlob, BadBlob) as error:
+        log.warning("version %d of task %d.%d is not noted: %s", note.version, note.job, note.task, error)
+        return not isinstance(error, Unreachable)
     return True
 
 
@@ -101,11 +99,7 @@ def _with_peer(blobs: BlobService, note: CommitNote, producer: str) -> list[Host
     The peer is chosen by rendezvous hashing, so a task keeps its peer, and different tasks get different ones.
     """
     machines, hosts = blobs.copies.usable_machines(), blobs.state().hosts
-    others = [
-        name
-        for name, machine in machines.items()
-        if machine != machines.get(producer) and hosts[name].feature_level >= Capability.COMMIT_NOTES
-    ]
+    others = [name for name, machine in machines.items() if machine != machines.get(producer)]
 
     def rank(name: str) -> tuple[bool, bytes]:
         return hosts[name].presence is not None, hashlib.blake2b(f"{note.job}.{note.task} {name}".encode()).digest()

@@ -27,7 +27,6 @@ from depalma.blobs.host_links import HostLink
 from depalma.model.attachments import MOST_DIGESTS, Digest
 from depalma.model.blob_protocol import AskUse
 from depalma.model.digests import is_chunked
-from depalma.model.features import Capability
 
 if TYPE_CHECKING:
     from depalma.blobs.service import BlobService
@@ -154,7 +153,7 @@ class Freeing:
         leads.
         """
         blobs, copies, self._scan_s = self._blobs, self._blobs.copies, 0.0
-        if not blobs.leads or blobs.state().feature_level < Capability.FREEING:
+        if not blobs.leads:
             return
         question = FreeingRequest(secrets.token_hex(8), list(islice(await self._released(), MOST_DIGESTS)))
         unused = set(question.digests).difference(self.answer(question))
@@ -201,9 +200,8 @@ class Freeing:
         hosts = self._blobs.hosts
 
         async def ask(link: HostLink) -> list[str]:
-            if hosts.understands(link, Capability.FREEING):
-                with contextlib.suppress(BadBlob):
-                    return (await link.call(AskUse(digests), _ANSWER_S)).in_use
+            with contextlib.suppress(BadBlob):
+                return (await link.call(AskUse(digests), _ANSWER_S)).in_use
             return [each for each in digests if each in link.blobs or hosts.locations.is_allowed(link.host, each)]
 
         on_silent_hosts = set(filter(hosts.awaited, digests)) if hosts.awaited() else set()

@@ -24,7 +24,6 @@ from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, U
 from depalma.blob_files.shared_tasks import SharedTasks
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.model.blob_protocol import Drop, FileSizes, Keep, MeasureFiles, Release, RemoveLeftFiles
-from depalma.model.features import Capability
 from depalma.scheduler.near_results import meeting_hosts
 from depalma.state.hosts import Host
 
@@ -157,7 +156,7 @@ class HostCopies:
         """Returns why the cluster cannot do without a host yet; empty if no blob depends on it."""
         state = self._links.state()
         host = state.hosts.get(name)
-        if not host or not host.facts or min(state.feature_level, host.feature_level) < Capability.COPIES_ON_HOSTS:
+        if not host or not host.facts:
             return ""
         if host.state in ("lost", "down"):
             return "" if self._is_all_in_reach() else "it may have data that no connected machine has"
@@ -208,8 +207,6 @@ class HostCopies:
         ring, so that the next version of a checkpoint finds the chunks of the last.
         """
         state, holders = self._links.state(), self._links.holders(digest)
-        if state.feature_level < Capability.MASTERS_CATCH_UP:
-            return []
         if self.count(digest) < self.safe and holders and all(link.is_shunned for link in holders):
             return []
         start = _place_in_ring(holders[0].host if holders else digest)
@@ -217,8 +214,6 @@ class HostCopies:
         near = meeting_hosts(state, holders[0].host) if holders else ()
 
         def is_usable(link: HostLink) -> bool:
-            if not self._links.understands(link, Capability.MASTERS_CATCH_UP):
-                return False  # Its agent would stop without handing the blob over.
             is_idle = digest in link.blobs or state.hosts[link.host].presence is None
             return link.is_durable(digest) or (is_idle and not link.is_shunned)
 
@@ -483,15 +478,14 @@ class HostCopies:
                 left_bytes.update(files.left_bytes)
                 home_bytes.update(files.home_bytes)
 
-        links = [link for link in self._links.connected() if self._links.understands(link, Capability.STORAGE_QUOTAS)]
-        await asyncio.gather(*map(ask, links))
+        await asyncio.gather(*map(ask, self._links.connected()))
         return FileSizes(left_bytes, home_bytes)
 
     async def remove_left_files(self, jobs: set[int]) -> None:
         """Has each connected host delete the files that these jobs have left, unless it has done so already."""
 
         async def remove_from(link: HostLink) -> None:
-            if (new := jobs - link.cleaned_jobs) and self._links.understands(link, Capability.JOB_REMOVAL):
+            if new := jobs - link.cleaned_jobs:
                 with contextlib.suppress(BadBlob):
                     await link.call(RemoveLeftFiles(sorted(new)), _DROP_S)
                     link.cleaned_jobs = jobs

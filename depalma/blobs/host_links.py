@@ -31,7 +31,6 @@ from depalma.model.blob_protocol import (
     Read,
     Reply,
 )
-from depalma.model.features import Capability
 from depalma.model.lost_data import where_it_may_be
 from depalma.model.manifests import Manifest
 from depalma.state.cluster_state import ClusterState
@@ -226,11 +225,6 @@ class HostLinks:
         """Returns a host's link even if it is closed; None if the host is lost, or has had none in this term."""
         return self._links.get(host)
 
-    def understands(self, link: HostLink, capability: int) -> bool:
-        """Returns whether the agent behind a link is new enough for an order."""
-        host = self.state().hosts.get(link.host)
-        return host is not None and host.feature_level >= capability
-
     def connected(self) -> list[HostLink]:
         """Returns the links of all connected hosts."""
         return list(filter(None, map(self.of, self._links)))
@@ -256,11 +250,7 @@ class HostLinks:
         """Returns the hosts that are neither connected nor lost; with a digest, only those that may have the blob."""
         found = []
         for name, host in self.state().hosts.items():
-            if (
-                host.state in ("up", "suspect")
-                and host.feature_level >= Capability.COPIES_ON_HOSTS
-                and not self.of(name)
-            ):
+            if host.state in ("up", "suspect") and not self.of(name):
                 link = self._links.get(name)
                 if link is None or not digest or digest in link.blobs:
                     found.append(name)
@@ -269,8 +259,7 @@ class HostLinks:
     def absent(self, digest: str) -> list[str]:
         """Returns the hosts that are not connected and may have a blob, including those that are lost or down."""
         gone = (host for host in self.state().hosts.values() if host.state in ("lost", "down") and host.facts)
-        names = [host.name for host in gone if host.feature_level >= Capability.COPIES_ON_HOSTS]
-        return sorted(names + self.awaited(digest))
+        return sorted([host.name for host in gone] + self.awaited(digest))
 
     async def wait_for_hosts(self, digest: str = "") -> None:
         """Gives the `awaited` hosts a moment to connect, as they do after an election."""
@@ -304,11 +293,7 @@ class HostLinks:
 
     def ticket_holders(self, digest: str, avoid: Collection[str] = (), *, spare_owners: bool) -> list[HostLink]:
         """Returns the hosts from which a blob can be read with a ticket, the next to serve first."""
-        usable = [
-            link
-            for link in self.holders(digest)
-            if link.host not in avoid and self.understands(link, Capability.DIRECT_TRANSFERS)
-        ]
+        usable = [link for link in self.holders(digest) if link.host not in avoid]
         return self._in_turn(usable, spare_owners=spare_owners)
 
     def _in_turn(self, usable: list[HostLink], *, spare_owners: bool) -> list[HostLink]:
@@ -360,14 +345,13 @@ class HostLinks:
     async def admit(self, link: HostLink, order: Admit) -> Introduction:
         """Tells a host to accept a ticket, a one-blob password for a direct transfer, and returns how to reach it.
 
-        The introduction is empty if the host is too old or does not answer.
+        The introduction is empty if the host does not answer.
         """
-        if self.understands(link, Capability.DIRECT_TRANSFERS):
-            with contextlib.suppress(BadBlob, TimeoutError):
-                async with asyncio.timeout(_ANSWER_S / 2):  # The client has to hear from us before it gives up.
-                    peer = await link.peer()
-                    await link.call(order)
-                return Introduction(link.host, peer.url, peer.certificate, order.ticket)
+        with contextlib.suppress(BadBlob, TimeoutError):
+            async with asyncio.timeout(_ANSWER_S / 2):  # The client has to hear from us before it gives up.
+                peer = await link.peer()
+                await link.call(order)
+            return Introduction(link.host, peer.url, peer.certificate, order.ticket)
         return Introduction()
 
     # ------------------------------------------------------------ between hosts

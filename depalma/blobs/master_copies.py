@@ -23,7 +23,6 @@ from depalma.blobs.commit_notes import note_on_holders
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.digests import is_chunked
-from depalma.model.features import Capability
 from depalma.model.manifests import CHUNKED_FROM_BYTES
 
 if TYPE_CHECKING:
@@ -77,7 +76,7 @@ class MasterCopies:
 
     def reserve(self, digest: str, size_bytes: int) -> None:
         """Sets room aside for an upload, if there is any. So where it ends up does not depend on later uploads."""
-        if self._blobs.state().feature_level >= Capability.MASTERS_CATCH_UP and self.can_take(digest, size_bytes):
+        if self.can_take(digest, size_bytes):
             self._reserved[digest] = size_bytes
 
     def will_fetch(self, digest: str) -> bool:
@@ -178,9 +177,8 @@ class MasterCopies:
         self.backlog = dict.fromkeys(digest for digest in chosen if digest in copies.required)
         copies.repair(copies.required - self.backlog.keys())
         self._start_work(urgent, patient)
-        if self._blobs.state().feature_level >= Capability.COMMIT_NOTES:
-            copies.to_note = self._blobs.referenced.short_lived.intersection(copies.staying)
-            self._blobs.tasks.start((self, note_on_holders), partial(note_on_holders, self._blobs))
+        copies.to_note = self._blobs.referenced.short_lived.intersection(copies.staying)
+        self._blobs.tasks.start((self, note_on_holders), partial(note_on_holders, self._blobs))
 
     def _choose(self) -> Generator[None, None, list[str]]:
         """Sets room aside for as many blobs as possible, and returns those that have room, in their order."""
@@ -194,7 +192,7 @@ class MasterCopies:
             if size_bytes is not None and self._fits(digest, size_bytes, room_bytes):
                 sizes[digest] = size_bytes
             yield
-        if not sizes or self._blobs.state().feature_level < Capability.MASTERS_CATCH_UP:
+        if not sizes:
             return []
         claims = yield from claims_on(self._blobs, set(sizes))
         required = {digest: size for digest, size in sizes.items() if digest in self._copies.required}
@@ -299,8 +297,6 @@ class MasterCopies:
 
     async def _send_to_first_masters(self, digest: str) -> None:
         """Has each host send the blob to one follower. The leader takes it from a host only if no follower did."""
-        if self._blobs.state().feature_level < Capability.MASTERS_CATCH_UP:
-            return
         followers = [
             peer for peer in self._blobs.peers() if peer not in self._straggling or self._straggling[peer].done()
         ]

@@ -13,7 +13,6 @@ from depalma.blobs.receipts import UNKNOWN_UPLOADER, Receipts
 from depalma.blobs.references import EVERYBODY, Owner
 from depalma.model.digests import is_chunked
 from depalma.model.environments import digest_of
-from depalma.model.features import Capability
 from depalma.model.sources import jobs_read_by
 from depalma.state.hosts import Host
 from depalma.state.snapshot.new_cluster import blobs_of_code
@@ -71,8 +70,6 @@ class Readers:
         """
         if self.is_known_reader(caller, digest):
             return True
-        if caller.reads_all and self._blobs.state().feature_level < Capability.BLOB_PERMISSIONS:
-            return True  # the upload may have gone to an older master, which issues no receipts
         await self._referenced.refresh_owners()
         holders = [f"user {caller.name}", UNKNOWN_UPLOADER] if caller.reads_all else [f"user {caller.name}"]
         return self.is_known_reader(caller, digest) or await self.receipts.find(holders, digest)

@@ -22,7 +22,6 @@ from depalma.blob_files.file_ages import was_written_before
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits
-from depalma.model.features import Capability
 from depalma.model.restores import HOLD_S, CommitNote, HeldData, UnusedCheckpoint, highest_of_each_task
 from depalma.state.queries.noted_versions import is_unused, job_of
 from depalma.state.steps import Steps
@@ -125,13 +124,7 @@ class RestoreHold:
         return len(self._found) == len(links)
 
     async def _ask(self, link: HostLink) -> None:
-        """Asks a host for its blobs and commit notes from before the restore, and stores the answer if one comes.
-
-        An agent that is too old to tell is taken, after a restore, to have had all its blobs before.
-        """
-        if not self._blobs.hosts.understands(link, Capability.COMMIT_NOTES):
-            self._found[link] = _Found([], set(link.blobs) if self._is_restored else set())
-            return
+        """Asks a host for its blobs and commit notes from before the restore, and stores the answer if one comes."""
         began_at = self._after_beginning(0.0)
         try:
             reply = await link.call(ListCommits(time.time() - began_at), _ANSWER_S)

@@ -10,7 +10,6 @@ from depalma.back_off import pauses
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef, LoadHistory, ProcessView
-from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.jobs import JobSpec
 from depalma.model.kept_state import END_SPARE_S, private_name
 from depalma.model.output_lines import Search
@@ -63,9 +62,7 @@ class AgentQueries:
     async def installed(self, modules: tuple[str, ...], timeout_s: float) -> dict[str, str]:
         """Returns those of the modules that are installed on a host which answers in time, each with such a host."""
         names = self._by_host.keys() | {host.name for host in self._context.state.hosts.values() if host.state == "up"}
-        answers, _ = await self._ask_all(
-            names, lambda number: AskInstalled(number, modules), timeout_s, Capability.INSTALLED_MODULES
-        )
+        answers, _ = await self._ask_all(names, lambda number: AskInstalled(number, modules), timeout_s)
         return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
 
     async def end_private_workers(self, spec: JobSpec, names: Iterable[str], *, kill_late: bool) -> list[str]:
@@ -73,18 +70,16 @@ class AgentQueries:
 
         Returns a message for each host or worker for which an orderly exit is not confirmed.
         """
-        hosts, level = self._context.state.hosts, Capability.ORDERLY_WORKER_ENDS
-        # Nobody waits for a host that is lost or too old.
+        hosts = self._context.state.hosts
+        # Nobody waits for a host that is lost.
         asked = {name for name in names if name in hosts and hosts[name].state in ("up", "suspect")}
-        asked -= {name for name in asked if self._by_host.get(name) and self._by_host[name].facts.feature_level < level}
         answers, missing = await self._ask_all(
             asked,
             lambda number: EndPrivateWorkers(number, spec.user, private_name(spec.env), kill_late),
             spec.grace_s + END_SPARE_S,
-            level,
         )
         lines = [f"{host} has not answered" for host in missing]
-        lines += [f"{host} is not up, or has a release before 0.6" for host in sorted(set(names) - asked)]
+        lines += [f"{host} is not up" for host in sorted(set(names) - asked)]
         for host, answer in answers.items():
             if isinstance(answer, PrivateWorkersEnded):
                 lines += [f"on {host}: {problem}" for problem in answer.problems]
@@ -92,7 +87,7 @@ class AgentQueries:
 
     async def curves(self, host: str, refs: tuple[AttemptRef, ...], timeout_s: float) -> tuple[AttemptCurves, ...]:
         """Asks a host for the progress curves of attempts, in the order of `refs`; none if it does not answer."""
-        answer = await self._ask_host(host, lambda number: AskCurves(number, refs), timeout_s, Capability.PROGRESS)
+        answer = await self._ask_host(host, lambda number: AskCurves(number, refs), timeout_s)
         return answer.curves if isinstance(answer, CurvesAnswer) else ()
 
     async def output(
@@ -117,7 +112,7 @@ class AgentQueries:
             return AskOutput(number, *ref, stream, offset, limit_bytes, search, count_lines)
 
         if patient:
-            answer = await self._ask_host(host, question, timeout_s, LEVEL_0_1)
+            answer = await self._ask_host(host, question, timeout_s)
         else:
             session = self._by_host.get(host)
             answer = await self._ask(session, question, timeout_s) if session is not None else None
@@ -130,31 +125,23 @@ class AgentQueries:
         return {host.name for host in hosts if any(ref[0] == job for ref in host.attempts)}
 
     async def _ask_all(
-        self,
-        names: Iterable[str],
-        question: Callable[[int], Question],
-        timeout_s: float,
-        level: int = LEVEL_0_1,
+        self, names: Iterable[str], question: Callable[[int], Question], timeout_s: float
     ) -> tuple[dict[str, Answer], list[str]]:
         """Asks hosts concurrently. Returns the answers by host, and the hosts that did not answer."""
         hosts = sorted(names)
-        answers = await asyncio.gather(*(self._ask_host(host, question, timeout_s, level) for host in hosts))
+        answers = await asyncio.gather(*(self._ask_host(host, question, timeout_s) for host in hosts))
         found = {host: answer for host, answer in zip(hosts, answers, strict=True) if answer is not None}
         return found, [host for host in hosts if host not in found]
 
-    async def _ask_host(
-        self, host: str, question: Callable[[int], Question], timeout_s: float, level: int
-    ) -> Answer | None:
+    async def _ask_host(self, host: str, question: Callable[[int], Question], timeout_s: float) -> Answer | None:
         """Asks one host, and retries until the timeout while it is not connected to this leader.
 
-        Returns None without an answer, and at once if the agent's feature level is below `level`.
+        Returns None without an answer.
         """
         end, poll_pauses = time.monotonic() + timeout_s, pauses(*_POLL_S)
         while self._context.leading and (left_s := end - time.monotonic()) > 0:
             session = self._by_host.get(host)
             if session is not None:
-                if session.facts.feature_level < level:
-                    return None
                 answer = await self._ask(session, question, left_s)
                 if answer is not None:
                     return answer

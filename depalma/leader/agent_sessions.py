@@ -37,7 +37,6 @@ from depalma.leader.samples import newly_awaiting_room, replace_samples
 from depalma.leader.suspensions import Suspensions
 from depalma.leader.task_messages import TaskMessages, frames_of
 from depalma.model import AttemptRef, Load, Report, protocol
-from depalma.model.features import Capability
 from depalma.model.lease import RENEWALS
 from depalma.model.protocol import (
     AskLeases,
@@ -81,6 +80,7 @@ from depalma.state.commands import (
 )
 from depalma.state.handlers.code import MAX_TEXT
 from depalma.state.jobs import Attempt, Job
+from depalma.upgrades.previous_agent import for_any_agent
 
 log = logging.getLogger(__name__)
 
@@ -199,7 +199,7 @@ class AgentSessions:
                 await context.execute(FinishTasks(host, incarnation, part, context.wall()))
             if not surviving:
                 await context.execute(HostLost(host, incarnation, reason, context.wall()))
-            elif host in context.state.hosts and context.state.feature_level >= Capability.ATTEMPT_LEASES:
+            elif host in context.state.hosts:
                 known = context.state.hosts[host]
                 if known.state == "up":
                     await context.execute(HostSuspect(host, incarnation, reason, context.wall()))
@@ -250,7 +250,6 @@ class AgentSessions:
         self.by_host[hello.host] = session
         self.capacity_version += 1
         self._leases.heard(hello.host, self._context.clock())
-        self.review.note_connection(hello.host)
         self._reconcile(session, hello)
         self.health.told(session, hello.health)
         log.info("agent of host %s connected (incarnation %s)", hello.host, hello.incarnation)
@@ -274,23 +273,20 @@ class AgentSessions:
         session.pause_told = host.pause
         known = host.presence
         lease_s = self._leases.lease_of(host.facts)
-        session.send(
-            Welcome(
-                self._context.term,
-                self._context.master_id,
-                lease_s,
-                min(settings.lease_times.renew_s, lease_s / RENEWALS),
-                tuple(urls(self._context.state, self._context.config).values()),
-                session.slots_told,
-                takes_problems=True,
-                feature_level=self._context.state.feature_level,
-                survival=settings.survival if self._context.state.feature_level >= Capability.ATTEMPT_LEASES else None,
-                owner_policy=session.policy_told,
-                pause=host.pause,
-                is_restored=should_spare_cache(self._context.state.restore, self._context.wall()),
-                owner_known=OwnerReport(known.reason, known.step, known.suspended) if known else OwnerReport(),
-            )
+        welcome = Welcome(
+            self._context.term,
+            self._context.master_id,
+            lease_s,
+            min(settings.lease_times.renew_s, lease_s / RENEWALS),
+            tuple(urls(self._context.state, self._context.config).values()),
+            session.slots_told,
+            survival=settings.survival,
+            owner_policy=session.policy_told,
+            pause=host.pause,
+            is_restored=should_spare_cache(self._context.state.restore, self._context.wall()),
+            owner_known=OwnerReport(known.reason, known.step, known.suspended) if known else OwnerReport(),
         )
+        session.send(for_any_agent(welcome))
 
     def dismiss(self, session: AgentSession, refusal: Refused) -> None:
         """Tells the agent why it must go, and removes its session at once."""
@@ -391,7 +387,7 @@ class AgentSessions:
             case Started():
                 command = StartTasks(session.host, session.incarnation, frame.tasks, self._context.wall())
                 self._spawn(self._propose(session, command))
-            case AskLeases() if self._context.state.feature_level >= Capability.ATTEMPT_LEASES:
+            case AskLeases():
                 self._spawn(self._extend_leases(session, frame))
             case protocol.WorkersEnded(workers) if session.retired_workers.issuperset(workers):
                 self._spawn(self._propose(session, ReleaseWorkers(session.host, workers, self._context.wall())))
@@ -406,7 +402,7 @@ class AgentSessions:
             case OwnerReport(reason, step, suspended):
                 told = NoteOwner(session.host, session.incarnation, reason, step, suspended, self._context.wall())
                 self._spawn(self._propose(session, told))
-            case protocol.CardList() if self._context.state.feature_level >= Capability.GPU_CARDS:
+            case protocol.CardList():
                 self._spawn(self._note_cards(session, frame))
             case Samples():
                 self._take_samples(session, frame)
@@ -481,16 +477,12 @@ class AgentSessions:
                 session.confirm(over, at_once=bool(outcome.stale) or not _all_succeeded(part))
 
     async def _note_cards(self, session: AgentSession, frame: protocol.CardList) -> None:
-        """Records the GPUs that an agent has found, without the fields that the cluster's feature level lacks."""
+        """Records the GPUs that an agent has found."""
         host = self._context.state.hosts.get(session.host)
-        cards = frame.cards
-        if self._context.state.feature_level < Capability.CARD_TRAITS:  # agents tell them again when the level rises
-            cards = tuple(card.without_traits() for card in cards)
-        elif self._context.state.feature_level < Capability.DRIVER_FACTS:
-            cards = tuple(msgspec.structs.replace(card, driver=None) for card in cards)
-        command = NoteCards(session.host, session.incarnation, cards, self._context.wall())
-        if host is not None and host.cards != cards and command.needed_level() <= self._context.state.feature_level:
-            await self._propose(session, command)
+        if host is not None and host.cards != frame.cards:
+            await self._propose(
+                session, NoteCards(session.host, session.incarnation, frame.cards, self._context.wall())
+            )
         session.awaits_cards = False
         self.capacity_version += 1
         self.on_capacity()

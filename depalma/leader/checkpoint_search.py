@@ -23,7 +23,6 @@ from depalma.event_loop import in_slices, sleep_aligned
 from depalma.leader.context import LeaderContext
 from depalma.model.blob_protocol import UploadCommit
 from depalma.model.digests import is_chunked
-from depalma.model.features import Capability
 from depalma.model.lost_data import where_it_may_be
 from depalma.model.restores import HOLD_S, CommitNote
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
@@ -66,7 +65,7 @@ class CheckpointSearch:
     def _circumstances(self) -> object:
         """Returns a value that changes whenever another search might find more, as when a host or a master comes."""
         state, links = self._context.state, set(self._context.blobs.hosts.connected())
-        return links, self._masters, set(state.hosts), state.feature_level, len(self._missed)
+        return links, self._masters, set(state.hosts), len(self._missed)
 
     def absent_hosts(self) -> list[str]:
         """Returns the hosts that have not listed their checkpoints since a recent restore, and so may bring more."""
@@ -139,10 +138,8 @@ class CheckpointSearch:
 
         Returns False if a step must be retried.
         """
-        context, hold = self._context, self._context.blobs.restore_hold
+        hold = self._context.blobs.restore_hold
         is_complete = await hold.ask_hosts()
-        if context.state.feature_level < AdoptCheckpoints.since:
-            return is_complete and not hold.notes()  # The backup is from before an upgrade, so the level will rise.
         is_complete &= await _succeeds(hold.ask_followers())
         for gang, notes in (await in_slices(self._notes_by_gang())).items():
             is_complete &= await _succeeds(self._adopt_highest(gang, notes))
@@ -215,10 +212,11 @@ class CheckpointSearch:
             blobs.freeing.note_read(digest)
             return bool(holders) or not await blobs.on_no_master({digest})
         if await blobs.on_no_master({digest}):
-            able = [link for link in holders if blobs.hosts.understands(link, Capability.COMMIT_NOTES)]
-            if not able:
+            if not holders:
                 return False
-            await random.choice(able).call(UploadCommit(digest), _UPLOAD_S)  # After a failure, another gets its turn.
+            await random.choice(holders).call(
+                UploadCommit(digest), _UPLOAD_S
+            )  # After a failure, another gets its turn.
         await blobs.ensure_majority(digest)
         return True
 

@@ -13,7 +13,6 @@ from depalma.event_loop import in_slices
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model.digests import is_chunked
-from depalma.model.features import Capability
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored
 from depalma.model.restores import CommitNote
 from depalma.state.commands import CommitCheckpoint
@@ -30,8 +29,6 @@ async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame
 
     If the outcome is unknown there is no answer, and the agent asks again.
     """
-    if context.state.feature_level < CommitCheckpoint.since:
-        return  # No job has a checkpoint directory yet, and the log command would stop older masters.
     problem, upload_again = "", False
     try:
         # An outage may lie between the upload and this frame, and blobs that nothing refers to are deleted.
@@ -59,7 +56,7 @@ async def _note_version(context: LeaderContext, command: CommitCheckpoint) -> No
     A gang's version is noted only by the commit of its last member, and then for all members.
     """
     job, index = context.state.jobs.get(command.attempt[0]), command.attempt[1]
-    if job is None or context.state.feature_level < Capability.COMMIT_NOTES:
+    if job is None:
         return
     newest = next(iter(whole_versions(job, index, ())), ())
     if any(note.task == index and note.digest == command.checkpoint.digest for note in newest):
@@ -76,11 +73,10 @@ async def note_resumed_versions(context: LeaderContext) -> None:
     noted: set[tuple[CommitNote, str]] = set()
     while True:
         await asyncio.sleep(_RESUMED_EVERY_S)
-        if context.state.feature_level >= Capability.COMMIT_NOTES:
-            resumed = await in_slices(_resumed_versions(context))
-            for note, host in resumed - noted:
-                await note_on_hosts(context.blobs, note, host)
-            noted = resumed
+        resumed = await in_slices(_resumed_versions(context))
+        for note, host in resumed - noted:
+            await note_on_hosts(context.blobs, note, host)
+        noted = resumed
 
 
 def _resumed_versions(context: LeaderContext) -> Steps[set[tuple[CommitNote, str]]]:

@@ -50,9 +50,6 @@ class LeaderContext(Protocol):
     def archive(self) -> ArchiveOfJobs:
         """Keeps the finished jobs that the state forgets."""
 
-    async def masters_have(self, level: int) -> bool:
-        """Returns whether all masters have a feature level."""
-
     async def record_masters(self) -> None:
         """Puts the member list into the log, if it has none. Errors: MembershipRefused, NotLeader, OutcomeUnknown."""
 

@@ -107,8 +107,6 @@ class DispatchLoop:
                 await asyncio.gather(*map(self._retire, retirements))
             if self._waiting.abandoned:
                 await self._waiting.cancel_abandoned()
-            if self._waiting.need_newer_masters and await self._waiting.ask_masters():
-                self._wake.set()
             await self._pause(began_s + SHARE * wasted_s)
 
     def _plan(self, retirements: list[RetireWorkers]) -> Steps[list[dispatcher.Assignment]]:
@@ -157,11 +155,10 @@ class DispatchLoop:
     async def _wait_for_change(self) -> None:
         """Waits until the loop is woken.
 
-        While queued tasks may be waiting for a host that other programs keep busy, or for masters to be upgraded, it
-        also returns after RETRY_S, since no event signals the end of either.
+        While queued tasks may be waiting for a host that other programs keep busy, it also returns after RETRY_S,
+        since no event signals the end of that.
         """
-        polls = self._hosts_busy or self._waiting.need_newer_masters
-        timeout_s = RETRY_S if polls and self._context.state.ready else None
+        timeout_s = RETRY_S if self._hosts_busy and self._context.state.ready else None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._wake.wait()

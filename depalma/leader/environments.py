@@ -22,7 +22,6 @@ from depalma.leader.context import LeaderContext
 from depalma.model import protocol
 from depalma.model.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of, is_image, user_of
 from depalma.model.exit_words import IMAGE_NOT_INSTALLED, NOT_INSTALLED
-from depalma.model.features import Capability
 from depalma.model.images import Image, ImageAnswer, layer_name, packages_layer_name
 from depalma.scheduler.installations import Failure, InstallationPlanner, Installer, queues_with_environments
 from depalma.state.commands import AnyLogCommand, FailQueuedTasks, NoteEnvironments
@@ -387,7 +386,7 @@ class EnvironmentService:
         while context.clock() < until_s:
             up = [host for host in context.state.hosts.values() if host.state == "up"]
             reported = {session.host for session in self._connected()}
-            if all(host.name in reported for host in up if host.feature_level >= Capability.PROJECTS):
+            if all(host.name in reported for host in up):
                 return
             await asyncio.sleep(_PAUSE_S)
 

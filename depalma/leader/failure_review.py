@@ -24,14 +24,12 @@ from depalma.leader.failure_attribution import (
 from depalma.leader.failure_causes import HANGING, NO_ROOM, QUICK_S, UNPREPARED, Cause, cause_of, duration_s
 from depalma.leader.missing_data import MissingData
 from depalma.leader.no_room import NoRoomRecord
-from depalma.leader.task_blobs import AGENT_TOO_OLD
 from depalma.leader.task_failures import FailureReader
 from depalma.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef, Report, faults
 from depalma.model.faults import Fault
-from depalma.model.features import Capability
 from depalma.model.health import HostProblem
-from depalma.model.old_wording import NOT_COUNTED, fault_in_words, without_prefix
+from depalma.model.old_wording import NOT_COUNTED, without_prefix
 from depalma.scheduler.pauses import Pauses
 from depalma.state.attempt_history import NO_SETBACKS, is_setback
 from depalma.state.hosts import Host
@@ -84,12 +82,6 @@ class FailureReview:
                 attribution.note_success(self._context.state.jobs[report.job], report.task, host)
                 self._no_room.note_success(report.job, host)
 
-    def note_connection(self, host: str) -> None:
-        """Lets jobs back onto a reconnected host whose agent was too old for them, since it may have been upgraded."""
-        for job in self.pauses.by_job:
-            if self.pauses.hosts_of(job).get(host) == AGENT_TOO_OLD:
-                self.pauses.let_back(job, host)
-
     async def reviewed(self, session: AgentSession, reports: tuple[Report, ...]) -> tuple[Report, ...]:
         """Returns an agent's reports as they are to be recorded, and pauses the tasks or jobs that keep failing.
 
@@ -105,8 +97,8 @@ class FailureReview:
     async def _with_fault(self, session: AgentSession, report: Report, available: dict[str, bool]) -> Report:
         """Returns a report with its `fault` filled in or corrected.
 
-        The leader knows the fault of an attempt that it took back, derives it from the error text of an older agent,
-        and checks whether a blob is really missing. `available` caches those checks for one frame.
+        The leader knows the fault of an attempt that it took back, and checks whether a blob is really missing.
+        `available` caches those checks for one frame.
         """
         ref = report.job, report.task, report.attempt
         job = self._job(session, ref)
@@ -114,8 +106,6 @@ class FailureReview:
             return report
         if report.outcome in ("returned", "moved") and ref in session.faults:
             return replace(report, fault=session.faults[ref])
-        if report.fault is None and session.facts.feature_level < Capability.FAULTS:
-            report = replace(report, fault=fault_in_words(report))
         if report.outcome != "returned":
             return report
         return await self.missing_data.reviewed(job, replace(report, error=without_prefix(report.error)), available)
@@ -164,8 +154,6 @@ class FailureReview:
             job = self._job(session, (report.job, report.task, report.attempt))
             if job is not None and report.outcome == "succeeded":
                 self.note_successes(session.host, (report,))
-            elif job is not None and report.fault == Fault(faults.OLD_AGENT):
-                self.pauses.keep_away(job.id, session.host, began_s + HOST_PAUSE[-1], AGENT_TOO_OLD)
             elif job is not None and cause is NO_ROOM and (failure := self._if_no_host_has_room(session, job, report)):
                 recorded[place] = failure
                 if job.spec.retries:

@@ -9,7 +9,6 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.model import Load
-from depalma.model.features import Capability
 from depalma.scheduler.foreign_load import foreign_share, is_gpu_busy
 from depalma.scheduler.placement import HostOffer
 
@@ -68,7 +67,6 @@ class HostCapacity:
                 foreign=self._foreign.get(session, _UNKNOWN)[1],
                 busy_gpus=self._busy_gpus(session, now),
                 holds=holdings.of(session.host),
-                lends_slots=session.facts.feature_level >= Capability.NESTED_TASKS,
             )
             for session in sessions
         }
@@ -109,8 +107,7 @@ class HostCapacity:
             return ()
         state = self._context.state
         host = state.hosts[session.host]
-        is_unknown = session.awaits_cards and state.feature_level >= Capability.GPU_CARDS
-        if is_unknown or any(problem.check == "gpu" for problem in session.health.problems):
+        if session.awaits_cards or any(problem.check == "gpu" for problem in session.health.problems):
             return tuple(host.offered_gpus)
         free = self._free_gpus(session, now)
         return tuple(

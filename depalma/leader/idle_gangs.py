@@ -32,10 +32,7 @@ def _idle_s(state: ClusterState, job: Job, gang: int) -> float | None:
         attempt, sample = job.running.get(job.first + position), samples.get(job.first + position)
         if attempt is None:
             continue
-        if sample is None or sample.attempt != attempt.number:
+        if sample is None or sample.attempt != attempt.number or sample.idle_s is None:
             return None
-        if sample.idle_s is not None:
-            times.append(sample.idle_s)
-        elif not job.spec.hosts or position % job.spec.hosts == 0:
-            return None  # An agent of 0.4 judges this member by itself, and a user may be working there.
+        times.append(sample.idle_s)
     return min(times, default=None)

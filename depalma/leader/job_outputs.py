@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.blob_protocol import LeftBy
-from depalma.model.features import Capability
 from depalma.model.protocol import JobOutput
 from depalma.model.task_parts import Part, parts_of, place_of, resumed_warning, task_directories
 from depalma.state.cluster_state import ClusterState
@@ -192,19 +191,3 @@ def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
             is_optional=are_left_extra or host not in files.needed_hosts,
             may_be_gone=dependency.when != "ok",
         )
-
-
-def for_agent(outputs: tuple[JobOutput, ...], host: str, level: int) -> tuple[JobOutput, ...]:
-    """Adapts the files taken from other jobs to what an agent of this feature level understands.
-
-    Optional parts that it cannot handle are dropped, and needed ones become a `problem` that names the release.
-    """
-    if level >= Capability.TASK_FILES:
-        return outputs
-    # An agent of 0.5 would let the task resume from the checkpoint beside another job's outputs.
-    outputs = tuple(output for output in outputs if not (output.is_optional and output.part is Part.CHECKPOINT))
-    if level >= Capability.JOB_FILES:
-        return outputs
-    problem = f"they were not named with --output, so host {host} needs Depalma 0.5 to take them"
-    needed = (output for output in outputs if not output.is_optional)
-    return tuple(JobOutput(output.job, problem=problem) if output.left_on else output for output in needed)

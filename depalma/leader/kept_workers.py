@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 
 from depalma.leader.agent_session import AgentSession
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.model.kept_state import private_name
 from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, EndWorkers, JobTemplate
 from depalma.state.cluster_state import ClusterState
@@ -91,7 +90,7 @@ def end_retired(session: AgentSession, host: Host) -> None:
 def note_private_workers(session: AgentSession, templates: Iterable[JobTemplate]) -> None:
     """Remembers which of the jobs sent to an agent have private workers, to end these when the job ends."""
     for template in templates:
-        if private_name(template.spec.env) and session.facts.feature_level >= Capability.ORDERLY_WORKER_ENDS:
+        if private_name(template.spec.env):
             session.with_private_workers[template.job] = template.spec
 
 

@@ -168,10 +168,6 @@ class LeaderServices:
             if job is not None and job.ready and job.request.environment:
                 self.sessions.environments.wake()
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
-        if changes.feature_level:
-            for session in self.sessions.connected():
-                if session.host in state.hosts:
-                    self.sessions.welcome(session)
         if changes.masters:
             self.sessions.tell_masters()
         self._host_reconciler.changed(changes.hosts)

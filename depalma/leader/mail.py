@@ -52,8 +52,7 @@ async def keep_mail_going(context: LeaderContext) -> None:
     """
     while True:
         state = context.state
-        is_due = MAIL_WEBHOOK not in state.webhooks.by_name or any(due_warnings(state, context.wall()))
-        if is_due and await context.masters_have(QueueMail.since):
+        if MAIL_WEBHOOK not in state.webhooks.by_name or any(due_warnings(state, context.wall())):
             try:
                 await context.execute(QueueMail(context.wall()))
             except (NotLeader, OutcomeUnknown) as error:

@@ -16,7 +16,6 @@ from depalma.errors import Rejected
 from depalma.event_loop import in_slices, sleep_aligned
 from depalma.jobarchive.record import parts
 from depalma.leader.context import LeaderContext
-from depalma.model.features import Capability
 from depalma.state.commands import ForgetJobs
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import (
@@ -151,9 +150,8 @@ class JobRetention:
         if not jobs:
             return
         context = self._context
-        has_events = context.state.feature_level >= Capability.LASTING_RESULTS
         try:
-            applied = await context.execute(ForgetJobs(tuple(jobs), context.wall(), reason if has_events else ""))
+            applied = await context.execute(ForgetJobs(tuple(jobs), context.wall(), reason))
         except (Rejected, NotLeader, OutcomeUnknown) as error:
             log.info("ForgetJobs: %s", error)
             return

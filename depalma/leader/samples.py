@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from depalma.leader.agent_session import AgentSession
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.model.progress import TaskSample
 from depalma.state.cluster_state import ClusterState
 
@@ -27,7 +26,7 @@ def replace_samples(state: ClusterState, session: AgentSession, samples: tuple[T
 def newly_awaiting_room(state: ClusterState, session: AgentSession) -> dict[AttemptRef, str]:
     """Returns the outcomes of the attempts that wait for room by a connection's samples, but not yet by the state."""
     host = state.hosts.get(session.host)
-    if host is None or state.feature_level < Capability.STORAGE_HOLDS:  # Agents tell them again when the level rises.
+    if host is None:
         return {}
     ended = {(each.job, each.task, each.attempt): each.outcome for each in session.samples if each.awaits_room}
     return {ref: ended[ref] for ref in ended if ref in host.attempts and not host.attempts[ref].awaits_room}

@@ -9,7 +9,6 @@ from contextlib import suppress
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.event_loop import sleep_aligned
 from depalma.leader.context import LeaderContext
-from depalma.model.features import Capability
 from depalma.model.storage_holds import OVER_QUOTA, PARENTS_WAIT, RESULTS_WAIT, StorageHold
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import SetStorageHolds
@@ -35,8 +34,6 @@ async def keep_storage_holds(context: LeaderContext) -> None:
     has_full_count = not _over_quota(context.state)
     while True:
         await sleep_aligned(_EVERY_S)
-        if context.state.feature_level < Capability.STORAGE_HOLDS:
-            continue
         if not has_full_count and (context.clock() >= patient_until_s or not blobs.hosts.awaited()):
             await blobs.ledger.refresh()
             has_full_count = True

@@ -15,15 +15,14 @@ from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
-from depalma.leader.job_outputs import attempt_outputs_for, for_agent, job_outputs_for
+from depalma.leader.job_outputs import attempt_outputs_for, job_outputs_for
 from depalma.leader.kept_workers import note_private_workers
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
-from depalma.leader.task_blobs import AGENT_TOO_OLD, blobs_named, needs_chunks
+from depalma.leader.task_blobs import blobs_named
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload, faults
 from depalma.model.attachments import Table, attached_to, table_of
 from depalma.model.code_tree import CodeEntry
 from depalma.model.faults import Fault
-from depalma.model.features import Capability
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.model.sources import Source
 from depalma.scheduler.data_locality import data_of
@@ -199,8 +198,6 @@ class TaskMessages:
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         """Sends templates and assignments in one frame, and allows the host to fetch the blobs that they name."""
-        if session.facts.feature_level < Capability.CHUNKED_BLOBS:
-            tasks = self._without_unreadable(session, tasks)
         # The jobs' references would allow these reads too, but only after the next scan of those jobs.
         for digest in blobs_named([template.spec for template in templates.values()], tasks):
             self.data_locations.allow(session.host, digest)
@@ -210,27 +207,15 @@ class TaskMessages:
         note_private_workers(session, templates.values())
         session.send(Assign(self.next_order(), self._context.term, tuple(templates.values()), tuple(tasks)))
 
-    def _without_unreadable(self, session: AgentSession, tasks: list[Assignment]) -> list[Assignment]:
-        """Has an older agent give back the tasks whose data it cannot read. The state cannot tell which these are."""
-        readable = []
-        for task in tasks:
-            if needs_chunks(self._context.state.jobs[task.job].spec, task):
-                self.take_back(session, (task.job, task.task, task.attempt), Fault(faults.OLD_AGENT), AGENT_TOO_OLD)
-            else:
-                readable.append(task)
-        return readable
-
     def _template(self, session: AgentSession, job: Job) -> JobTemplate:
         """Returns what all tasks of a job share, adapted to this host, and notes the data that it will fetch."""
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
-        job_outputs = for_agent(job_outputs_for(state, job.spec), session.host, session.facts.feature_level)
+        job_outputs = job_outputs_for(state, job.spec)
         self.data_locations.note(session.host, [output.digest for output in job_outputs if output.digest])
         user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
         spec = replace(job.spec, sources=()) if job.spec.sources else job.spec  # each task is sent with its own
-        if spec.after:  # Agents have no use for these fields, and those before 0.6 refuse them.
-            spec = replace(spec, after=tuple(replace(one, job_name="", task=None) for one in spec.after))
         if may_have_gpus(state.hosts.get(session.host)) and hides_gpus(self._context.config.settings, state):
             spec = with_gpus_hidden(spec, state.hosts[session.host])
         return JobTemplate(
@@ -243,7 +228,6 @@ class TaskMessages:
             job_outputs=job_outputs,
             revision=job.revision,
             earlier_requests=job.earlier_requests,
-            compact_checkpoints=bool(spec.checkpoint) and state.lowest_level() >= Capability.COMPACT_FILES,
         )
 
     def _live(self, session: AgentSession, ref: AttemptRef) -> Attempt | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from math import inf
 
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
@@ -14,11 +13,8 @@ from depalma.model import AttemptRef
 from depalma.model.protocol import Waiting
 from depalma.scheduler.lent_slots import is_limited, waiting_tasks
 from depalma.scheduler.placement import HostOffer
-from depalma.state.commands import AssignNested, CancelJobs
+from depalma.state.commands import CancelJobs
 from depalma.state.queue.nested_jobs import WaitingTask
-
-#: How often masters of an earlier release are asked again.
-_ASK_S = 5.0
 
 
 class WaitingTasks:
@@ -31,19 +27,8 @@ class WaitingTasks:
         self._tasks: list[WaitingTask] = []  #: those of the last look
         #: open jobs of executors whose task was cancelled
         self.abandoned: set[int] = set()
-        self._limited = False  #: a limit or a quota counts one of the waiting tasks
-        self._masters_know = False  #: all masters can apply `AssignNested`
-        self._asked_s = -inf  #: when the masters were last asked about that
-
-    @property
-    def are_uncounted(self) -> bool:
-        """Whether limits and quotas leave out waiting tasks in this round, which then proposes `AssignNested`."""
-        return self._limited and self._masters_know
-
-    @property
-    def need_newer_masters(self) -> bool:
-        """Whether this round needs `AssignNested`, but not all masters are known to be able to apply it."""
-        return self._limited and not self._masters_know
+        #: Limits and quotas count one of the waiting tasks. They must not, so this round proposes `AssignNested`.
+        self.are_uncounted = False
 
     @property
     def need_a_look(self) -> bool:
@@ -67,7 +52,7 @@ class WaitingTasks:
                 self.abandoned.update(child.id for child in children if child.open and child.spec.kind == "function")
         self._tasks = waiting
         # A child may bring a limit for a tag that its parent has.
-        self._limited = any(
+        self.are_uncounted = any(
             is_limited(state, task.job)
             or (task.job.spec.tags and any(j.spec.limits for j in task.children.ready.values()))
             for task in waiting
@@ -89,10 +74,3 @@ class WaitingTasks:
         with suppress(NotLeader, OutcomeUnknown, Rejected):  # the next round tries again
             await context.execute(CancelJobs("", jobs, context.wall(), "its cancelled parent task"))
             self.abandoned.clear()
-
-    async def ask_masters(self) -> bool:
-        """Finds out whether all masters know `AssignNested`, unless they were just asked. Returns whether they do."""
-        if self._context.clock() >= self._asked_s + _ASK_S:
-            self._asked_s = self._context.clock()
-            self._masters_know = await self._context.masters_have(AssignNested.since)
-        return self._masters_know

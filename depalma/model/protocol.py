@@ -15,9 +15,6 @@ from depalma.model.cards import Card
 from depalma.model.checkpoints import Checkpoint, CommitWarning
 from depalma.model.code_tree import CodeEntry
 from depalma.model.environments import FailureKind, Platform
-from depalma.model.features import (
-    LEVEL_0_1,
-)
 from depalma.model.health import HealthReport
 from depalma.model.images import Image
 from depalma.model.jobs import Alternative
@@ -51,16 +48,16 @@ class Hello(Frame, frozen=True, tag="hello"):
     code_index: int
     running: tuple[AttemptRef, ...]
     unreported: tuple[AttemptRef, ...]
-    # The five flags are read only by leaders before 0.4; later ones go by `facts.feature_level`.
-    tells_history: bool = False
-    suspends_jobs: bool = False
-    takes_exec_sessions: bool = False
-    #: incarnations of this host of which nothing lives but `running`; None: an older agent, which does not say
+    # Nobody reads the `retired` fields. They keep the later ones where an agent of the previous release has them.
+    retired_1: bool = False
+    retired_2: bool = False
+    retired_3: bool = False
+    #: incarnations of this host of which nothing lives but `running`
     over: tuple[str, ...] | None = None
-    lends_slots: bool = False
-    tells_installed: bool = False
+    retired_4: bool = False
+    retired_5: bool = False
     health: HealthReport | None = None
-    was_welcomed: bool = False  #: some leader has recorded this incarnation before; since 0.6
+    was_welcomed: bool = False  #: some leader has recorded this incarnation before
 
 
 class Heartbeat(Frame, frozen=True, tag="beat"):
@@ -83,7 +80,7 @@ class Started(Frame, frozen=True, tag="started"):
 
 
 class AskLeases(Frame, frozen=True, tag="ask_leases"):
-    """Asks for leases of so many seconds for running attempts; only for leaders whose welcome has a rule for that."""
+    """Asks for leases of so many seconds for running attempts."""
 
     leases: tuple[tuple[AttemptRef, float], ...]
 
@@ -110,7 +107,7 @@ class CodeAcknowledged(Frame, frozen=True, tag="code_ack"):
 
 
 class CodeProblem(Frame, frozen=True, tag="code_problem"):
-    """Entry `index` cannot be applied here; only for leaders whose welcome says that they take it."""
+    """Entry `index` cannot be applied here."""
 
     index: int
     reason: str
@@ -156,14 +153,14 @@ class Output(Frame, frozen=True, tag="output"):
     error: str = ""
     hits: tuple[tuple[int, str], ...] | None = None  #: of a search, instead of `data`: lines and their offsets
     searched_to: int = 0
-    #: the lengths of the stretches of `data`, from stderr and stdout by turns; None from agents before 0.4
+    #: the lengths of the stretches of `data`, from stderr and stdout by turns
     runs: tuple[int, ...] | None = None
     lines_before: int | None = None  #: line feeds before the offset, if they were asked for and could be counted
     modified_ns: int = 0  #: when the file of a running attempt was last changed
 
 
 class Samples(Frame, frozen=True, tag="samples"):
-    """All running attempts of the host, but for very young ones. Only for clusters of level 0.4."""
+    """All running attempts of the host, but for very young ones."""
 
     tasks: tuple[TaskSample, ...]
 
@@ -176,8 +173,7 @@ class CurvesAnswer(Frame, frozen=True, tag="curves"):
 
 
 class OwnerReport(Frame, frozen=True, tag="owner"):
-    """Whether the owner of the machine uses it (`reason`; empty: no), and how far tasks were evicted; only for leaders
-    whose welcome says what they know of it."""
+    """Whether the owner of the machine uses it (`reason`; empty: no), and how far tasks were evicted."""
 
     reason: str = ""
     step: str = ""  #: lowered, suspended, warned, requeued; the last one that was taken
@@ -190,7 +186,7 @@ class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
     attempt: AttemptRef
     fence: int
     checkpoint: Checkpoint
-    warnings: tuple[CommitWarning, ...] = ()  #: about its files, since 0.6; a repeat may bring new ones
+    warnings: tuple[CommitWarning, ...] = ()  #: about its files; a repeat may bring new ones
 
 
 class RendezvousOffer(Frame, frozen=True, tag="rendezvous_offer"):
@@ -210,7 +206,7 @@ class MemberState(Frame, frozen=True, tag="member"):
 
 
 class EnvironmentList(Frame, frozen=True, tag="environments"):
-    """The keys of all projects' environments here. Sent after each change and each welcome, to leaders since 0.4."""
+    """The keys of all projects' environments here. Sent after each change and each welcome."""
 
     platform: Platform
     ready: tuple[str, ...]
@@ -218,7 +214,7 @@ class EnvironmentList(Frame, frozen=True, tag="environments"):
 
 
 class CardList(Frame, frozen=True, tag="cards"):
-    """The GPUs that the agent may see. Sent after each change and each welcome, to leaders since 0.4."""
+    """The GPUs that the agent may see. Sent after each change and each welcome."""
 
     cards: tuple[Card, ...]
 
@@ -250,7 +246,7 @@ class Reach(Frame, frozen=True, tag="reach"):
 
 
 class ImageList(Frame, frozen=True, tag="images"):
-    """Comes before each `EnvironmentList` in which it has changed, and while an image is installed. Since 0.5."""
+    """Comes before each `EnvironmentList` in which it has changed, and while an image is installed."""
 
     layers: tuple[str, ...]  #: the names of those that are unpacked here (model/images.py)
     percent: dict[str, int]  #: how far each installation is, by its key
@@ -262,8 +258,8 @@ class PinnedImage(Frame, frozen=True, tag="pinned_image"):
     request: int
     image: Image | None
     problem: str = ""
-    is_throttled: bool = False  #: the registry is reachable, but limits the requests. Since 0.6.
-    needs_pull: bool = False  #: only `may_pull` has stood in the way. Since 0.6.
+    is_throttled: bool = False  #: the registry is reachable, but limits the requests
+    needs_pull: bool = False  #: only `may_pull` has stood in the way
 
 
 class ExecEnded(Frame, frozen=True, tag="visit_over"):
@@ -284,13 +280,13 @@ class Welcome(Frame, frozen=True, tag="welcome"):
     heartbeat_s: float
     masters: tuple[str, ...]  #: base URLs of all masters
     slots: int = 0  #: what the cluster says that the host has; 0 = what the agent says
-    takes_problems: bool = False  #: CodeProblem may be sent
+    retired_1: bool = False  #: see upgrades/previous_agent.py
     owner_policy: OwnerPolicy = OwnerPolicy()  #: when the machine may work
     owner_known: OwnerReport | None = None  #: what the cluster knows of its owner; None = it does not want to
     pause: HostPause | None = None  #: asked for through the masters
-    feature_level: int = LEVEL_0_1  #: of the cluster
+    retired_2: int = 0
     survival: SurvivalRule | None = None  #: None = no attempt may outlive the lease, or its agent
-    is_restored: bool = False  #: the host spares its whole cache until it gets the order `Spare`; since 0.6
+    is_restored: bool = False  #: the host spares its whole cache until it gets the order `Spare`
 
 
 class MastersChanged(Frame, frozen=True, tag="masters"):
@@ -341,9 +337,9 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     gpu_parts: int = 0  #: its hundredths of that GPU, if it asked by memory
     roster: Roster | None = None  #: of a job over several hosts; the agent adds it when the members have met
     worker: AttemptRef | None = None  #: the kept worker that is to run it
-    #: since 0.6: the files of other jobs that may differ between tasks and attempts; the template has the others
+    #: the files of other jobs that may differ between tasks and attempts; the template has the others
     job_outputs: tuple[JobOutput, ...] = ()
-    returned_attempts: int = 0  #: since 0.6: how many earlier attempts are known to have been given back unstarted
+    returned_attempts: int = 0  #: how many earlier attempts are known to have been given back unstarted
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):
@@ -356,7 +352,7 @@ class JobOutput(Struct, frozen=True, array_like=True, gc=False):
     at_top: bool = False  #: `directory` is relative to the scratch directory, not to where in it the task starts
     left_on: str = ""  #: instead of a digest: the host on which the job has left the files without naming them
     is_optional: bool = False  #: the task gets a warning, and does not fail, if the files are gone or in the way
-    part: Part | None = None  #: This field and the following ones came with 0.6.
+    part: Part | None = None
     task: int | None = None  #: the only task whose files are taken; None = those of all tasks
     may_be_gone: bool = False  #: the task gets a warning if the files are gone, even if they are not optional
     #: With `left_on`: a hash of the attempts that have left the files, which a retry of that job replaces.
@@ -381,7 +377,6 @@ class JobTemplate(Struct, frozen=True, array_like=True, gc=False):
     job_outputs: tuple[JobOutput, ...] = ()
     revision: int = 0  #: a template of a higher revision replaces the one that the agent has
     earlier_requests: tuple[Alternative, ...] = ()  #: see model/job_changes.py
-    compact_checkpoints: bool = False  #: every host could resume from one that uses `Capability.COMPACT_FILES`
 
 
 class Assign(Frame, frozen=True, tag="assign"):
@@ -437,14 +432,14 @@ class GangIdle(Frame, frozen=True, tag="gang_idle"):
 
 
 class SendSignal(Frame, frozen=True, tag="signal"):
-    """Send a signal, such as `USR1`, to those of these attempts that run. Only for agents since 0.4."""
+    """Send a signal, such as `USR1`, to those of these attempts that run."""
 
     tasks: tuple[AttemptRef, ...]
     signal: str
 
 
 class EndWorkers(Frame, frozen=True, tag="end_workers"):
-    """End these kept workers, which will never get a call again. Only for agents since 0.4."""
+    """End these kept workers, which will never get a call again."""
 
     workers: tuple[AttemptRef, ...]
 
@@ -468,7 +463,7 @@ class Suspended(Frame, frozen=True, tag="suspended"):
 
 class Waiting(Frame, frozen=True, tag="waiting"):
     """All attempts on this host that wait for tasks that they have submitted: others may run in their slots. It holds
-    for this connection. Only for agents since 0.2."""
+    for this connection."""
 
     order: int
     term: int
@@ -515,7 +510,7 @@ UNAWAITED = 0
 
 
 class EndPrivateWorkers(Frame, frozen=True, tag="end_private_workers"):
-    """Has the user's workers of this `private_name` exit once they are idle. Only for agents since 0.6."""
+    """Has the user's workers of this `private_name` exit once they are idle."""
 
     request: int
     user: str
@@ -524,7 +519,7 @@ class EndPrivateWorkers(Frame, frozen=True, tag="end_private_workers"):
 
 
 class AskCurves(Frame, frozen=True, tag="ask_curves"):
-    """What these attempts have reported and used over time. Only for agents since 0.4."""
+    """What these attempts have reported and used over time."""
 
     request: int
     attempts: tuple[AttemptRef, ...]
@@ -538,7 +533,7 @@ class AskOutput(Frame, frozen=True, tag="ask_output"):
     stream: str  #: stdout, stderr, both, or one of model/working_directory.py
     offset: int
     limit_bytes: int
-    #: text, whether its case counts, and most lines to find; older agents overlook it and answer with `data`
+    #: text, whether its case counts, and most lines to find
     search: tuple[bytes, bool, int] | None = None
     count_lines: bool = False
 
@@ -570,7 +565,7 @@ class AskReach(Frame, frozen=True, tag="ask_reach"):
     request: int
     urls: tuple[str, ...]
     python: str
-    for_sandbox: bool = False  #: an installation in a sandbox gets no proxy that has a login. Since 0.6.
+    for_sandbox: bool = False  #: an installation in a sandbox gets no proxy that has a login
 
 
 class InstallImage(Frame, frozen=True, tag="install_image"):
@@ -594,7 +589,7 @@ class AskImage(Frame, frozen=True, tag="ask_image"):
     request: int
     reference: str
     machines: tuple[str, ...]
-    may_pull: bool = True  #: whether manifests that the host has not cached may be downloaded. Since 0.6.
+    may_pull: bool = True  #: whether manifests that the host has not cached may be downloaded
 
 
 class OpenExec(Frame, frozen=True, tag="visit_open"):
@@ -639,7 +634,7 @@ class OpenTunnel(Frame, frozen=True, tag="tunnel_open"):
 
 
 class ConnectStream(Frame, frozen=True, tag="stream_connect"):
-    """The user of the stream that `job` and `key` name has connected: connect too, with this ticket. Since 0.4."""
+    """The user of the stream that `job` and `key` name has connected: connect too, with this ticket."""
 
     ticket: str
     job: int

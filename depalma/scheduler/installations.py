@@ -124,8 +124,7 @@ class InstallationPlanner:
         """
         request = self._request
         present = [host for host in self._state.hosts.values() if host.state == "up" and host.drain is None]
-        suitable = [host for host in present if suits(request, host) and host.feature_level >= request.feature_level]
-        suitable = [host for host in suitable if can_install(request, host)]
+        suitable = [host for host in present if suits(request, host) and can_install(request, host)]
         left = [host for host in suitable if not self._is_barred(host)]
         if len(left) == len(suitable):
             return False

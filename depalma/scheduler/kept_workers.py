@@ -12,7 +12,6 @@ from math import inf
 from typing import NamedTuple
 
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.scheduler.backfill import Reservation
 from depalma.scheduler.placement import HostCandidate, HostPool, numbers_of
 from depalma.state.cluster_state import ClusterState
@@ -60,7 +59,7 @@ def _workers_of(hosts: HostPool, request: ResourceRequest, bits: int) -> Iterato
     for candidate in map(hosts.candidate, numbers_of(bits & hosts.open & hosts.with_workers)):
         host = candidate.host
         workers = [each for each in host.workers.values() if each.pool == request.pool]
-        if workers and host.feature_level >= Capability.KEPT_WORKERS and candidate.takes(request):
+        if workers and candidate.takes(request):
             usable = set(host.offered_gpus).difference(hosts.offers[host.name].busy_gpus)
             for worker in workers:
                 if usable.issuperset(worker.gpus) and worker.name not in candidate.retired:

@@ -23,7 +23,7 @@ from depalma.state.queue.quotas import holders_of
 def waiting_tasks(state: ClusterState, offers: Mapping[str, HostOffer]) -> list[WaitingTask]:
     """Returns the running tasks that wait for their child jobs, on hosts whose agents can lend out their slots."""
     waiting = state.nested.waiting(state.jobs, state.hosts)
-    return [task for task in waiting if task.host in offers and offers[task.host].lends_slots]
+    return [task for task in waiting if task.host in offers]
 
 
 def slots_by_host(tasks: Iterable[WaitingTask]) -> dict[str, float]:

@@ -41,7 +41,6 @@ class HostOffer(Struct, frozen=True, gc=False):
     foreign: float = 0.0  #: share of its CPUs that something else uses, 0 to 1
     holds: Collection[str] = ()  #: digests of large files that are there
     busy_gpus: tuple[int, ...] = ()  #: those that something else uses
-    lends_slots: bool = True  #: its agent runs other tasks in the slots of those that wait
 
 
 class HostCandidate:

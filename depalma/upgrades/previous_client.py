@@ -4,6 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec import Struct
+from msgspec.structs import asdict
+
+#: Without these fields a client of 0.6 would refuse requests, or send its data in forms that hosts no longer expect.
+IN_LIST_OF_MASTERS: Mapping[str, object] = {"feature_level": 6}
+IN_MISSING_ATTACHMENTS: Mapping[str, object] = {"everywhere": True, "chunked": True, "compact_files": True}
+
+
+def for_client(headers: Mapping[str, str], answer: Struct, fields: Mapping[str, object]) -> object:
+    """Returns an answer, with these further fields if it goes to a client of the previous release."""
+    return {**asdict(answer), **fields} if is_previous_client(headers) else answer
+
 
 def is_previous_client(headers: Mapping[str, str]) -> bool:
     """Returns whether a request comes from a client of the previous release, which names no version."""

@@ -24,7 +24,6 @@ async def test_heartbeats_carry_the_load_and_it_is_remembered_over_incarnations_
         agent.start(fork_server)
         try:
             await wait_until(lambda: leader.connected, "connection")
-            assert leader.hellos[-1].tells_history
             leader.job(1, JobSpec(kind="command", argv=(sys.executable, "-c", "while True: pass")))
             await leader.assign(Assignment(1, 0, 1, 1))
             await wait_until(

@@ -379,7 +379,7 @@ async def test_a_host_with_another_tree_gets_the_whole_log(tmp_path: Path) -> No
 async def test_a_problem_makes_the_host_lag_until_it_is_tried_again(tmp_path: Path) -> None:
     """What failed is sent again, to be tried at once, when somebody asks for it."""
     async with running_master(tmp_path) as master, agent(master) as one:
-        assert (await one.next(Welcome)).takes_problems
+        await one.next(Welcome)
         await add_code(master, "a")
         assert not (await one.next(CodeLog)).again
         await one.say(CodeProblem(1, "no space left", 3, "last words"))

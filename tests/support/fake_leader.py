@@ -258,7 +258,7 @@ class FakeLeader:
         known = self.owner[-1] if self.owner else wire.OwnerReport()
         return wire.Welcome(
             self.term, "fake", self.lease_s, self.heartbeat_s, masters,
-            takes_problems=True, owner_policy=self.owner_policy, owner_known=known, survival=self.survival,
+            owner_policy=self.owner_policy, owner_known=known, survival=self.survival,
         )  # fmt: skip
 
     async def set_owner(self, **fields: Any) -> None:

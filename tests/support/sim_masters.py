@@ -101,10 +101,6 @@ class SimMaster:
         """See LeaderContext."""
         return self.node.core is not None and self.node.core.leads_term is not None
 
-    async def masters_have(self, level: int) -> bool:
-        """See LeaderContext; all are of one release."""
-        return True
-
     async def record_masters(self) -> None:
         """See LeaderContext; the members of these clusters do not change."""
 

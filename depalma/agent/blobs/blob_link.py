@@ -21,7 +21,6 @@ from depalma.blob_files.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blob_files.shared_tasks import SharedTasks
 from depalma.model import blob_protocol as protocol
 from depalma.model.blob_protocol import Reply
-from depalma.model.features import Capability
 from depalma.model.manifests import Manifest
 from depalma.security.trust import Trust, verifying
 
@@ -57,19 +56,15 @@ class BlobLink:
         self._http = http
         self._trust = trust
         self._url = ""
-        self._masters_catch_up = False
         self._welcomed = asyncio.Event()
 
-    def welcomed(self, leader_url: str, incarnation: str, feature_level: int) -> None:
+    def welcomed(self, leader_url: str, incarnation: str) -> None:
         """Makes `run` reconnect, after a leader has accepted the agent's main connection.
 
         Whatever broke the main connection may have broken the connection for blobs too, without any error.
         """
-        self._blobs.cluster_takes_chunks = feature_level >= Capability.CHUNKED_BLOBS
-        self._masters_catch_up = feature_level >= Capability.MASTERS_CATCH_UP
-        if self._blobs.cluster_takes_chunks:
-            self._url = f"{leader_url}/v1/agent/blobs?incarnation={incarnation}"
-            self._welcomed.set()
+        self._url = f"{leader_url}/v1/agent/blobs?incarnation={incarnation}"
+        self._welcomed.set()
 
     async def run(self) -> None:
         """Stays connected and looks after the cache, until it is cancelled."""
@@ -93,7 +88,8 @@ class BlobLink:
         is_disposable = (self._cache.directory / protocol.DISPOSABLE_MARK).exists()
         # Only the leader knows whether a cached blob is the last copy. That is too rare to wait for an election.
         may_be_needed = self._cache.durable or (self._cache.chunked.sizes and self._blobs.is_linked.is_set())
-        if is_disposable or not (self._masters_catch_up and may_be_needed):
+        was_welcomed = bool(self._url)
+        if is_disposable or not (was_welcomed and may_be_needed):
             return
         try:
             async with asyncio.timeout(protocol.HAND_OVER_S):

@@ -73,8 +73,7 @@ class BlobTransfer:
     ) -> None:
         self.cache = BlobCache(root, budget_bytes, in_use, on_evicted)
         self.peers = Peers(self.cache.chunked)
-        self.cluster_takes_chunks = False  #: The `BlobLink` sets this and `is_linked`.
-        self.is_linked = asyncio.Event()
+        self.is_linked = asyncio.Event()  #: The `BlobLink` sets this.
         self._files = self.cache.chunked
         self._plain = PlainBlobs(session, masters, trust, is_admitted)
         self._is_admitted = is_admitted
@@ -226,7 +225,7 @@ class BlobTransfer:
             # The task may still have the file open. Without a copy, it could change what others get under this digest.
             await asyncio.to_thread(_copy, file, file)
         size_bytes = os.path.getsize(file)
-        if self.cluster_takes_chunks and (size_bytes >= CHUNKED_FROM_BYTES or not durable):
+        if size_bytes >= CHUNKED_FROM_BYTES or not durable:
             manifest = await asyncio.to_thread(_manifest_of_file, file, by_content=durable)
             await self._files.adopt(file, manifest)
             payload = manifest.payload

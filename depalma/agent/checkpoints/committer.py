@@ -368,7 +368,7 @@ class Committer(AttemptListener):
             if not files and not all_commit:
                 raise CheckpointFailed(_EMPTY.format(directory.name))
             try:
-                compact = attempt.job.template.compact_checkpoints
+                compact = True
                 hashes, left_out, modes = await asyncio.to_thread(
                     directory.pack, files, archive, compact=compact, has_ended=at_exit
                 )

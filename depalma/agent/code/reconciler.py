@@ -51,12 +51,10 @@ class CodeReconciler:
         self._applying = False
         self._wake = asyncio.Event()
         self._reported: tuple[int, str] | None = None  #: the problem that this leader was told
-        self.takes_problems = False  #: whether the leader understands `CodeProblem` frames
         core.code_index = sync.directory.index
 
-    def welcomed(self, takes_problems: bool) -> None:
+    def welcomed(self) -> None:
         """Wakes the retry loop for a new leader, and forgets what problem was reported, since that leader lacks it."""
-        self.takes_problems = takes_problems
         self._reported = None
         self._wake.set()
 
@@ -118,8 +116,7 @@ class CodeReconciler:
         log.error("code log, entry %d: %s", index, reason)
         if self._core.connected:
             self._reported = (index, reason)
-            if self.takes_problems:
-                self._send(CodeProblem(index, printable(reason), exit_code, printable(output)))
+            self._send(CodeProblem(index, printable(reason), exit_code, printable(output)))
 
     def _acknowledge(self, reached: list[EntryApplied]) -> None:
         """Tells the core how far the code log is applied, and sends the leader a signed digest of each new tree."""

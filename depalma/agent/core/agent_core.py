@@ -32,7 +32,6 @@ from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor.messages import LEASE_OVER
 from depalma.model import AttemptRef, HostFacts, Payload, Report, faults
 from depalma.model.faults import Fault
-from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
     PROTOCOL_VERSION,
@@ -94,7 +93,6 @@ class AgentCore:
         self.ready_reports: list[Report] = []  #: collected until the end of the event
         self.pending: dict[AttemptRef, Report] = {}  #: reported, and not known to be committed
         self.term = 0  #: the newest one seen
-        self.feature_level = LEVEL_0_1  #: of the cluster, as the last welcome gave it
         self.connected = False  #: a leader has accepted this agent
         self._welcomed_incarnation: str | None = None
         self.leases = AgentLeases()
@@ -178,11 +176,6 @@ class AgentCore:
             code_index=self.code_index,
             running=tuple(self.attempts),
             unreported=tuple(self.pending),
-            tells_history=True,
-            suspends_jobs=True,
-            takes_exec_sessions=True,
-            lends_slots=True,
-            tells_installed=True,
             was_welcomed=self.incarnation == self._welcomed_incarnation,
         )
 
@@ -259,7 +252,7 @@ class AgentCore:
         if frame.term < self.term:
             self._actions.append(ev.Reconnect(f"{frame.leader} leads term {frame.term}, but term {self.term} was seen"))
             return
-        self.term, self.feature_level = frame.term, frame.feature_level
+        self.term = frame.term
         self.connected, self._welcomed_incarnation = True, self.incarnation
         self.leases.host_s = frame.lease_s
         self.leases.rule = frame.survival
@@ -863,7 +856,7 @@ class AgentCore:
 
     def _on_took_over(self, event: ev.TookOver, now: float) -> None:
         """Restores the lease and the running commands of the previous agent."""
-        self.term, self.feature_level = event.welcome.term, event.welcome.feature_level
+        self.term = event.welcome.term
         self.leases.host_s, self.leases.rule = event.welcome.lease_s, event.welcome.survival
         self.leases.due_s = self.leases.until_s = event.lease_until_s
         for command, until_s in event.commands:
@@ -911,7 +904,7 @@ class AgentCore:
         directory = report.directory if report.directory is not None and report.directory.is_due else None
         if not (result.digest or outputs or due or directory or attempt.commits_at_exit):
             self._drop(attempt)
-            self.ready_reports.append(outcomes.with_notes(attempt, report, self.feature_level))
+            self.ready_reports.append(outcomes.with_notes(attempt, report))
             return
         attempt.state = "uploading"
         self.uploading[attempt.ref] = report
@@ -920,7 +913,7 @@ class AgentCore:
         is_superseded = report.outcome == "moved" and attempt.job.spec.restartable and not self.stopping
         named = () if is_superseded else attempt.job.spec.outputs
         commits = attempt.commits_at_exit
-        may_lack = bool(attempt.job.spec.gang) and self.feature_level >= Capability.GANG_FILES
+        may_lack = bool(attempt.job.spec.gang)
         self._actions.append(
             ev.Upload(
                 attempt.ref,
@@ -940,7 +933,7 @@ class AgentCore:
         if not (result.digest or outputs or commit_decides):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail
-            provisional = msgspec.structs.replace(outcomes.with_notes(attempt, report, self.feature_level), tail=tail)
+            provisional = msgspec.structs.replace(outcomes.with_notes(attempt, report), tail=tail)
             self.provisional[attempt.ref] = provisional
             self._actions.append(ev.KeepReports((provisional,), send=False))
 
@@ -949,7 +942,7 @@ class AgentCore:
         if attempt is not None and attempt.state == "uploading":
             report = outcomes.after_upload(attempt, self.uploading.pop(event.attempt), event)
             self.provisional.pop(event.attempt, None)
-            self.ready_reports.append(outcomes.with_notes(attempt, report, self.feature_level))
+            self.ready_reports.append(outcomes.with_notes(attempt, report))
             self._drop(attempt)
             self._finish_event(now)
 

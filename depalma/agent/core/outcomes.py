@@ -10,7 +10,6 @@ from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.model import Report, cards, faults
 from depalma.model.faults import Fault
-from depalma.model.features import Capability
 from depalma.model.reports import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
@@ -109,12 +108,12 @@ def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> R
     return report
 
 
-def with_notes(attempt: LocalAttempt, report: Report, feature_level: int) -> Report:
-    """Returns a report with what features have noted on its attempt, as far as all masters would store that."""
-    if (attempt.last_values or attempt.gpu_use) and feature_level >= Capability.PROGRESS:
+def with_notes(attempt: LocalAttempt, report: Report) -> Report:
+    """Returns a report with what features have noted on its attempt."""
+    if attempt.last_values or attempt.gpu_use:
         report = msgspec.structs.replace(report, values=attempt.last_values, gpu=attempt.gpu_use)
-    if attempt.warnings and feature_level >= Capability.TASK_WARNINGS:
+    if attempt.warnings:
         report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
-    if ev.UNKEPT_CHECKPOINT in attempt.warnings and feature_level >= Capability.GANG_FILES:
+    if ev.UNKEPT_CHECKPOINT in attempt.warnings:
         report = msgspec.structs.replace(report, has_unkept_checkpoint=True)
     return report

@@ -17,7 +17,6 @@ from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.sampler import Sampler
 from depalma.model import AttemptRef, ProcessView
 from depalma.model.cards import Card, CardUse
-from depalma.model.features import Capability
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.protocol import CardList, FromAgent, Welcome
 
@@ -40,7 +39,6 @@ class GpuWatch(AttemptListener):
         self._progress = progress
         self._deliver = deliver
         self._send = send
-        self._leader_listens = False
         self._told: tuple[Card, ...] | None = None
         self._readings: dict[str, CardReading] = {}  #: as of the last sample
         self._attributed_s = boottime()
@@ -52,13 +50,13 @@ class GpuWatch(AttemptListener):
 
     def welcomed(self, welcome: Welcome) -> None:
         """Sends a new leader this host's cards. The leader assigns no card before it has the list."""
-        self._leader_listens, self._told = welcome.feature_level >= Capability.GPU_CARDS, None
+        self._told = None
         self._tell_cards()
 
     def _tell_cards(self) -> None:
-        """Sends the leader this host's list of GPUs if it has changed, and the cluster's feature level allows it."""
+        """Sends the leader this host's list of GPUs if it has changed."""
         cards = self._meter.cards
-        if self._leader_listens and cards is not None and cards != self._told:
+        if cards is not None and cards != self._told:
             self._told = cards
             self._send(CardList(cards))
 

@@ -28,7 +28,6 @@ from depalma.agent.progress.record import AttemptRecord
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import AttemptPids, Sampler
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
 from depalma.model.progress import MAX_ATTEMPTS_IN_FRAME, AttemptCurves, TaskSample, thinned
 from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
@@ -85,7 +84,7 @@ class ProgressTracker(AttemptListener):
             self._has_news |= attempt.idle_in_gang_s is not None
             await asyncio.sleep(0)
         warnings = {ref: tuple(each.warnings.values()) for ref, each in self._core.attempts.items() if each.warnings}
-        if (self._has_news or warnings != self._warnings) and self._core.feature_level >= Capability.PROGRESS:
+        if self._has_news or warnings != self._warnings:
             self._has_news, self._warnings = False, warnings
             self._send(Samples(tuple(self._samples())))
         if running and boottime() >= self._next_measuring_s:

@@ -44,7 +44,6 @@ from depalma.files.package_downloads import is_reachable
 from depalma.files.package_files import this_platform
 from depalma.model import protocol
 from depalma.model.environments import MAX_ENVIRONMENTS, FailureKind, digest_of, is_image, user_of
-from depalma.model.features import Capability
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +94,6 @@ class ProjectEnvironments:
         self._images = images
         self._send = send
         self._deliver = deliver
-        self._leader_level = 0
         self._connections = 0  #: how often a leader has welcomed this agent
         self._told_of_images = _NO_IMAGES
         self._used_at = images.recover()  #: of each complete environment
@@ -118,25 +116,22 @@ class ProjectEnvironments:
 
     # ------------------------------------------------------------ the leader
 
-    def welcomed(self, welcome: protocol.Welcome) -> None:
+    def welcomed(self) -> None:
         """Tells a new leader which environments and images this host has or is installing."""
-        self._leader_level = welcome.feature_level
         self._connections += 1
         self._told_of_images = _NO_IMAGES
         self._tell_leader()
 
     def _tell_of_images(self) -> None:
         """Sends the leader this host's image layers and the progress of their installation, if either has changed."""
-        if self._leader_level >= Capability.IMAGES and (report := self._images.report()) != self._told_of_images:
+        if (report := self._images.report()) != self._told_of_images:
             self._told_of_images = report
             self._send(report)
 
     def _tell_leader(self) -> None:
-        """Sends the leader the environments and images that are ready or being installed, if the cluster knows them."""
+        """Sends the leader the environments and images that are ready or being installed."""
         self._tell_of_images()
-        if self._leader_level >= Capability.PROJECTS:
-            ready, installing = tuple(self._used_at), tuple(self._installations)
-            self._send(protocol.EnvironmentList(this_platform(), ready, installing))
+        self._send(protocol.EnvironmentList(this_platform(), tuple(self._used_at), tuple(self._installations)))
 
     async def take(self, frame: protocol.ToEnvironments) -> None:
         """Does what the leader asks for."""

@@ -29,7 +29,6 @@ from depalma.agent.monitor import scratch_links
 from depalma.agent.scratch import content_hashes, scratch_walk
 from depalma.agent.scratch.content_hashes import Hashes
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remove_entry, restore_links
-from depalma.errors import ArchiveError
 from depalma.files import task_files, walker
 from depalma.files.walker import Found
 from depalma.model import AttemptRef
@@ -72,7 +71,7 @@ class PackedOutputs(NamedTuple):
 class StagingDirectory:
     """The directory `staged`. All methods block, and are to be called in a thread."""
 
-    def __init__(self, root: Path, limit_bytes: int, *, in_use: bool = False) -> None:
+    def __init__(self, root: Path, *, in_use: bool = False) -> None:
         self._root = root / "staged"
         self._output = root / "output"
         #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
@@ -83,7 +82,6 @@ class StagingDirectory:
         self._packed: dict[AttemptRef, set[_Version]] = {}  #: outputs that the cluster does not have yet
         self._stored: dict[AttemptRef, set[_Version]] = {}  #: outputs that it has
         self.kept_bytes = 0  #: of all files that attempts have left
-        self._limit_bytes = limit_bytes
         self._clearing: set[AttemptRef] = set()  #: attempts for which `keep_rest` is running
         self._keeping_interrupted = threading.Lock()
         if not in_use:  # by the commands of an earlier agent
@@ -113,7 +111,7 @@ class StagingDirectory:
         """Reads which input files an attempt has started with, to tell them from the files that it has written."""
         try:
             versions, has_project_files = json.loads(self._given_file(ref).read_bytes())
-        except (OSError, ValueError):  # The attempt has no inputs, or an agent of 0.4 has started it.
+        except (OSError, ValueError):  # The attempt has no inputs.
             return _Given(set(), has_project_files=False)
         return _Given(set(map(tuple, versions)), has_project_files)
 
@@ -200,11 +198,8 @@ class StagingDirectory:
         """Returns the scratch directory of an attempt that has ended."""
         return self._root / f"{name_of(ref)}.done"
 
-    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...], *, any_size: bool = True) -> PackedOutputs:
-        """Makes an archive of an attempt's outputs. Errors: ArchiveError, OSError.
-
-        `any_size` is False while the cluster has machines of releases before 0.4, which know only small blobs.
-        """
+    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> PackedOutputs:
+        """Makes an archive of an attempt's outputs. Errors: ArchiveError, OSError."""
         directory = self.ended(ref)
         directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
         outputs = self._outputs(ref, globs)
@@ -218,8 +213,6 @@ class StagingDirectory:
             with open(archive, "wb") as file:
                 task_files.write_archive(members.items(), file, os.path.realpath(directory), left_out=left_out)
             outputs.check_named(globs)  # again, for a file that did not stop changing
-            if not any_size and archive.stat().st_size > self._limit_bytes:
-                raise ArchiveError(f"packed, the files have more than {self._limit_bytes} bytes (max_blob_bytes)")
         except BaseException:
             archive.unlink(missing_ok=True)  # at once, since the disk may be full
             raise

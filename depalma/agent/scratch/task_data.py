@@ -45,7 +45,6 @@ class TaskData:
         code: CodeLogReplay,
         staging: StagingDirectory,
         tails: OutputTails,
-        max_blob_bytes: int,
         deliver: Callable[[ev.AnyEvent], None],
         may_wait_for_room: Callable[[AttemptRef], bool],
     ) -> None:
@@ -54,7 +53,6 @@ class TaskData:
         self._code = code
         self._staging = staging
         self._tails = tails
-        self._max_blob_bytes = max_blob_bytes
         self._lost: deque[str] = deque(maxlen=_LOST_REMEMBERED)
         self._deliver = deliver
 
@@ -192,7 +190,7 @@ class TaskData:
         Returns the archive, if any file matches, and the positions of the named outputs that the task did not write.
         Those are an error unless `action.may_lack_outputs`. Errors: ArchiveError, OSError.
         """
-        pack = partial(self._staging.pack_outputs, action.attempt, any_size=self._blobs.cluster_takes_chunks)
+        pack = partial(self._staging.pack_outputs, action.attempt)
         unwritten: tuple[int, ...] = ()
         try:
             packed, left_out = await asyncio.to_thread(pack, action.outputs)
@@ -210,12 +208,7 @@ class TaskData:
         return self._blobs.cache.directory.with_name("out") / action.digest
 
     async def _adopt_result(self, action: ev.Upload) -> Payload:
-        """Moves an attempt's result file into the cache. Errors: BlobUnavailable if it is too large; OSError."""
-        if action.size_bytes > self._max_blob_bytes and not self._blobs.cluster_takes_chunks:
-            raise BlobUnavailable(
-                f"the result has {action.size_bytes} bytes pickled; allowed: {self._max_blob_bytes} (the setting "
-                "max_blob_bytes), until all masters and agents run Depalma 0.4"
-            )
+        """Moves an attempt's result file into the cache. Errors: OSError."""
         return await self._blobs.adopt(self._result_file(action), action.durable)
 
 

@@ -12,15 +12,14 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import check_digest
 from depalma.blobs.service import UnknownBlob
 from depalma.model.attachments import AttachmentsMissing, AttachmentsToSend
-from depalma.model.features import Capability
-from depalma.state.cluster_state import ClusterState
+from depalma.upgrades.previous_client import IN_MISSING_ATTACHMENTS, for_client
 
 _ASKED = BodyDecoder(AttachmentsToSend)
 _AT_ONCE = 32
 
 
 async def missing(api: Api, request: web.Request) -> web.StreamResponse:
-    """Replies with those blobs of a submission that the client has to upload, and with the formats that it may use.
+    """Replies with those blobs of a submission that the client has to upload.
 
     The cluster has the other blobs. They are protected from garbage collection for another grace period.
     """
@@ -32,10 +31,8 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
             check_digest(digest, "digests")
         held = await asyncio.gather(*(_is_held(api, digest) for digest in some))
         lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
-    everywhere = _agents_take_attachments(api.state) and await api.features.allows(Capability.ATTACHMENTS)
-    level = api.state.lowest_level()
-    chunked, compact_files = level >= Capability.CHUNKED_BLOBS, level >= Capability.COMPACT_FILES
-    return api.reply(request, AttachmentsMissing(tuple(lacking), everywhere, blobs.limit_bytes, chunked, compact_files))
+    answer = AttachmentsMissing(tuple(lacking), True, blobs.limit_bytes, True, True)
+    return api.reply(request, for_client(request.headers, answer, IN_MISSING_ATTACHMENTS))
 
 
 async def _is_held(api: Api, digest: str) -> bool:
@@ -57,15 +54,6 @@ async def _is_held(api: Api, digest: str) -> bool:
     blobs.freeing.note_read(digest)
     await blobs.readers.note_spared_upload(api.caller, digest)
     return True
-
-
-def _agents_take_attachments(state: ClusterState) -> bool:
-    """Returns whether the agents of all live hosts support attachments, the blobs of code and data sent with calls.
-
-    Lost and down hosts count only if there are no others, so one that was off during an upgrade holds nobody back.
-    """
-    hosts = [host for host in state.hosts.values() if host.state not in ("lost", "down")] or state.hosts.values()
-    return all(host.facts is None or host.facts.attachments for host in hosts)
 
 
 ROUTES = (

@@ -28,7 +28,6 @@ from depalma.files.buffers import recycle
 from depalma.model.attachments import AttachmentsToSend
 from depalma.model.blob_protocol import FOR_MASTERS_HEADER, Introduction, UploadState
 from depalma.model.digests import CHUNKED_SUFFIX, is_chunked
-from depalma.model.features import Capability
 from depalma.model.manifests import BATCH_BYTES, MAX_MANIFEST_BYTES, Bytes, Manifest, parse_numbers
 from depalma.model.protocol import HOST_HEADER
 
@@ -54,7 +53,6 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     """
     digest, blobs = chunked_digest_in(request), api.services.blobs
     manifest = await asyncio.to_thread(Manifest, bytes(await whole_body(request, MAX_MANIFEST_BYTES)), digest)
-    await api.features.require(Capability.CHUNKED_BLOBS)
     on_masters = await blobs.admission.admit_upload(api.caller, digest, manifest.size_bytes)
     producer = request.headers.get(HOST_HEADER, "") if api.caller.role == "agent" else ""
     sender = Sender(

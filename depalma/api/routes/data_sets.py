@@ -18,7 +18,6 @@ from depalma.blob_files.errors import BadBlob
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of, has_too_many_tasks
 from depalma.model import Dependency, Payload
 from depalma.model.data_sets import DataSet, DataSetView
-from depalma.model.features import Capability
 from depalma.model.task_parts import resumed_warning
 from depalma.state.commands import Applied
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
@@ -36,7 +35,7 @@ class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
 
 class JobToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     job: int
-    task: int | None = None  #: since 0.6: only the files of this task
+    task: int | None = None  #: only the files of this task
 
 
 class JobAdded(Struct, frozen=True):
@@ -86,7 +85,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     """Adds the files of a job or a task as a data set, or as its next version."""
     wanted: JobToAdd = await api.parsed(request, _ADD_JOB)
     name = request.match_info["name"]
-    await _check_can_add(api, name, Capability.JOB_FILES)
+    await _check_can_add(api, name)
     files = _files_to_add(api, wanted.job, wanted.task)
     try:
         tree = await store_data_set(api.services.blobs, files, api.caller)
@@ -124,11 +123,10 @@ def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
     return files
 
 
-async def _check_can_add(api: Api, name: str, capability: int) -> None:
-    """Refuses early what adding a data set would refuse: a bad name, masters that are too old, or another's name."""
+async def _check_can_add(api: Api, name: str) -> None:
+    """Refuses early what adding a data set would refuse: a bad name, or another's name."""
     if wrong := name_problem("name", name):
         raise Problem(wrong.code, wrong.message)
-    await api.features.require(capability)
     await _owner_to_change(api, name)
 
 
@@ -144,7 +142,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows a data set to somebody who may read it. With `intent=add`, refuses what adding it would refuse."""
     name = request.match_info["name"]
     if query_choice(request, "intent", ("add",)):
-        await _check_can_add(api, name, AddDataSet.since)
+        await _check_can_add(api, name)
     data_set = find_data_set(api.state, name)
     check_reader(api.caller, data_set)
     return api.reply(request, _view(api, data_set))

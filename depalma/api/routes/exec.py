@@ -1,7 +1,7 @@
 """/v1/jobs/{id}/exec, /attach, /tunnel, and /v1/exec/{visit}: the ways into a running task.
 
 The request comes first: any master takes it, and it is recorded as an event, or refused with a reason. The user then
-connects a stream with the key of that request (task_streams.py), or, as before 0.4, one WebSocket to the leader.
+connects a stream with the key of that request (task_streams.py), or one plain WebSocket to the leader.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from depalma.api.routes.task_streams import require_upgrade
 from depalma.leader.exec_sessions import COME_WITHIN_S, ExecRequest
 from depalma.model import AttemptRef
 from depalma.model.exec_protocol import MAX_MESSAGE_BYTES, MAX_SIDE
-from depalma.model.features import Capability
 from depalma.model.protocol import OpenExec, OpenTerminal, OpenTunnel
 from depalma.model.views import ExecGranted
 from depalma.state.commands import ExecTask, LogCommandRejected
@@ -86,10 +85,7 @@ async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
     job = find_job(api, request.match_info["job"])
     wanted = await api.parsed(request, _TUNNEL)
     key = _key(request)
-    await api.features.require(Capability.STREAMS)
     ref, host = _target(api, job, wanted.task)
-    if not _has_streams(api, host):
-        raise Problem("rejected", f"the agent of host {host} is older than 0.4, and cannot forward ports; upgrade it")
     guest = "" if api.caller.owns(job) else api.caller.name
     await api.record("task.forward", f"{job.id}.{ref[1]}")
     return api.reply(request, _grant(api, job, key, OpenTunnel(*ref, guest), host))
@@ -131,23 +127,17 @@ def _target(api: Api, job: Job, task: int | None) -> tuple[AttemptRef, str]:
     return ref, host
 
 
-def _has_streams(api: Api, host: str) -> bool:
-    """Returns whether both the host's agent and the cluster support resumable streams."""
-    agent = api.services.sessions.by_host.get(host)
-    return agent is not None and min(agent.facts.feature_level, api.state.feature_level) >= Capability.STREAMS
-
-
 def _grant(api: Api, job: Job, key: str, opens: OpenExec | OpenTunnel, host: str) -> ExecGranted:
     """Registers a session that the client may open within COME_WITHIN_S, and returns the paths at which to connect.
 
-    `path` is the plain WebSocket from before 0.4, which only exec sessions have. `stream` is the resumable stream.
+    `path` is the plain WebSocket, which only exec sessions have. `stream` is the resumable stream.
     """
     exec_sessions = api.services.sessions.exec_sessions
     exec_sessions.expect(
         api.caller.stream_key(job, key), ExecRequest(opens, host, exec_sessions.clock() + COME_WITHIN_S)
     )
     path = f"/v1/exec/{key}" if type(opens) is OpenExec else ""
-    stream = f"/v1/streams/{opens.job}/{key}?host={quote(host)}" if not path or _has_streams(api, host) else ""
+    stream = f"/v1/streams/{opens.job}/{key}?host={quote(host)}"
     return ExecGranted(key, path, f"{opens.job}.{opens.task}", opens.attempt, host, stream)
 
 

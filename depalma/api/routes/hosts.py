@@ -30,7 +30,6 @@ from depalma.api.schemas import (
 )
 from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
-from depalma.model.features import Capability
 from depalma.model.health import AGENT_WAITS, DATA_LEFT, HELD_LEFT, HostProblem
 from depalma.model.lease import outlives_agent
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
@@ -123,8 +122,6 @@ async def _look_for_missing_data(api: Api, name: str) -> None:
 
 def _outliving(api: Api, host: Host) -> int:
     """Returns how many of a host's running tasks would go on while its agent is replaced."""
-    if min(api.state.feature_level, host.feature_level) < Capability.ATTEMPT_LEASES:
-        return 0
     return sum(count for job, count in host.by_job.items() if outlives_agent(api.state.jobs[job].spec))
 
 

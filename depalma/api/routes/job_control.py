@@ -127,14 +127,13 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
 async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
     """Returns the class of log command with which to retry these jobs.
 
-    RetryWithDependents is used only if other jobs depend on them and all masters know it: an older master would stop at
-    it.
+    RetryWithDependents is used only if other jobs depend on them.
     """
     if not any(job in api.state.dependents for job in jobs):
         waiters = await in_slices(cancelled_waiters(api.state))
         if waiters.keys().isdisjoint(jobs):
             return RetryJobs
-    return RetryWithDependents if await api.features.allows(RetryWithDependents.since) else RetryJobs
+    return RetryWithDependents
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:

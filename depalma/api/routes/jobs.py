@@ -162,7 +162,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     if not until or job.is_final:  # Clients keep the final view, and do not ask again.
         view = await with_details(api, request, job, view)
     if not until:
-        lifetimes = lifetimes_of(job, api.services.config.settings, api.state.feature_level, now())
+        lifetimes = lifetimes_of(job, api.services.config.settings, now())
         view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id), lifetimes=lifetimes)
     (view,) = await with_failures(api.state, api.services.blobs, [view])
     if view.failure is not None:

@@ -17,7 +17,6 @@ from depalma.api.routes.logs import ASK_S, MAX_LOG_BYTES
 from depalma.api.routes.tasks import find_task, no_logs
 from depalma.event_loop import in_slices
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.model.protocol import Output
 from depalma.model.working_directory import (
     ALL_REMOVED,
@@ -56,9 +55,6 @@ async def read_live(api: Api, request: web.Request) -> web.StreamResponse:
     number, offset = query_integer(request, "attempt", task.attempt), query_integer(request, "offset", 0)
     if number != task.attempt or task.state not in ("running", "suspended"):
         raise Problem("log_unavailable", f"attempt {number} of task {task.id} is not running; ask for what it has left")
-    if api.state.hosts[task.host].feature_level < Capability.LIVE_FILES:
-        advice = f"upgrade it, or use: depalmactl exec {task.id} -- cat FILE"
-        raise Problem("log_unavailable", f"the agent of {task.host} hands out no files of running tasks; {advice}")
     path = quote(request.query.get("path", ""), safe="/%", errors="surrogateescape")
     answer = await _ask_host(api, task.host, (job.id, index, number), LIVE_FILE + path if path else LIVE_INDEX, offset)
     response = _piece(answer, offset)

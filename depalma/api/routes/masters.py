@@ -21,6 +21,7 @@ from depalma.model.hosts import host_and_port
 from depalma.state.commands import ChangeMasters, encode
 from depalma.state.commands.origin import with_origin
 from depalma.state.handlers.validation import name_problem
+from depalma.upgrades.previous_client import IN_LIST_OF_MASTERS, for_client
 
 #: How long one request waits for a joining master to catch up; the client repeats it.
 MOST_WAIT_S = 10.0
@@ -32,7 +33,8 @@ _ADD, _MOVE = BodyDecoder(MasterToAdd), BodyDecoder(MasterToMove)
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the masters; works without a leader."""
-    return api.reply(request, MasterList(await master_views(api), api.state.feature_level))
+    answer = MasterList(await master_views(api))
+    return api.reply(request, for_client(request.headers, answer, IN_LIST_OF_MASTERS))
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
@@ -49,7 +51,6 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
     if known is not None and known != new:
         raise Problem("name_taken", f"there is a master {new.id} at {known.host}; to move it, change its address")
     if known is None:
-        await api.features.check_new_master(new)
         await _change(api, request, {**masters, new.id: new}, wanted.wait_s)
     return api.reply(request, _places(api), status=201)
 

@@ -12,7 +12,6 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
 from depalma.api.routes.task_cancellation import MAX_TASKS
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.model.protocol import SendSignal
 from depalma.model.signals import signal_named
 from depalma.state.commands import RequeueTasks
@@ -64,8 +63,6 @@ async def send_signal(api: Api, request: web.Request) -> web.StreamResponse:
     for host in by_host:
         if host not in sessions:
             raise Problem("host_away", f"host {host} is not connected to the leader now; ask again")
-        if sessions[host].facts.feature_level < Capability.SIGNALS:
-            raise Problem("host_too_old", f"the agent of host {host} cannot send signals; upgrade it to 0.4 or newer")
     for host, attempts in by_host.items():
         sessions[host].send(SendSignal(tuple(attempts), name))
     return api.reply(request, TasksReached(sum(map(len, by_host.values()))))

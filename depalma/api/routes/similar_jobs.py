@@ -67,7 +67,7 @@ SpecChanges: Any = msgspec.defstruct(
 class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     changes: SpecChanges = SpecChanges()
     command_line: Annotated[str, msgspec.Meta(max_length=10_000)] | None = None  #: the job's own, edited
-    task: int | None = None  #: since 0.6: copy only this task, with the rest of its gang
+    task: int | None = None  #: copy only this task, with the rest of its gang
 
 
 class _Copy(msgspec.Struct):

@@ -20,7 +20,6 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
 from depalma.api.stream_relay import splice
 from depalma.leader.agent_session import AgentSession
-from depalma.model.features import Capability
 from depalma.model.protocol import ConnectStream, StreamClosed
 from depalma.model.stream_protocol import COMMAND_PATIENCE_S, MAX_PATIENCE_S
 
@@ -52,9 +51,6 @@ async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
         raise _gone()
     require_upgrade(request)
     agent = _agent(api, request.query.get("host", ""))
-    # An older agent may have taken the task over, and would let a guest reach any port.
-    if not api.caller.owns(job) and agent.facts.feature_level < Capability.SHARED_PORTS:
-        raise _gone()
     SERVED.get().streamed_job = job.id
     order = ConnectStream(secrets.token_hex(16), job.id, api.caller.stream_key(job, key), patience_s)
     order = api.services.sessions.exec_sessions.with_request(order, agent.host)
@@ -77,7 +73,7 @@ def _agent(api: Api, name: str) -> AgentSession:
     agent, host = api.services.sessions.by_host.get(name), api.state.hosts.get(name)
     if agent is None and host is not None and host.state in ("up", "suspect"):
         raise _away(name)
-    if agent is None or agent.facts.feature_level < Capability.STREAMS:
+    if agent is None:
         raise _gone()
     return agent
 

@@ -24,7 +24,6 @@ from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.matches import ArchivedMatches
 from depalma.model import JobView
-from depalma.model.features import Capability
 from depalma.model.job_views import BulkAction, BulkOutcome, JobsFound
 from depalma.state.commands import (
     AnyLogCommand,
@@ -173,7 +172,7 @@ async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -
     command is proposed again without it.
     """
     kind = await retry_kind(api, jobs) if wanted.action == "retry" else _COMMANDS[wanted.action]
-    if _reruns_cancelled(api, wanted):
+    if _reruns_cancelled(wanted):
         kind = partial(RetryWithDependents, cancelled=True)
     while possible := _possible(api, wanted, jobs):
         try:
@@ -187,19 +186,18 @@ async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -
     return 0
 
 
-def _reruns_cancelled(api: Api, wanted: BulkAction) -> bool:
+def _reruns_cancelled(wanted: BulkAction) -> bool:
     """Returns whether a bulk retry also runs cancelled jobs again.
 
     Only a search for the state `cancelled` does that. A retry of all jobs with a tag must not undo cancellations.
     """
-    asks_for_them = wanted.action == "retry" and "cancelled" in states_of(wanted.search, STATES)
-    return asks_for_them and api.state.feature_level >= Capability.RETRY_OF_CANCELLED
+    return wanted.action == "retry" and "cancelled" in states_of(wanted.search, STATES)
 
 
 def _possible(api: Api, wanted: BulkAction, jobs: list[int]) -> tuple[int, ...]:
     """Returns the jobs without those that would make the state refuse the whole log command of a bulk action."""
     known = api.state.jobs
-    if _reruns_cancelled(api, wanted):
+    if _reruns_cancelled(wanted):
         kept = [known[job] for job in jobs if job in known]
         return tuple(job.id for job in kept if not (was_cancelled(job) and rerun_problem(api.state, job)))
     return tuple(job for job in jobs if job in known and not (wanted.action == "retry" and known[job].cancelled))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 
 from depalma.config import Settings
-from depalma.model.features import Capability
 from depalma.model.storage import Lifetime
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import (
@@ -18,7 +17,7 @@ from depalma.state.queries.lasting_jobs import (
 )
 
 
-def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -> tuple[Lifetime, ...]:
+def lifetimes_of(job: Job, settings: Settings, now: float) -> tuple[Lifetime, ...]:
     """Returns how long a job's stored data, left files and logs are kept; nothing until the job has ended."""
     if job.finished_at is None:
         return ()
@@ -33,7 +32,7 @@ def lifetimes_of(job: Job, settings: Settings, feature_level: int, now: float) -
     lifetimes = []
     if not job.removed and (any(in_store.values()) or job.spec.keep):
         things = ", ".join(name for name, is_there in in_store.items() if is_there) or "the job"
-        lifetimes.append(Lifetime(things, _in_store(job, settings, feature_level, old_at, now)))
+        lifetimes.append(Lifetime(things, _in_store(job, settings, old_at, now)))
     if job.spec.kind == "function" and not job.removed and (job.spec.keep or has_results(job)):
         lifetimes.append(Lifetime("large arguments", "only until their calls have succeeded; a data set would stay"))
     if job.started_at is not None:
@@ -55,12 +54,10 @@ def _stays_while_room(job: Job, settings: Settings) -> bool:
     return settings.results_last and has_results(job) and job.total <= MAX_OLD_TASKS
 
 
-def _in_store(job: Job, settings: Settings, feature_level: int, old_at: float, now: float) -> str:
+def _in_store(job: Job, settings: Settings, old_at: float, now: float) -> str:
     """Returns the words for how long a job's data stays in the store. `old_at` is when `history_days` runs out."""
     if job.spec.keep:
         return "until you remove the job (--keep)"
-    if feature_level < Capability.LASTING_RESULTS:  # A master of an older release may lead at any time.
-        return f"until {_day(old_at)}"
     if _stays_while_room(job, settings):
         how_long = "while the store has room" if old_at < now else f"until {_day(old_at)}, then while there is room"
     else:

@@ -34,7 +34,7 @@ class Host:
         runner: Any = self
         meter: Any = None
         core: Any = SimpleNamespace(attempts=self.live)
-        self.queries = LeaderQueries("h", runner, link, core, meter, StagingDirectory(root, 0), self.told.append)
+        self.queries = LeaderQueries("h", runner, link, core, meter, StagingDirectory(root), self.told.append)
 
     def command_slot(self, ref: Any) -> int | None:
         return self.slot if ref == REF else None

@@ -71,15 +71,13 @@ def test_a_waiting_task_keeps_its_tag_from_others(bench):
     assert dispatch(bench) == [(own.id, 0, 1)]
 
 
-def test_no_slot_is_lent_to_another_user_or_cluster_or_by_an_old_agent(bench):
+def test_no_slot_is_lent_to_another_user_or_cluster(bench):
     bench.host(slots=1)
     bench.submit(1, user="ann")
     (parent,) = dispatch(bench)
     child_of(bench, parent, user="bob")
     bench.submit(1, user="ann", env={PARENT: "1.0.1.999"})
     assert dispatch(bench) == []
-    child_of(bench, parent, user="ann")
-    assert dispatch(bench, lends_slots=False) == []
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from depalma import config
 from depalma.api.views.lifetimes import lifetimes_of
 from depalma.model import Dependency, Payload
 from depalma.model.checkpoints import Checkpoint
-from depalma.model.features import CURRENT_LEVEL, LEVEL_0_5
+from depalma.model.features import CURRENT_LEVEL
 from depalma.model.job_changes import JobChanges
 from depalma.state import commands as c
 from depalma.state.queries import lasting_jobs
@@ -102,22 +102,19 @@ def test_keeping_wins_against_a_leader_that_has_already_chosen(bench):
     assert bench.kinds()[-2:] == ["job.expired"] * 2
 
 
-@pytest.mark.parametrize(
-    ("stated", "level", "lasts"),
-    [("", CURRENT_LEVEL, True), ("history_days: 30", CURRENT_LEVEL, False), ("", LEVEL_0_5, False)],
-)
-def test_a_job_promises_only_what_every_leader_will_hold(bench, stated, level, lasts):
+@pytest.mark.parametrize(("stated", "lasts"), [("", True), ("history_days: 30", False)])
+def test_a_job_is_promised_room_unless_history_days_is_stated(bench, stated, lasts):
     written = config.parse(f"masters: [{{id: m1, host: a, dir: b}}]\nsettings: {{{stated}}}")
     spelt_out = config.parse(msgspec.yaml.encode(written).decode()).settings
     assert ("history_days" in spelt_out.stated()) == bool(stated)
-    outputs, logs = lifetimes_of(bench.state.jobs[run(bench, model=True)], spelt_out, level, bench.now)
+    outputs, logs = lifetimes_of(bench.state.jobs[run(bench, model=True)], spelt_out, bench.now)
     assert (outputs.things, logs.things) == ("outputs", "logs")
     assert ("while there is room" in outputs.how_long) == lasts
 
 
 def test_a_kept_job_of_calls_does_not_promise_its_large_arguments(bench):
     job = bench.state.jobs[run(bench, kind="function", argv=(), function="math:sqrt", keep=True)]
-    stays = {one.things: one.how_long for one in lifetimes_of(job, config.Settings(), CURRENT_LEVEL, bench.now)}
+    stays = {one.things: one.how_long for one in lifetimes_of(job, config.Settings(), bench.now)}
     assert "until their calls have succeeded" in stays["large arguments"]
 
 
@@ -126,5 +123,5 @@ def test_a_job_with_too_many_tasks_is_not_promised_room(bench, monkeypatch):
     monkeypatch.setattr("depalma.api.views.lifetimes.MAX_KEPT_TASKS", 2)
     for tasks, lasts, can_be_kept in [(2, True, True), (3, True, False), (4, False, False)]:
         job = bench.state.jobs[run(bench, model=True, tasks=tasks)]
-        how_long = lifetimes_of(job, config.Settings(), CURRENT_LEVEL, bench.now)[0].how_long
+        how_long = lifetimes_of(job, config.Settings(), bench.now)[0].how_long
         assert ("while there is room" in how_long, "--keep" in how_long) == (lasts, can_be_kept)

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from depalma.agent.core.events import KeepReports, PrintWarning, Uploaded, WarnUser
 from depalma.model import JobSpec
-from depalma.model.features import CURRENT_LEVEL, LEVEL_0_4
 from depalma.model.protocol import Welcome
 
 REF = (1, 0, 1)
@@ -29,10 +26,9 @@ def test_any_text_becomes_one_short_line(rig_of: Any) -> None:
     assert len(printed.text.encode()) <= 4000
 
 
-@pytest.mark.parametrize(("level", "expected"), [(CURRENT_LEVEL, ("early", "late")), (LEVEL_0_4, ())])
-def test_the_report_has_the_warnings_if_all_masters_store_them(rig_of: Any, level: int, expected: Any) -> None:
+def test_the_report_has_the_warnings(rig_of: Any) -> None:
     rig = rig_of()
-    rig(Welcome(1, "m1", 10.0, 1.0, (), feature_level=level))
+    rig(Welcome(1, "m1", 10.0, 1.0, ()))
     rig.assign(REF, spec=JobSpec(kind="command", argv=("true",), outputs=("*",)))
     for topic, text in (("a", "early"), ("b", "withdrawn"), ("b", "")):
         rig(WarnUser(REF, topic, text))
@@ -41,4 +37,4 @@ def test_the_report_has_the_warnings_if_all_masters_store_them(rig_of: Any, leve
 
     (report,) = rig.one(rig(Uploaded(REF)), KeepReports).reports
 
-    assert report.warnings == expected
+    assert report.warnings == ("early", "late")

@@ -26,7 +26,7 @@ WITH_DATA = JobSpec(kind="command", checkpoint="ckpt", data=(DataVersion("base",
 
 def place(root: Path, files: InputFiles) -> tuple[set[str], str]:
     """Returns the names of the attempt's files, and its warnings."""
-    warnings = StagingDirectory(root, 1000).place_files(files, REF)
+    warnings = StagingDirectory(root).place_files(files, REF)
     names = {str(path.relative_to(root / SCRATCH)) for path in (root / SCRATCH).rglob("*") if path.is_file()}
     return names, "\n".join(warnings.values())
 
@@ -148,7 +148,7 @@ def test_a_file_in_its_place_fails_the_task_unless_it_is_a_stray_one(tmp_path: P
 def test_links_that_no_version_holds_are_in_a_later_attempt(tmp_path: Path) -> None:
     source = write_files(tmp_path / "source", {"large": b"1", "ckpt/deleted": b""})
     (source / "ckpt/large").symlink_to("../large")
-    staging, directory = StagingDirectory(tmp_path, 1000), tmp_path / SCRATCH / "ckpt"
+    staging, directory = StagingDirectory(tmp_path), tmp_path / SCRATCH / "ckpt"
     staging.place_files(InputFiles(source=source, data_sets={BASE: source}, checkpoint="ckpt"), REF)
 
     assert not staging.place_checkpoint(archive_of(tmp_path / "version", {"epoch": b"2"}), REF, "ckpt")
@@ -159,7 +159,7 @@ def test_links_that_no_version_holds_are_in_a_later_attempt(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("name", ["in", "in/base", "in/base/own"])
 def test_a_data_set_replaces_no_committed_file(tmp_path: Path, name: str) -> None:
-    staging = StagingDirectory(tmp_path, 1000)
+    staging = StagingDirectory(tmp_path)
     staging.place_files(InputFiles(data_sets={BASE: tmp_path / "tree"}, checkpoint="ckpt"), REF)
 
     assert list(staging.place_checkpoint(archive_of(tmp_path / "version", {name: b"2"}), REF, "ckpt")) == ["in/base"]

@@ -21,7 +21,7 @@ from tests.support.directories import contents_of, write_files
 
 
 def test_sweep_takes_what_belongs_to_no_attempt(tmp_path: Path) -> None:
-    stage = StagingDirectory(tmp_path, 1000)
+    stage = StagingDirectory(tmp_path)
     for name in ("1.0.1", "1.1.1", "1.1.1.done", "1.2.1.done", "of.somebody.else"):
         (tmp_path / "staged" / name).mkdir()
 
@@ -32,7 +32,7 @@ def test_sweep_takes_what_belongs_to_no_attempt(tmp_path: Path) -> None:
 
 def test_sweep_leaves_alone_what_is_being_unpacked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It happened: a sweep between the first file of an attempt's inputs and the last took their directory away."""
-    stage = StagingDirectory(tmp_path, 1000)
+    stage = StagingDirectory(tmp_path)
     (tmp_path / "a").write_text("alpha")
     packed = tmp_path / "archive"
     with packed.open("wb") as file:
@@ -78,7 +78,7 @@ def test_inputs_replace_what_a_project_has_and_follow_none_of_its_links(tmp_path
         JobOutput(7, directory="out", part=Part.OUTPUTS), archive_of(tmp_path / "outputs", {"b": b"3"})
     )
 
-    StagingDirectory(tmp_path, 1000).place_files(files, (1, 0, 1))
+    StagingDirectory(tmp_path).place_files(files, (1, 0, 1))
 
     assert {name: found for name, found in contents_of(tmp_path / "staged/1.0.1").items() if found} == {
         ".depalma/start": (b"2", False),
@@ -91,7 +91,7 @@ def test_inputs_replace_what_a_project_has_and_follow_none_of_its_links(tmp_path
 
 
 def test_outputs_that_the_cluster_has_not_stored_stay_on_the_host(tmp_path: Path) -> None:
-    stage = StagingDirectory(tmp_path, 1000)
+    stage = StagingDirectory(tmp_path)
     write_files(stage.ended((1, 0, 1)), {"model": b"two days of work"})
 
     stage.pack_outputs((1, 0, 1), ("model",))
@@ -100,7 +100,7 @@ def test_outputs_that_the_cluster_has_not_stored_stay_on_the_host(tmp_path: Path
 
 
 def test_an_input_that_is_rewritten_with_its_old_size_and_time_is_kept(tmp_path: Path) -> None:
-    staging, ref = StagingDirectory(tmp_path, 1000), (1, 0, 1)
+    staging, ref = StagingDirectory(tmp_path), (1, 0, 1)
     (tmp_path / "original").write_text("old")
     with (tmp_path / "archive").open("wb") as file:
         task_files.write_archive([(name, tmp_path / "original") for name in ("changed", "same")], file)
@@ -130,7 +130,7 @@ def test_a_write_through_a_memory_map_during_a_commit_is_noticed(tmp_path: Path)
 
 
 def test_the_sizes_of_the_last_version_outlast_a_change_that_only_its_contents_show(tmp_path):
-    staging, ref = StagingDirectory(tmp_path, 1000), (1, 0, 1)
+    staging, ref = StagingDirectory(tmp_path), (1, 0, 1)
     files = [FileState("state", size_bytes=7, modified_ns=1, inode=2)]
     staging.note_committed(ref, "ckpt", files, {}, frozenset())
     assert staging.looks_committed(ref, "ckpt", files)

@@ -20,7 +20,7 @@ from tests.support.directories import output_members
 def done(tmp_path: Path) -> Path:
     """The scratch directory of attempt 1.0.1, which has ended."""
     (tmp_path / "blobs/out").mkdir(parents=True)
-    StagingDirectory(tmp_path, 1 << 20)
+    StagingDirectory(tmp_path)
     directory = tmp_path / "staged/1.0.1.done"
     directory.mkdir()
     return directory
@@ -28,7 +28,7 @@ def done(tmp_path: Path) -> Path:
 
 def collect(done: Path, *globs: str) -> PackedOutputs:
     aside = done.rename(done.parent.parent / "aside")
-    stage = StagingDirectory(aside.parent, 1 << 20)  # which begins empty
+    stage = StagingDirectory(aside.parent)  # which begins empty
     aside.rename(done)
     try:
         return stage.pack_outputs((1, 0, 1), globs)
@@ -83,7 +83,7 @@ if os.getuid() == 0:  # Root can read everything.
     os.setuid(65534)
 with tempfile.TemporaryDirectory(dir="/tmp") as name:
     root = pathlib.Path(name)
-    staging = StagingDirectory(root, 1 << 20)
+    staging = StagingDirectory(root)
     file = staging.ended((1, 0, 1)) / "state/locked/model"
     file.parent.mkdir(parents=True)
     file.write_text("weights")
