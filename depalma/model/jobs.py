@@ -16,6 +16,7 @@ from depalma.model.features import LEVEL_0_1, LEVEL_0_4, Capability
 from depalma.model.gpu_fractions import normal
 from depalma.model.hub import QUOTED_SLASH, HubPin, Repository, is_hub_address, repository_of
 from depalma.model.images import Image
+from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
 from depalma.model.options import Option, options_of
 from depalma.model.sources import SourceGroup
 
@@ -79,6 +80,15 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     def takes_some_files(self) -> bool:
         """Whether the dependency brings files although the other job need not have succeeded as a whole."""
         return bool(self.files) and (self.each or self.task is not None or self.when != "ok")
+
+
+class Parent(Struct, frozen=True, gc=False, forbid_unknown_fields=True):
+    """The attempt that has submitted a job. Its fence tells it from an attempt of another cluster."""
+
+    job: int
+    task: int
+    attempt: int
+    fence: int
 
 
 class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -350,6 +360,19 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     keep: Annotated[bool, Option("--keep", "switch", "files", since=Capability.LASTING_RESULTS, label="Kept",
         changeable=True, copied=False, scheduled=False, nested=False,
         help="Keep the job with its outputs, checkpoint and code, even when the store needs room.")] = False
+    mail_type: tuple[str, ...] = ()
+    mail_user: tuple[str, ...] = ()
+    #: None = no task has submitted the job
+    parent: Annotated[Parent | None, Option(copied=False)] = None
+    log_levels: dict[str, int] | None = None  #: of the caller's loggers, by their names; they hold in its functions
+    #: workers are not cleaned between calls; with a name, only the jobs that give the same one share them
+    keep_state: bool | str = False
+    #: a name that only one executor or one map knows; its workers keep their state, and may end with it
+    private_workers: str = ""
+    submit_directory: SubmitDirectory | None = None  #: tasks start there on the hosts that share it
+    host_cwd: HostCwd | None = None
+    outside_image: OutsideImage | None = None
+    slurm_script: SlurmScript | None = None  #: None = the job runs no script of Slurm
     # fmt: on
 
     def __post_init__(self) -> None:

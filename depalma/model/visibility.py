@@ -14,8 +14,9 @@ from depalma.model.checkpoints import CheckpointView
 from depalma.model.cluster_views import HostTask, PastJob, PastTask
 from depalma.model.hub import HubPin
 from depalma.model.images import Image, Layer, PlatformImage
+from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
 from depalma.model.job_views import HostObstacle, JobUsage, Measured, Obstacle, TaskMap, Timeline, WhyWaiting
-from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project
+from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Parent, Payload, Project
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.ranking import RankedTask
 from depalma.model.restores import UnusedCheckpoint
@@ -68,9 +69,17 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "keep share",
         readers="argv function cwd stdout stderr outputs checkpoint project data image entrypoint",
         owner="env function_pickle arguments inputs stdin",
+        # Views show the paths of a submission to readers, in fields of their own.
+        nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "
+        "outside_image slurm_script",
     ),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(everybody="job when each checkpoint checkpoint_task task", readers="files", nobody="job_name"),
+    Parent: _seen_by(nobody="job task attempt fence"),
+    SubmitDirectory: _seen_by(nobody="path inode changed_at"),
+    HostCwd: _seen_by(nobody="path is_required"),
+    OutsideImage: _seen_by(nobody="directories submit_directory"),
+    SlurmScript: _seen_by(nobody="path submit_dir"),
     SourceGroup: _seen_by(everybody="first count sources"),
     Source: _seen_by(everybody="key job task"),
     Payload: _seen_by(readers="inline digest size_bytes"),

@@ -473,6 +473,11 @@ class HostCodeJson(TypedDict, total=False):
     signature: str
 
 
+class HostCwdJson(TypedDict, total=False):
+    path: str
+    is_required: bool
+
+
 class HostListJson(TypedDict, total=False):
     hosts: list[HostViewJson]
 
@@ -799,6 +804,16 @@ class JobSpecJson(TypedDict, total=False):
     share: list[str]
     entrypoint: str | None
     keep: bool
+    mail_type: list[str]
+    mail_user: list[str]
+    parent: ParentJson | None
+    log_levels: dict[str, int] | None
+    keep_state: bool | str
+    private_workers: str
+    submit_directory: SubmitDirectoryJson | None
+    host_cwd: HostCwdJson | None
+    outside_image: OutsideImageJson | None
+    slurm_script: SlurmScriptJson | None
 
 
 class JobUsageJson(TypedDict, total=False):
@@ -1145,6 +1160,11 @@ class OutputWindowJson(TypedDict, total=False):
     stderr: list[int]
 
 
+class OutsideImageJson(TypedDict, total=False):
+    directories: list[str]
+    submit_directory: SubmitDirectoryJson | None
+
+
 class OverviewJson(TypedDict, total=False):
     cluster: str
     leader: str
@@ -1168,6 +1188,13 @@ class OwnerPolicyJson(TypedDict, total=False):
     warn_s: float | None
     requeue_s: float | None
     requeue_all: bool
+
+
+class ParentJson(TypedDict, total=False):
+    job: int
+    task: int
+    attempt: int
+    fence: int
 
 
 class PastHostJson(TypedDict, total=False):
@@ -1355,6 +1382,11 @@ class SignedInJson(TypedDict, total=False):
     expires_at: float
 
 
+class SlurmScriptJson(TypedDict, total=False):
+    path: str
+    submit_dir: str
+
+
 class SlurmSettingsJson(TypedDict, total=False):
     cluster: str
     translations: dict[str, str]
@@ -1386,6 +1418,12 @@ class StoredItemJson(TypedDict, total=False):
     is_active: bool
     shared_bytes: int
     shared_with: list[str]
+
+
+class SubmitDirectoryJson(TypedDict, total=False):
+    path: str
+    inode: int
+    changed_at: int
 
 
 class SummaryJson(TypedDict, total=False):

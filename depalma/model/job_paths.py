@@ -1,0 +1,40 @@
+"""What a job says about the paths from which it was submitted. [pure]"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+
+class SubmitDirectory(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """The directory of a submission as its client saw it, so that a host can tell whether it has the same one."""
+
+    path: str
+    inode: int = 0
+    changed_at: int = 0  #: its ctime, in whole seconds
+
+    @property
+    def identity(self) -> str:
+        """`INODE:CTIME`, as the monitor and the launcher of images take it."""
+        return f"{self.inode}:{self.changed_at}"
+
+
+class HostCwd(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """If `path` is the `cwd` of a job with an image, the host's directory is preferred to the image's."""
+
+    path: str
+    is_required: bool = False  #: the task fails on a host that lacks the directory
+
+
+class OutsideImage(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """What the prologue of a Slurm script has to reach on the host, from inside its image."""
+
+    directories: tuple[str, ...] = ()
+    submit_directory: SubmitDirectory | None = None
+
+
+class SlurmScript(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Where the file of a Slurm script was, which scripts ask `scontrol` to find the files beside them."""
+
+    #: Below `submit_dir` it is relative, since a host may replace that. It is empty if the script was no file.
+    path: str = ""
+    submit_dir: str = ""
