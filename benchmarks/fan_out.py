@@ -40,7 +40,6 @@ def peak_megabytes(pid: int) -> float:
 
 def measure(cluster: ChaosCluster, client: Client, megabytes: int) -> None:
     """Uploads the file, and runs a task on each host that has it as its input."""
-    wait_until(lambda: api_call.run(blobs.takes_chunks(), client.request), within_s=60, what="the feature level")
     with tempfile.TemporaryFile(dir=cluster.directory) as file:
         for _ in range(megabytes):
             file.write(os.urandom(1_000_000))

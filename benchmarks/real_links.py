@@ -35,7 +35,6 @@ from chaos.cluster import ChaosCluster
 from chaos.network import Network
 from chaos.waiting import wait_until
 from depalma import Client
-from depalma.client import api_call, blobs
 
 MB = 1_000_000
 LINK_BYTES_PER_S, LINK_QUEUE_S = 10 * MB, 0.05
@@ -193,7 +192,6 @@ def on_depalma(hosts: list[str], names: list[str]) -> dict[str, Measured]:
     with tempfile.TemporaryDirectory() as directory, Network(MASTERS + hosts) as network:
         cluster = ChaosCluster(network, Path(directory), agents=len(hosts), settings=SETTINGS, sizes=SIZES)
         with cluster.started() as client:
-            wait_until(lambda: api_call.run(blobs.takes_chunks(), client.request), within_s=60, what="the level")
             for host in hosts:
                 client.set_host(host, slots=slots_of(host))
             on: dict[str, Submit] = {host: client.executor(on_host=host).submit for host in hosts}

@@ -38,7 +38,6 @@ from chaos.cluster import ChaosCluster
 from chaos.network import Network
 from chaos.sshd import SshMachines
 from chaos.waiting import wait_until
-from depalma.client import api_call, blobs
 
 MASTERS, NEAR, FAR = ["m1", "m2", "m3"], "h1", "h2"
 ROUND_TRIP_S = 0.002
@@ -88,7 +87,6 @@ class Lab:
         ca = self.cluster.directory / "secrets" / "ca.crt"
         self.connect = partial(depalma.Client, urls, token_file=self.cluster.token_file, ca=ca, project=False)
         self.client = stack.enter_context(self.connect())
-        wait_until(lambda: api_call.run(blobs.takes_chunks(), self.client.request), within_s=60, what="chunked blobs")
 
     def renew_file(self) -> None:
         """Fills the file with bytes that the cluster does not have yet."""

@@ -11,14 +11,12 @@ import msgspec
 
 from depalma.client.api_call import ApiCall
 from depalma.client.chunk_transfers import Download, Upload
-from depalma.client.decoding import decoded
 from depalma.client.http.transport import BYTES, UPLOAD_BYTES_PER_S, Request
 from depalma.client.routes import blobs as blob_routes
 from depalma.errors import DepalmaError, Rejected
 from depalma.files.buffers import new_buffer
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
-from depalma.model.attachments import AttachmentsMissing
 from depalma.model.blob_protocol import FOR_MASTERS_HEADER, INTERRUPTED, POLL_S, UploadState
 from depalma.model.digests import BadBlob, is_chunked
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Chunk, Manifest
@@ -28,17 +26,6 @@ Progress = Callable[[int, int], object]
 
 #: How often in a row an upload may be interrupted without having made progress.
 _MOST_INTERRUPTIONS = 10
-
-
-def takes_chunks() -> ApiCall[bool]:
-    """Returns whether all masters and agents can read chunked blobs."""
-    try:
-        answer = yield from blob_routes.missing()
-    except Rejected as error:
-        if error.code == "not_found":  # masters of 0.1
-            return False
-        raise
-    return decoded(answer, AttachmentsMissing).chunked
 
 
 def upload(
@@ -57,7 +44,7 @@ def upload(
         source.seek(offset)
         return source.read(count)
 
-    if size_bytes >= CHUNKED_FROM_BYTES and (yield from takes_chunks()):
+    if size_bytes >= CHUNKED_FROM_BYTES:
         chunks = manifest_of(source)
         yield from upload_chunks(
             chunks, lambda chunk: read(chunk.offset, chunk.size_bytes), progress, for_masters=for_masters

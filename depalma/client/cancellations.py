@@ -29,7 +29,6 @@ class Cancellations:
         self._lock = threading.RLock()  # the garbage collector cancels too, when it ends the iterator of a map
         self._unsent: dict[int, set[int] | None] = {}  #: job → tasks; None: all of it
         self._sender = ThreadPool(1, "depalma-cancel")
-        self.refused: set[int] = set()  #: jobs with cancelled futures whose tasks go on, as a master is too old
 
     def add(self, run: Run, job: int, task: int | None = None) -> None:
         """Queues the cancellation of a task, or without `task` of a whole job, for the background thread."""
@@ -74,15 +73,10 @@ class Cancellations:
                 self._cancel_jobs(run, [job])
 
     def _cancel_tasks(self, run: Run, job: int, tasks: list[int]) -> None:
-        """Cancels tasks of one job.
-
-        If the masters are too old to cancel single tasks, the job is noted in `refused`.
-        """
+        """Cancels tasks of one job."""
         try:
             for start in range(0, len(tasks), calls.CANCEL_AT_ONCE):
                 run(job_control.cancel_tasks([f"{job}.{task}" for task in tasks[start : start + calls.CANCEL_AT_ONCE]]))
         except Rejected as error:
-            if error.code == job_control.OLD_MASTERS:
-                self.refused.add(job)
-            elif error.code != "unknown_job":
+            if error.code != "unknown_job":
                 raise

@@ -54,14 +54,7 @@ class _Transfer:
         if is_little or len(self._failed) >= _MOST_FAILED_HOLDERS:
             return _THROUGH_MASTERS
         query = {"avoid": ",".join(sorted(self._failed)) or None}
-        try:
-            answer = yield Request(
-                method, with_query(f"{blob_path(self._manifest.digest)}/holder", query), wait_s=POLL_S
-            )
-        except Rejected as error:
-            if error.code != "not_found":  # That is the answer of masters before 0.5.
-                raise
-            return _THROUGH_MASTERS
+        answer = yield Request(method, with_query(f"{blob_path(self._manifest.digest)}/holder", query), wait_s=POLL_S)
         # Whoever goes through a proxy is not meant to reach the machines behind it.
         return _THROUGH_MASTERS if answer.is_proxied else msgspec.json.decode(answer.body, type=Introduction)
 

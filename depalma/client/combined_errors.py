@@ -33,7 +33,7 @@ class CombinedFailure(JobFailed):
 
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
         """Pickles the error as its message and its cause, from which the receiver builds the combined class again."""
-        # The combined class has no name to import. An older release gets a plain JobFailed.
+        # The combined class has no name to import. A process without the client gets a plain JobFailed.
         assert self._plain.__cause__ is not None
         cause = results.dump_error(self._plain.__cause__, sys.maxsize)
         return Applied(if_loaded(_unpickler), cause, JobFailed), (str(self),)

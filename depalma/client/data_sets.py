@@ -12,8 +12,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.calls import wait_job
 from depalma.client.decoding import decoded
 from depalma.client.http.transport import JSON
-from depalma.client.old_masters import masters_lack
-from depalma.client.routes import blobs, data_sets
+from depalma.client.routes import data_sets
 from depalma.client.routes.blobs import Body
 from depalma.client.task_archives import warn_of_left_out
 from depalma.client.transfer_bar import TransferBar
@@ -23,7 +22,6 @@ from depalma.files import links
 from depalma.files.tree_packing import TreePacker, scan
 from depalma.model import Payload
 from depalma.model.data_sets import DataSetAdded, DataSetView
-from depalma.model.features import Capability
 
 #: How often the master is asked whether one task has ended for good, which for a member of a gang only it can tell.
 _ASK_FOR_TASK_S = 1.0
@@ -35,8 +33,7 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
     Errors: ArchiveError, OSError, Rejected.
     """
     former = yield from _version_to_replace(name)
-    cluster = yield from blobs.missing()
-    packer = TreePacker(directory, compact=cluster.get("compact_files", False))
+    packer = TreePacker(directory, compact=True)
     left_out: dict[str, str] = {}
     with TransferBar("reading", progress) as bar:
         for found in scan(directory, left_out=left_out):
@@ -73,8 +70,6 @@ def add_from_job(name: str, job: int, task: int | None) -> ApiCall[DataSetAdded]
         try:
             answer = yield from data_sets.add_from_job(name, job, task)
         except Rejected as error:
-            if error.code == "not_found":
-                raise masters_lack(Capability.JOB_FILES, "a data set from a job") from error
             if error.code != "not_finished":
                 raise
             with contextlib.suppress(TimeoutError):
@@ -103,8 +98,6 @@ def _version_to_replace(name: str) -> ApiCall[DataSetView | None]:
     except Rejected as error:
         if error.code == "unknown_data":
             return None
-        if error.code == "not_found":
-            raise masters_lack(Capability.DATA_SETS, "a data set") from error
         raise
 
 

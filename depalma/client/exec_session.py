@@ -1,29 +1,23 @@
 """The user's end of an exec session: a command, or a shell, inside a running task.
 
 The session is requested like any other write; input and output then pass over a resumable stream, with a bounded window
-in each direction (`depalma/model/exec_protocol.py`). With an agent or masters before 0.4 they pass over one connection,
-and the session ends with it. Nothing is ever run twice. Imported when one begins, as aiohttp is slow to import.
+in each direction (`depalma/model/exec_protocol.py`). Nothing is ever run twice.
+Imported when one begins, as aiohttp is slow to import.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
-import aiohttp
-
 from depalma.client.exec import ExecResult
 from depalma.client.http.connections import ConnectionPool
-from depalma.client.http.transport import Response
-from depalma.client.resuming import PROXY_ADVICE, TRIES, ExecNotStarted, Watcher, connected
+from depalma.client.resuming import TRIES, ExecNotStarted, Watcher, connected
 from depalma.errors import DepalmaError
 from depalma.model.exec_protocol import (
     LARGE,
-    MAX_MESSAGE_BYTES,
-    SMALL,
     STDERR,
     STDIN,
     STDOUT,
@@ -33,21 +27,14 @@ from depalma.model.exec_protocol import (
     Exited,
     FromUser,
     InFlight,
-    ProtocolViolation,
-    Sizes,
     encode,
     from_task,
 )
 from depalma.model.stream_protocol import COMMAND_PATIENCE_S
 from depalma.model.views import ExecGranted
-from depalma.security.trust import verifying
 from depalma.streams.stream import Stream
 
 T = TypeVar("T")
-#: A leader that does not answer for about this time is considered lost.
-ALIVE_S = 10.0
-_CONNECT_S = 10.0
-_TLS_CLOSE_CHECKS = 200
 
 Source = AsyncIterator[FromUser]
 Sink = Callable[[int, bytes], Awaitable[None]]
@@ -69,90 +56,12 @@ async def converse(
     `patience_s`. `watcher` and `outlasts_resets` are as for `resuming.connected`. Errors: ExecNotStarted; what `source`
     and `sink` raise, which ends the session.
     """
-    if not granted.stream:
-        return await _converse_once(connections, granted, source, sink)
     stream = Stream()
-
-    async def send(message: bytes) -> None:
-        stream.send(message)
-
-    conversation = _Conversation(send, source, sink, LARGE)
+    conversation = _Conversation(stream, source, sink)
     stream.on_message = conversation.take
     async with connected(connections, granted, stream, patience_s, watcher, outlasts_resets=outlasts_resets):
         await conversation.run(stream.over.wait())
     return conversation.last or Exited(None, stream.reason)
-
-
-async def _converse_once(connections: ConnectionPool, granted: ExecGranted, source: Source, sink: Sink) -> Exited:
-    """Runs an exec session over a single WebSocket, for agents and masters before 0.4.
-
-    It cannot resume after a disconnection.
-    """
-    endpoints, trust = connections.endpoints, connections.trust
-    url = endpoints.leader or endpoints.urls[0]
-    headers = {"Authorization": f"Bearer {connections.token}"}
-    if trust is not None:
-        trust.refresh()
-    async with aiohttp.ClientSession(headers=headers) as http:
-        try:
-            async with asyncio.timeout(_CONNECT_S):
-                socket = await http.ws_connect(
-                    url + granted.path,
-                    max_msg_size=MAX_MESSAGE_BYTES + 1,
-                    compress=0,
-                    heartbeat=ALIVE_S,
-                    timeout=aiohttp.ClientWSTimeout(ws_close=1.0),
-                    ssl=verifying(trust),
-                )
-        except (aiohttp.WSServerHandshakeError, aiohttp.ClientConnectorError) as error:
-            if isinstance(error, aiohttp.WSServerHandshakeError) and error.headers:
-                answer = Response(error.status, {name.lower(): value for name, value in error.headers.items()})
-                if answer.status == 421:
-                    endpoints.follow(answer)  # a follower has forwarded the grant, but cannot carry the session
-                if answer.is_proxied:
-                    raise ExecNotStarted(
-                        f"{url} answered {answer.status}, and nothing was run: {PROXY_ADVICE}"
-                    ) from error
-            raise ExecNotStarted(f"{url} does not lead any more, and nothing was run: {error}") from error
-        except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            lost = f"the connection to {url} broke before anything was heard: {str(error) or type(error).__name__}"
-            return Exited(None, f"{lost}; what may run on {granted.host} is ended, and nothing is run again")
-        try:
-            last = await _over_socket(socket, source, sink)
-        finally:
-            await _close(socket)
-    broken = f"the connection to {url} broke; what ran on {granted.host} is ended, and nothing is run again"
-    return last or Exited(None, broken)
-
-
-async def _close(socket: aiohttp.ClientWebSocketResponse) -> None:
-    """Closes a WebSocket, and waits briefly for the TLS shutdown, because the event loop may end right after this
-    call."""
-    raw = socket.get_extra_info("socket")
-    await socket.close()
-    for _ in range(_TLS_CLOSE_CHECKS):
-        if raw is None or raw.fileno() < 0:
-            return
-        await asyncio.sleep(0.005)
-
-
-async def _over_socket(socket: aiohttp.ClientWebSocketResponse, source: Source, sink: Sink) -> Exited | None:
-    """Runs an exec session over one WebSocket. Returns its `Exited`; None if the connection ended without that."""
-
-    async def send(message: bytes) -> None:
-        with contextlib.suppress(ConnectionError, aiohttp.ClientError):  # `receive` notices it
-            await socket.send_bytes(message)
-
-    async def receive() -> None:
-        try:
-            while conversation.last is None and (frame := await socket.receive()).type is aiohttp.WSMsgType.BINARY:
-                conversation.take(frame.data)
-        except ProtocolViolation as error:
-            conversation.last = Exited(None, f"what came from the cluster is not what was agreed: {error}")
-
-    conversation = _Conversation(send, source, sink, SMALL)
-    await conversation.run(receive())
-    return conversation.last
 
 
 class _Conversation:
@@ -161,13 +70,12 @@ class _Conversation:
     Incoming messages are queued at once, so that no master waits for a slow consumer of the output.
     """
 
-    def __init__(self, send: Callable[[bytes], Awaitable[None]], source: Source, sink: Sink, sizes: Sizes) -> None:
+    def __init__(self, stream: Stream, source: Source, sink: Sink) -> None:
         self.last: Exited | None = None  #: the message that has ended the session
-        self._send_bytes = send
+        self._stream = stream
         self._source = source
         self._sink = sink
-        self._sizes = sizes
-        self._output, self._input = InFlight(sizes), InFlight(sizes)
+        self._output, self._input = InFlight(LARGE), InFlight(LARGE)
         self._window_open = asyncio.Event()  #: the task has given credit for further input
         self._received: asyncio.Queue[Data | None] = asyncio.Queue()
 
@@ -194,7 +102,7 @@ class _Conversation:
 
         Errors: ProtocolViolation.
         """
-        message = from_task(data, self._sizes)
+        message = from_task(data, LARGE)
         if isinstance(message, Exited):
             self.last = message
         elif isinstance(message, Credit):
@@ -209,24 +117,24 @@ class _Conversation:
         while (data := await self._received.get()) is not None:
             await self._sink(data.stream, data.data)
             self._output.consumed(len(data.data))
-            await self._send(Credit(len(data.data)))
+            self._send(Credit(len(data.data)))
 
     async def _send_input(self) -> None:
         """Sends the user's input in chunks, and waits whenever the task has not given enough credit."""
         async for message in self._source:
             if not isinstance(message, Data):
-                await self._send(message)
+                self._send(message)
                 continue
-            for start in range(0, len(message.data), self._sizes.chunk_bytes):
-                part = message.data[start : start + self._sizes.chunk_bytes]
+            for start in range(0, len(message.data), LARGE.chunk_bytes):
+                part = message.data[start : start + LARGE.chunk_bytes]
                 while self._input.room_bytes < len(part):
                     self._window_open.clear()
                     await self._window_open.wait()
                 self._input.add(len(part))
-                await self._send(Data(STDIN, part))
+                self._send(Data(STDIN, part))
 
-    async def _send(self, message: FromUser) -> None:
-        await self._send_bytes(encode(message))
+    def _send(self, message: FromUser) -> None:
+        self._stream.send(encode(message))
 
 
 # ---------------------------------------------------------------- for programs

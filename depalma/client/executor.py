@@ -331,13 +331,7 @@ class Executor(StandardExecutor):
         for job in jobs:
             job.flush()
             job.pending.wait()
-        cancellations = self._core.cancellations
-        cancellations.wait()
-        for job in jobs:
-            if job.id in cancellations.refused:  # Old masters cannot cancel single tasks, and only those remain.
-                cancellations.refused.discard(job.id)
-                job.cancel()
-        cancellations.wait()
+        self._core.cancellations.wait()
         for job in () if self._is_sibling else jobs:
             job.end_workers()
         if self._own_client:

@@ -20,8 +20,6 @@ def gang_secret() -> str:
         token, fence = _token_of_job(), os.environ["DEPALMA_FENCE"]
     except (KeyError, OSError, ValueError) as error:
         raise ConfigError("there is no secret of a gang here: this process is not part of a running task") from error
-    if not token:
-        raise ConfigError("there is no secret of a gang here: the leader is too old to give one")
     return hmac.new(token.encode(), f"gang {fence}".encode(), "sha256").hexdigest()
 
 

@@ -15,13 +15,12 @@ import msgspec
 
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, with_query
-from depalma.client.old_masters import masters_lack
 from depalma.client.routes.jobs import task_path
 from depalma.errors import Rejected
 from depalma.files import links, sparse
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
-from depalma.model.features import Capability
 from depalma.model.working_directory import ALL_REMOVED, FILE_UNREADABLE, UNNAMED_REMOVED, LeftoverFile
+from depalma.upgrades.leftover_files import mode_of
 
 Warn = Callable[[str], object]
 #: A file that a running task keeps rewriting is read at most so many times.
@@ -93,8 +92,7 @@ def _write_in_a_row(
             writer.add_hard_link(name, _decoded(left.same_file))
             offset, rest = offset + left.size_bytes, rest[left.size_bytes :]
             continue
-        usual_mode = 0o755 if left.executable else 0o644  # Agents before 0.4 send no mode.
-        writer.begin_file(name, Attributes(left.mode or usual_mode, left.modified_ns), extents)
+        writer.begin_file(name, Attributes(mode_of(left), left.modified_ns), extents)
         while position < left.size_bytes:
             if not rest:
                 rest = memoryview((yield request(part="bytes", offset=offset)).body)
@@ -113,12 +111,7 @@ def fetch_live(task: str, attempt: int, directory: Path, warn: Warn, *, everythi
     Errors: Rejected, OSError.
     """
     request = partial(_request, task, "live-files", attempt=attempt)
-    try:
-        index = _decode_index(task, (yield request()).body)
-    except Rejected as error:
-        if "there is nothing at" in str(error):
-            raise masters_lack(Capability.LIVE_FILES, "fetching the files of a running task") from error
-        raise
+    index = _decode_index(task, (yield request()).body)
     if not everything and any(file.named and not file.is_directory for file in index):
         index = [file for file in index if file.named]
     writer = DirectoryWriter(directory)

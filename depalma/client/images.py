@@ -19,7 +19,6 @@ from depalma.client.http.transport import JSON, Request
 from depalma.client.image_packages import packages_of
 from depalma.client.project.request import ProjectRequest
 from depalma.client.routes import blobs as blob_routes
-from depalma.errors import Rejected
 from depalma.images.document_cache import DocumentCache
 from depalma.images.errors import AccessDenied, ImageError, NotAtOrigin, TransferFailed
 from depalma.images.manifests import ImageOrigin
@@ -97,14 +96,7 @@ class ImageSender:
         """Asks the leader for the hosts' architectures, and whether hosts can pull the image `reference`, if that is
         given.
         """
-        try:
-            answer: ImageAnswer = self._run(_check(ImageQuestion(reference)))
-        except Rejected as error:
-            if error.code not in ("not_found", "method_not_allowed"):
-                raise
-            raise Rejected(
-                "images need Depalma 0.5 on all masters; this cluster is older", code="old_masters"
-            ) from None
+        answer: ImageAnswer = self._run(_check(ImageQuestion(reference)))
         return answer
 
     def _with_blobs(self, image: Image, source: ImageOrigin) -> Image:

@@ -25,7 +25,7 @@ def fetch_code(job: int, directory: str | os.PathLike[str] | None, *, force: boo
     """Fills a new or empty directory, by default a temporary one, and returns it. A failed download leaves no files.
 
     With `force`, the directory may have files, and those of the same names are replaced.
-    Errors: Rejected (no_result, output_gone, old_masters), ArchiveError, FileExistsError, OSError.
+    Errors: Rejected (no_result, output_gone), ArchiveError, FileExistsError, OSError.
     """
     if directory is not None:
         _check_is_free(Path(directory), force=force)

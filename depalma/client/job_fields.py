@@ -73,7 +73,7 @@ def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     if "memory" in values:
         values["memory"], most_bytes = values["memory"]
-        if most_bytes:  # Masters before 0.4 refuse the field, even at its default.
+        if most_bytes:
             fields["memory_max_bytes"] = most_bytes
     if "signal" in values:
         fields |= values.pop("signal")._asdict()

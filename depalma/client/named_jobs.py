@@ -1,7 +1,6 @@
 """Finds the job that `last` or a name stands for: the caller's newest, or the newest of that name.
 
-The master resolves `last`. Names are looked up in the list of jobs, which includes the archive. So is `last` if the
-token is shared and the master may be older than 0.6, because such a master answers with anybody's job.
+The master resolves `last`. Names are looked up in the list of jobs, which includes the archive.
 """
 
 from __future__ import annotations
@@ -17,11 +16,9 @@ from depalma.client.api_call import ApiCall
 from depalma.client.job_fields import NamedDependency
 from depalma.client.login import login_name
 from depalma.client.routes import jobs as job_routes
-from depalma.client.routes import masters as master_routes
 from depalma.client.routes import storage as storage_routes
 from depalma.client.routes import users as user_routes
 from depalma.errors import Rejected
-from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.job_names import is_job_name
 from depalma.model.jobs import Dependency, merged_dependencies
 from depalma.model.nesting import JOB_USER
@@ -38,32 +35,6 @@ def newest_named(name: str) -> ApiCall[int | None]:
     return (yield from _newest(name=literal, user=user))
 
 
-def _last_job() -> ApiCall[int]:
-    """Returns the id of the caller's newest job. To a shared token, masters before 0.6 answer with anybody's job."""
-    user = os.environ.get(JOB_USER, login_name())
-    answer = yield from job_routes.job("last")
-    if answer["user"] == user or (yield from _master_knows_caller()):
-        return answer["id"]
-    job = yield from _newest(user=user)
-    if job is None:
-        raise Rejected(f"last: there is no job of yours ({user}) yet; see: depalmactl jobs --all", code="unknown_job")
-    return job
-
-
-def _master_knows_caller() -> ApiCall[bool]:
-    """Returns whether the master resolves `last` for this caller: by a personal token, or by the login name."""
-    identity = yield from user_routes.whoami_if_known()  # Masters of 0.1 lack the route.
-    if identity is not None and identity["kind"] != "shared":
-        return True
-    return (yield from _cluster_has(Capability.JOB_LOGINS))
-
-
-def _cluster_has(capability: int) -> ApiCall[bool]:
-    """Returns whether all masters are new enough for a capability."""
-    masters = yield from master_routes.masters()
-    return masters.get("feature_level", LEVEL_0_1) >= capability
-
-
 def _newest(**filters: str) -> ApiCall[int | None]:
     """Returns the id of the newest job that matches the filters, however long ago it ended; None if there is none."""
     found = (yield from job_routes.job_list({**filters, "all": 1}, limit=1))["jobs"]
@@ -72,8 +43,6 @@ def _newest(**filters: str) -> ApiCall[int | None]:
 
 def find_job(text: str) -> ApiCall[int]:
     """Returns the id for a name, for `last`, or for a number. Errors: Rejected (unknown_job)."""
-    if text == "last":
-        return (yield from _last_job())
     if not is_job_name(text):
         return int(text) if text.isdecimal() else (yield from job_routes.job(text))["id"]
     job = yield from newest_named(text)
@@ -109,19 +78,13 @@ def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
 
 
 def with_ids(after: Iterable[Dependency]) -> ApiCall[tuple[Dependency, ...]]:
-    """Returns dependencies with ids in place of names, and only with fields that the masters know.
-
-    Masters before 0.6 know neither `job_name` nor waiting for a single task. Errors: Rejected (unknown_job).
-    """
+    """Returns dependencies with ids in place of names. Errors: Rejected (unknown_job)."""
     found = []
     for one in after:
         found.append((yield from _with_id(one)) if isinstance(one, NamedDependency) else one)
-    is_helped_by_0_6 = any(one.job_name or one.checkpoint_task is not None for one in found)
-    if is_helped_by_0_6 and (yield from _cluster_has(Capability.TASK_FILES)):
+    if any(one.job_name or one.checkpoint_task is not None for one in found):
         # Whoever starts from the checkpoint of one task need not wait for the other tasks.
         found = [replace(one, task=one.checkpoint_task) if one.checkpoint and not one.files else one for one in found]
-    else:
-        found = [replace(one, job_name="") for one in found]
     return merged_dependencies(found)
 
 

@@ -39,7 +39,7 @@ _MAX_IDS_CHARACTERS = 3_500
 
 
 def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all: bool = True) -> ApiCall[RankedTasks]:
-    """Returns the first `limit` tasks, or all. Errors: Rejected, with the code old_masters before release 0.6."""
+    """Returns the first `limit` tasks, or all. Errors: Rejected."""
     ids = ids_text(sorted(set(jobs))).replace(" ", ",")
     if len(ids) > _MAX_IDS_CHARACTERS:
         advice = "give ranges, or rank whole jobs with: depalmactl jobs --sort NAME"

@@ -12,6 +12,7 @@ from depalma.model import missing_modules, read_only_data
 from depalma.shipping import exception_parts, installed, merging_keys, results
 from depalma.shipping.exception_parts import add_note, set_field
 from depalma.shipping.results import Data
+from depalma.upgrades.pickled_errors import whole_exception
 
 
 def remote_exception(data: Data, host: str, traceback: str) -> BaseException | None:
@@ -19,7 +20,7 @@ def remote_exception(data: Data, host: str, traceback: str) -> BaseException | N
     mistakes."""
     details = results.details_of(data)
     if "exceptions" not in details:
-        return _of_older_worker(data, traceback)
+        return whole_exception(data, traceback, exception_parts.stand_in)
     python = details["python"]
     errors = exception_parts.put_together(details["exceptions"], partial(results.loads, python=python))
     for error in errors:
@@ -94,16 +95,6 @@ def _missing_global(error: BaseException, traceback: str) -> str | None:
     script = vars(sys.modules["__main__"])
     named: list[str] = re.findall(r"(?:'(?!__main__)|__main__\.|lookup )(\w+)['.]", message)
     return next((name for name in named if name in script and not name.startswith("__")), None)
-
-
-def _of_older_worker(data: Data, traceback: str) -> BaseException | None:
-    """Returns the exception from a result without a trailer, in which an older worker has pickled it whole."""
-    try:
-        value = pickle.loads(data)
-    except Exception as error:  # user classes may refuse to be rebuilt in any way; the traceback text remains
-        name, _, message = traceback.rpartition("\n")[2].partition(": ")
-        return exception_parts.stand_in(name, message, f"{type(error).__name__}: {error}")
-    return value if isinstance(value, BaseException) else None
 
 
 def _advice(module: str, python: str, project: str) -> str:

@@ -34,10 +34,7 @@ def download(job: int, result: TaskResult, timeout_s: float | None = None) -> Ap
 
 def bytes_of(task: str) -> ApiCall[bytes]:
     """Returns the result of a finished task. Errors: Rejected (not_finished, no_result, result_gone, unknown_task)."""
-    request = _request_for_result(task)
-    answer = yield request
-    if answer.status == 206 and "depalma-digest" not in answer.headers:  # Older masters do not name the blob.
-        return (yield request._replace(headers=())).body
+    answer = yield _request_for_result(task)
     return bytes((yield from submitting.blob(_payload_in(answer))))
 
 

@@ -13,6 +13,7 @@ import aiohttp
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Exchange, Request, Response, SendTo
 from depalma.errors import DepalmaError, NoLeader
+from depalma.model.version_headers import USER_AGENT
 from depalma.model.views import ExecGranted
 from depalma.streams.dial import dial
 from depalma.streams.stream import Stream
@@ -49,7 +50,8 @@ async def connected(
     Without `outlasts_resets`, the host assumes soon after a closed connection that the client was killed, and ends the
     session. Errors: ExecNotStarted.
     """
-    async with aiohttp.ClientSession(headers={"Authorization": f"Bearer {connections.token}"}) as http:
+    headers = {"Authorization": f"Bearer {connections.token}", "User-Agent": USER_AGENT}
+    async with aiohttp.ClientSession(headers=headers) as http:
         carrier = _Carrier(connections, http, granted, stream, patience_s, watcher, outlasts_resets)
         task = asyncio.create_task(carrier.run())
         try:

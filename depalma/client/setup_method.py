@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -34,14 +33,12 @@ def after_setup(function: Any) -> Callable[..., Any]:
     """Returns a function that calls `function.setup()` the first time, and then the object."""
     is_set_up = False
 
-    # A closure is sent by value, so agents of earlier releases can run it too.
     def call(item: object) -> Any:
+        from depalma.shipping import preparation  # This closure is sent by value, and the worker has the module.
+
         nonlocal is_set_up
         if not is_set_up:
-            if preparation := sys.modules.get("depalma.shipping.preparation"):  # Workers before 0.6 lack it.
-                preparation.run(f"{type(function).__name__}.setup", function.setup)
-            else:
-                function.setup()
+            preparation.run(f"{type(function).__name__}.setup", function.setup)
             is_set_up = True
         return function(item)
 

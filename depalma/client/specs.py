@@ -291,7 +291,7 @@ def function_job(
     """
     if options.get("stdin") is not None:
         raise ValueError("stdin: given for a function; allowed: for commands")
-    for stream in filter(options.get, ("stdout", "stderr")):  # Earlier releases accept them, so they are not refused.
+    for stream in filter(options.get, ("stdout", "stderr")):
         warnings.warn(f"{stream}= has no effect on functions; their output is in the job's logs", stacklevel=2)
     options = rereadable(options)
     values = function_fields(options)

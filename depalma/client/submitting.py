@@ -172,10 +172,8 @@ def add_tasks(
         """Uploads what the calls need, and returns the request's body. `is_repeat` bypasses the cache of uploads."""
         uploaded = yield from upload_attachments(arguments, None if is_repeat else confirmed)
         payload = yield from store(uploaded.arguments(arguments))
-        added: dict[str, object] = {"arguments": payload, "count": len(arguments)}
         sources = source_groups(b"", arguments, together or {})
-        if sources:  # older masters refuse the field
-            added["sources"] = sources
+        added = {"arguments": payload, "count": len(arguments), "sources": sources}
         return Body(msgspec.msgpack.encode(added), MSGPACK)
 
     return submissions.add_tasks(job, upload_all)

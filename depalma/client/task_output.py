@@ -6,8 +6,7 @@ and each request names both. Any request can then be repeated, at any master. On
 frozen leader looks like a task that prints nothing; long polls are therefore short. `AttemptOutput` holds the position
 within one attempt, and `OutputFollower` moves on from one attempt to the next.
 
-The stream `both` is stdout and stderr in the order of writing. Masters and agents before 0.4 do not know that order
-and refuse `both`; from them the two streams are read separately.
+The stream `both` is stdout and stderr in the order of writing.
 """
 
 from __future__ import annotations
@@ -48,7 +47,6 @@ _CUT = re.compile(rb"\[depalma: (\d{1,20}) bytes are missing here")
 class Line(NamedTuple):
     """A line of output without its line break, and where it begins in its stream."""
 
-    stream: str
     offset: int
     text: str
 
@@ -89,59 +87,41 @@ class AttemptOutput:
         self._task = task
         self.attempt = attempt
         self._warn = warn
-        self._offsets = {stream: offset}  #: the next offset of each stream that is not read to its end yet
+        self._stream = stream
+        self._offset = offset
+        self._is_at_end = False
         self._give_up_at: float | None = None  #: set while an ended attempt's host does not answer
 
-    def _split_streams(self, error: Rejected) -> bool:
-        """Falls back to reading stdout and stderr separately if the error refuses `both`. Returns whether it did."""
-        if BOTH not in self._offsets or error.code != "bad_field":
-            return False
-        if self._offsets[BOTH]:
-            self._warn("a master older than 0.4 answers now, so the output starts again from its beginning")
-        self._offsets = {"stdout": 0, "stderr": 0}
-        return True
-
-    def _piece(self, stream: str, wait_s: float) -> ApiCall[bytes]:
-        """Reads the next bytes of a stream and advances its offset. A stream that is exhausted leaves `_offsets`."""
+    def _piece(self, wait_s: float) -> ApiCall[bytes]:
+        """Reads the next bytes and advances the offset."""
         answer = yield from job_output.logs(
-            self._task, stream, attempt=self.attempt, offset=self._offsets[stream], limit=_MOST_BYTES, wait_s=wait_s
+            self._task, self._stream, attempt=self.attempt, offset=self._offset, limit=_MOST_BYTES, wait_s=wait_s
         )
         self.attempt = int(answer.headers.get("depalma-attempt", 0)) or self.attempt
         tell_missing(answer, self._warn)
         # Without waiting, an empty answer means that all output so far is read. A follower has to ask again.
         if answer.headers.get("depalma-ended") == "true" or not (answer.body or wait_s):
-            del self._offsets[stream]
+            self._is_at_end = True
         elif answer.body:
-            self._offsets[stream] = int(answer.headers["depalma-next-offset"])
+            self._offset = int(answer.headers["depalma-next-offset"])
         return answer.body
 
     def read(self) -> ApiCall[bytes]:
         """Returns the next bytes of the output that exists so far, without waiting for more; no bytes at its end."""
-        while self._offsets:
-            try:
-                data = yield from self._piece(next(iter(self._offsets)), 0.0)
-                if data:
-                    return data
-            except Rejected as error:
-                if not self._split_streams(error):
-                    raise
-        return b""
+        return b"" if self._is_at_end else (yield from self._piece(0.0))
 
     def follow(self) -> ApiCall[bytes]:
         """Waits for further output and returns it; no bytes when the attempt has ended and all is read."""
-        while self._offsets:
-            stream = next(iter(self._offsets))
-            self._offsets[stream] = self._offsets.pop(stream)  # moves it to the end, so two streams take turns
+        while not self._is_at_end:
             try:
-                data = yield from self._piece(stream, _WAIT_S if len(self._offsets) == 1 else _RETRY_S)
+                data = yield from self._piece(_WAIT_S)
                 self._give_up_at = None
                 if data:
                     return data
             except Rejected as error:
-                if error.code == "log_unavailable":
-                    yield from self._wait_for_host(error)
-                elif not self._split_streams(error):
+                if error.code != "log_unavailable":
                     raise
+                yield from self._wait_for_host(error)
         return b""
 
     def _wait_for_host(self, error: Rejected) -> ApiCall[None]:
@@ -158,13 +138,13 @@ class AttemptOutput:
             raise error
         yield from job_routes.task_when_changed(self._task, index, _RETRY_S)
 
-    def _window(self, stream: str, limit_bytes: int, before: int | None = None) -> ApiCall[OutputWindowJson]:
+    def _window(self, limit_bytes: int, before: int | None = None) -> ApiCall[OutputWindowJson]:
         """Returns the lines that precede the offset `before`, by default the last lines of the stream.
 
         The first answer pins the attempt, so that a retry of the task does not mix two outputs. Missing output is
         reported only for the last lines, which are read first.
         """
-        window = yield from job_output.window(self._task, stream, self.attempt, limit_bytes, before)
+        window = yield from job_output.window(self._task, self._stream, self.attempt, limit_bytes, before)
         self.attempt = self.attempt or window.get("attempt") or None
         if window["note"] and before is None:
             self._warn(window["note"])
@@ -172,54 +152,39 @@ class AttemptOutput:
 
     def find(self, search: Search) -> ApiCall[list[Line]]:
         """Returns the next lines that match; none at the end. The host searches, so only matching lines are sent."""
-        while self._offsets:
-            stream, offset = next(iter(self._offsets.items()))
-            try:
-                found = yield from job_output.search(
-                    self._task, stream, self.attempt, search.text, match_case=search.match_case, offset=offset
-                )
-            except Rejected as error:
-                if self._split_streams(error):
-                    continue
-                raise
+        while not self._is_at_end:
+            found = yield from job_output.search(
+                self._task, self._stream, self.attempt, search.text, match_case=search.match_case, offset=self._offset
+            )
             if found["note"]:
                 self._warn(found["note"])
             if found["next"] is None:
-                del self._offsets[stream]
+                self._is_at_end = True
             else:
-                self._offsets[stream] = found["next"]
+                self._offset = found["next"]
             if found["hits"]:
-                return [Line(stream, *hit) for hit in found["hits"]]
+                return [Line(*hit) for hit in found["hits"]]
         return []
 
     def tail(self, count: int, search: Search | None = None) -> ApiCall[list[Line]]:
         """Returns the last lines, or the last ones that match. Later reads start at the first returned line."""
-        try:
-            lines: deque[Line] = deque(maxlen=count)
-            ends = {}
-            for stream in self._offsets:
-                last, ends[stream] = yield from self._last_lines(stream, 0 if search else count)
-                lines.extend(() if search else last)
-        except Rejected as error:
-            if not self._split_streams(error):
-                raise
-            return (yield from self.tail(count, search))
-        while search and self._offsets:
+        last, end = yield from self._last_lines(0 if search else count)
+        lines = deque(() if search else last, maxlen=count)
+        while search and not self._is_at_end:
             lines.extend((yield from self.find(search)))
-        # In reverse, so that the earliest line of each stream sets its offset. A stream without lines is at its end.
-        self._offsets = ends | {line.stream: line.offset for line in reversed(lines)}
+        self._offset, self._is_at_end = lines[0].offset if lines else end, False
         return list(lines)
 
-    def _last_lines(self, stream: str, count: int) -> ApiCall[tuple[list[Line], int]]:
+    def _last_lines(self, count: int) -> ApiCall[tuple[list[Line], int]]:
         """Reads backwards until it has `count` lines or the whole stream. Returns the lines and the end's offset."""
         limit_bytes = _WINDOW_BYTES
-        window = yield from self._window(stream, limit_bytes)
+        window = yield from self._window(limit_bytes)
         lines, end = window["lines"], window["end"]
         while len(lines) < count and window["offset"] > window["first"]:
             limit_bytes = min(2 * limit_bytes, _MOST_BYTES)
-            window = yield from self._window(stream, limit_bytes, before=window["offset"])
+            window = yield from self._window(limit_bytes, before=window["offset"])
             lines[:0] = window["lines"]
-        return [Line(stream, *line) for line in lines], end
+        return [Line(*line) for line in lines], end
 
 
 class OutputFollower:

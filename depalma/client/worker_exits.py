@@ -93,14 +93,14 @@ class PrivateWorkers:
         self.is_settled = True
         try:
             self._end(self.connections.deadline_s, kill_late=True)
-        except DepalmaError as error:  # Masters before 0.6 lack the route.
+        except DepalmaError as error:
             self.warn(str(error))
 
     def observe(self) -> None:
         """Waits once for the workers. Those that exceed their grace time are named, and go on. Errors: DepalmaError."""
         with self._asking:
             if not self.is_settled:
-                with suppress(Rejected):  # The job is forgotten, or masters before 0.6 let its workers live on.
+                with suppress(Rejected):  # The job is forgotten.
                     self._end(_LEAVING_S, kill_late=False)
                 self.is_settled = True
 

@@ -108,7 +108,7 @@ class ExecTerminal:
                 keys = " (Enter ~d detaches)" if self._attaches else ""
                 self._session.narrate(f"task {granted.task} on host {granted.host}{keys}")
             try:
-                watched = watchdog(self._session, granted) if self._is_personal and granted.stream else None
+                watched = watchdog(self._session, granted) if self._is_personal else None
                 with watched or contextlib.nullcontext(False) as has_watchdog, self._raw_mode():
                     exited = asyncio.run(self._attend(granted, has_watchdog))
                 break

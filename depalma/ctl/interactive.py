@@ -1,8 +1,4 @@
-"""`run -- bash` and `attach`: a job whose command runs on a terminal of its own (agent/terminals/), shown on ours.
-
-Agents before 0.4 have no such terminals. There the command runs in an exec session, and the job reads a FIFO that the
-session holds open. So it ends with the session's exit code, and frees its slot by itself if the session is gone.
-"""
+"""`run -- bash` and `attach`: a job whose command runs on a terminal of its own (agent/terminals/), shown on ours."""
 
 from __future__ import annotations
 
@@ -13,7 +9,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import jobs
 from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.failures import Failure
@@ -23,7 +18,7 @@ from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.waiting import WaitingNotice, wait_for
-from depalma.errors import DepalmaError, Rejected
+from depalma.errors import DepalmaError
 
 _PROMPTS = r"(ba|da|z|k|c|tc|fi)?sh|i?python[0-9.]*|R|julia|node|irb|octave"
 _ONCE = {"restartable": False, "retries": 0, "timeout_retries": 0}
@@ -31,10 +26,6 @@ _ONCE = {"restartable": False, "retries": 0, "timeout_retries": 0}
 _SURVIVE_S = 1800.0
 _END_TOLD_S = 5
 _SESSION_LOST = "visit_ended"
-_FIFO = 'd="$DEPALMA_SCRATCH/.depalma"; mkdir -p "$d"; mkfifo "$d/exit" 2>/dev/null; '
-#: The job's command. It gives up if no session has come after two minutes. The last pause lets the session end first.
-_HOLD = _FIFO + '(sleep 120; : >"$d/exit") & code=$(cat "$d/exit"); sleep 0.2; exit "${code:-129}"'
-_ENTER = _FIFO + 'exec 9>"$d/exit"; trap : INT QUIT; "$@" 9>&-; code=$?; echo $code >&9; exit $code'
 
 
 def wants_terminal(words: Sequence[str]) -> bool:
@@ -50,10 +41,7 @@ def submit_detached(session: CliSession, spec: dict[str, Any]) -> int:
 
 def run_interactive(session: CliSession, spec: dict[str, Any]) -> int:
     """Submits a job of one task, and runs its command on this terminal. Returns its exit code; 0 if it is detached."""
-    job = _submit_attached(session, spec)
-    if job is None:
-        return _run_in_exec_session(session, spec)
-    return attend_terminal(session, job, spec)
+    return attend_terminal(session, post_job(session, with_terminal(spec, "attached")), spec)
 
 
 def attend_terminal(session: CliSession, job: int, spec: dict[str, Any]) -> int:
@@ -104,40 +92,6 @@ def with_terminal(spec: dict[str, Any], terminal: str) -> dict[str, Any]:
     """
     variables = {"TERM": os.environ.get("TERM") or "xterm"} | spec.get("env", {})
     return {"survive_s": _SURVIVE_S} | spec | _ONCE | {"terminal": terminal, "env": variables}
-
-
-def _submit_attached(session: CliSession, spec: dict[str, Any]) -> int | None:
-    """Submits a job that waits for this terminal, and returns its id.
-
-    Returns None, without a job, if a master or a host that might get the job is older than 0.4 and so has no terminals.
-    """
-    from depalma.model.features import Capability, level_of_release
-
-    hosts = [] if spec.get("hosts") else session.run(host_routes.hosts())
-    if any(host["state"] == "up" and level_of_release(host["version"]) < Capability.TERMINALS for host in hosts):
-        return None
-    try:
-        return post_job(session, with_terminal(spec, "attached"))
-    except Rejected as refusal:
-        if refusal.code != "old_masters":
-            raise
-        return None
-
-
-def _run_in_exec_session(session: CliSession, spec: dict[str, Any]) -> int:
-    """Runs an interactive command on a cluster without terminals, and returns its exit code.
-
-    The job itself only holds the resources. The command runs in an exec session, and passes its exit code to the job
-    through a FIFO.
-    """
-    from depalma.ctl.commands.exec import run_in_task
-
-    words = spec["argv"]
-    job = post_job(session, spec | _ONCE | {"argv": ["/bin/sh", "-c", _HOLD, *words]})
-    with attending(session, job, needs_us=True), forwarded_ports(session, job, spec, in_terminal=True):
-        if _await_start(session, job):
-            run_in_task(session, job, None, ("/bin/sh", "-c", _ENTER, "sh", *words), wants_tty=True)
-        return _tell_end(session, job)
 
 
 def _has_ended(session: CliSession, job: int) -> bool:

@@ -19,7 +19,6 @@ class Releases(NamedTuple):
 
     masters: dict[str, list[str]]
     agents: dict[str, list[str]]
-    feature_level: int | None  #: None: the master that answered is older than 0.4
 
 
 def fetch_releases(session: CliSession) -> Releases:
@@ -30,14 +29,13 @@ def fetch_releases(session: CliSession) -> Releases:
     answer = session.run(master_routes.masters())
     hosts = session.run(host_routes.hosts(consistency="stale"))
     return Releases(
-        _by_release((master["id"], master.get("version")) for master in answer["masters"]),
-        _by_release((host["name"], host.get("version")) for host in hosts),
-        answer.get("feature_level"),
+        _by_release((master["id"], master["version"]) for master in answer["masters"]),
+        _by_release((host["name"], host["version"]) for host in hosts),
     )
 
 
 def in_words(names_by_release: Mapping[str, list[str]]) -> str:
-    """Returns a text like `0.3.0 (m1), 0.4.0 (m2, m3)`."""
+    """Returns a text like `1.0.0 (h1), 1.1.0 (h2, h3)`."""
     parts = [f"{release} ({listed(names, limit=5)})" for release, names in sorted(names_by_release.items())]
     return ", ".join(parts) or "none"
 

@@ -24,7 +24,7 @@ _QUIET_S = 0.9
 
 
 def _verdict(view: JobViewJson) -> str:
-    """Returns why a job waits. Masters before 0.4 give no verdict."""
+    """Returns why a job waits. A view may lack the verdict, as that in a list of jobs does."""
     reason = view["reason"] or f"see: depalmactl why {view['id']}"
     return clean(view.get("verdict") or f"job {view['id']} is {view['state']}; {reason}")
 

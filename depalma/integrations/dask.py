@@ -244,7 +244,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
             await self.close()
             raise
         hold = await connect(self.address, **self._security.get_connection_args("client"))
-        await hold.write({"op": HOLD, "reply": False, "wants_news": True})
+        await hold.write({"op": HOLD, "reply": False})
         self.addresses = await hold.read()
         self._watch = asyncio.create_task(self._close_cluster_after(hold))
         self._settings_watch = asyncio.create_task(self._watch_settings())

@@ -80,7 +80,7 @@ def nanny_variables() -> dict[str, str]:
 def job_function(worker_options: Mapping[str, Any]) -> Callable[[dict[str, Any]], None]:
     """Returns the function that the jobs of scheduler and workers call.
 
-    It carries the source of `dask_processes`, since a host may have another release.
+    It carries the source of `dask_processes`, so that both ends are of one release, whatever the host has.
     """
     brought = inspect.getsource(dask_processes), _OwnModules(_preloaded_modules(worker_options))
 

@@ -1,7 +1,6 @@
 """The scheduler and the workers of a `DepalmaCluster`, as they run on the hosts.
 
-A client sends this file with its jobs, so it imports nothing of Depalma. A client of 0.5 calls the host's own `main`
-instead, gives no more than `CREDENTIALS` and a worker's name and addresses, and expects no news.
+A client sends this file with its jobs, so it imports nothing of Depalma.
 """
 
 from __future__ import annotations
@@ -58,15 +57,14 @@ def security_of(certificate: str, key: str) -> Security:
 def main(worker_options: dict[str, Any]) -> None:
     """Runs the scheduler or a worker until it is closed."""
     security = security_of(*json.loads(os.environ.pop(CREDENTIALS)))
-    if SETTINGS in os.environ:
-        _apply_settings(os.environ.pop(SETTINGS))
+    _apply_settings(os.environ.pop(SETTINGS))
     if WORKER in os.environ:
         # What Dask left in the scratch directory would be reported as a file of the user's.
         with tempfile.TemporaryDirectory(dir=os.environ["DEPALMA_SCRATCH"], ignore_cleanup_errors=True) as spill:
             options = {"local_directory": dask.config.get("temporary-directory", None) or spill} | worker_options
             asyncio.run(_work(security, options, **json.loads(os.environ[WORKER])))
     else:
-        asyncio.run(_schedule(security, **json.loads(os.environ.get(SCHEDULER, "{}"))))
+        asyncio.run(_schedule(security, **json.loads(os.environ[SCHEDULER])))
 
 
 def _apply_settings(packed: str) -> None:
@@ -162,7 +160,7 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
                     await comm.write(piece)
 
 
-async def _schedule(security: Security, n_workers: int = 0, is_local: bool = False) -> None:
+async def _schedule(security: Security, n_workers: int, is_local: bool) -> None:
     """Runs the scheduler until it is closed, or the calling program's HOLD connection ends or is not opened in time."""
     port = int(os.environ["DEPALMA_PORT_SCHEDULER"])
     # Dask's HTTP servers ask nobody who they are, so they stay on the loopback.
@@ -174,12 +172,12 @@ async def _schedule(security: Security, n_workers: int = 0, is_local: bool = Fal
     abandoned = asyncio.Event()
     timer = asyncio.get_running_loop().call_later(_HOLD_WITHIN_S, abandoned.set)
 
-    async def hold(comm: Comm, wants_news: bool = False) -> None:
+    async def hold(comm: Comm) -> None:
         """Serves the calling program's control connection: sends addresses and news, and stops Dask when it ends."""
         timer.cancel()
         with contextlib.suppress(OSError):
             await comm.write([f"tls://{unparse_host_port(each, port)}" for each in ([host] if host else _addresses())])
-            sending = asyncio.create_task(news.send(comm if wants_news else None))
+            sending = asyncio.create_task(news.send(comm))
             try:
                 await comm.read()
             finally:
@@ -208,8 +206,8 @@ async def _work(
     options: dict[str, Any],
     name: int,
     addresses: list[str],
-    has_cwd: bool = True,
-    has_hash_seed: bool = False,
+    has_cwd: bool,
+    has_hash_seed: bool,
 ) -> None:
     """Runs a worker under a nanny until it is closed.
 

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import re
 from typing import Any
-from urllib.parse import quote, unquote
+from urllib.parse import unquote
+
+from depalma.upgrades.certificate_names import first_uri_host
 
 MASTER, HOST = "master", "host"
 #: How the common name of a cluster's CA begins, in every release.
@@ -35,13 +37,13 @@ def role_of(certificate: Any) -> str:
 
 
 def uri_hosts(cluster: str) -> tuple[str, str]:
-    """Returns the host part of a cluster's certificate URIs, and the form of it that release 0.1 wrote.
+    """Returns the host part of a cluster's certificate URIs, and the other form of it that certificates may have.
 
     Go's TLS library refuses a whole certificate if that part is no domain name, so other names are written in hex.
     """
     is_domain = re.fullmatch(r"[\w~-]+(\.[\w~-]+)*", cluster, re.ASCII)
     labels = [cluster] if is_domain else [*re.findall(".{1,62}", cluster.encode().hex()), "hex"]
-    return ".".join(labels), quote(cluster, safe="")
+    return ".".join(labels), first_uri_host(cluster)
 
 
 def host_in(certificate: Any, cluster: str) -> str:

@@ -112,7 +112,7 @@ def renew(
 def keep_renewed(files: CertificateFiles, master_id: str) -> None:
     """Switches a master's file to the next of its pre-issued certificates (its reserve) when that is due.
 
-    A file without a reserve, as release 0.1 made them, is issued anew with one if the CA's key is here. Errors:
+    A file without a reserve is issued anew with one if the CA's key is here. Errors:
     ConfigError, OSError.
     """
     directory, data = files.member.parent, files.member.read_bytes()

@@ -14,7 +14,6 @@ from chaos.cluster import ChaosCluster
 from chaos.mounts import MountedFileSystems
 from chaos.network import HUB, Network
 from chaos.waiting import wait_until
-from depalma.client import blobs
 from depalma.client.client import Client
 from depalma.errors import Rejected
 
@@ -36,7 +35,6 @@ def started(needs: Callable[..., None], unseen: None, tmp_path: Path) -> Iterato
             cluster.folder(name).mkdir(mode=0o700)
             mounts.tmpfs(cluster.folder(name) / "blobs", (40 if name in HOSTS else 8) * MIB)
         with cluster.started() as client:
-            wait_until(lambda: client._run(blobs.takes_chunks()), within_s=60, what="chunked blobs are allowed")
             yield cluster, client
 
 

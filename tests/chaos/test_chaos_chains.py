@@ -12,7 +12,6 @@ import pytest
 from chaos.cluster import ChaosCluster
 from chaos.network import Network
 from chaos.waiting import wait_until
-from depalma.client import blobs
 from depalma.client.client import Client
 
 HOSTS = ["h1", "h2", "h3", "h4"]
@@ -52,7 +51,6 @@ def test_a_chain_goes_around_a_slow_and_a_dead_host(needs: Callable[..., None], 
             cluster.kill("h2")
 
         with cluster.started() as client:
-            wait_until(lambda: client._run(blobs.takes_chunks()), within_s=60, what="chunked blobs are allowed")
             for host in HOSTS:
                 throttle(host, LINK_BITS_PER_S)
             assert max(spread(network, client, 1, lambda: None).values()) < 1.5

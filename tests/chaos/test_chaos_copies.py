@@ -19,7 +19,6 @@ from chaos.network import Network
 from chaos.shell import run
 from chaos.waiting import wait_until
 from depalma.agent.blobs.blob_cache import BlobCache
-from depalma.client import blobs
 from tests.chaos.test_chaos_blobs import HOSTS, MIB, keepers
 from tests.unit.blobs.test_chunked_blobs import store
 
@@ -54,7 +53,6 @@ def test_data_outlives_a_power_cut_and_a_restore(needs: Callable[..., None], uns
             cluster.folder(name).mkdir(mode=0o700)
             mounts.disk(cluster.folder(name) / "blobs", tmp_path / f"{name}.img")
         with cluster.started() as client:
-            wait_until(lambda: client._run(blobs.takes_chunks()), within_s=60, what="chunked blobs are allowed")
             client.pause_host("h1")
             wait_until(lambda: client.host("h1").state == "owner", within_s=60, what="the owner of h1 is there")
             after_cut = client.map(zlib.crc32, values, on_host="h1", hold=True)

@@ -17,7 +17,6 @@ from chaos.mounts import MountedFileSystems
 from chaos.network import Network
 from chaos.waiting import wait_until
 from depalma import Client
-from depalma.client import blobs
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -48,8 +47,7 @@ def lab(needs: Callable[..., None], unseen: None, tmp_path: Path) -> Iterator[La
     needs("mkfs.ext4", "losetup", "setpriv", "tc")
     with Network(MACHINES) as network, contextlib.closing(MountedFileSystems(tmp_path)) as mounts:
         cluster = LabWithDisks(network, tmp_path, mounts, masters=1, agents=3, settings=SETTINGS)
-        with cluster.started() as client:
-            soon("chunked blobs are allowed", lambda: client._run(blobs.takes_chunks()))
+        with cluster.started():
             yield cluster
 
 

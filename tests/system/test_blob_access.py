@@ -23,8 +23,6 @@ Call = Callable[..., Any]
 @pytest.fixture(scope="module")
 def cluster(start_cluster: Call, wait_until: Call) -> Iterator[LocalCluster]:
     with start_cluster(masters=3, agents=1, slots=1, settings=STEADY, start_s=START_S) as made:
-        with made.client() as client:
-            wait_until(lambda: client._run(blobs.takes_chunks()))
         yield made
 
 

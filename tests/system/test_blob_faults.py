@@ -43,8 +43,6 @@ _random = random.Random(1)
 def cluster(start_cluster: Callable[..., LocalCluster], wait_until: WaitUntil) -> Iterator[LocalCluster]:
     settings = {**STEADY, "max_blob_bytes": 10 * MIB, "host_data_bytes": 400 * MIB, "api_tls": "on", "others": "list"}
     made = start_cluster(masters=3, agents=3, slots=1, settings=settings, start_s=START_S)
-    with made.client() as client:
-        wait_until(lambda: client._run(blobs.takes_chunks()))
     yield made
     assert made.stop() == []
 
@@ -380,7 +378,6 @@ def test_disk_use_returns_when_jobs_are_forgotten_but_no_new_reference_is_passed
         return {path.stem for path in cluster.directory.glob("*/blobs/*/*")}
 
     with cluster.client() as client:
-        wait_until(lambda: client._run(blobs.takes_chunks()))
         wanted = _random.randbytes(FOR_HOSTS)
         submit_checksum(client, client._run(blobs.upload(wanted)), hold=True)
         before = stored()

@@ -24,8 +24,6 @@ WaitUntil = Callable[..., Any]
 def cluster(start_cluster: Callable[..., LocalCluster], wait_until: WaitUntil) -> Iterator[LocalCluster]:
     settings = {**STEADY, "max_blob_bytes": 64 * MIB, "api_tls": "on", "copies": 1}
     made = start_cluster(masters=3, agents=1, slots=1, settings=settings, start_s=START_S)
-    with made.client() as client:
-        wait_until(lambda: client._run(blobs.takes_chunks()))
     yield made
     assert made.stop() == []
 

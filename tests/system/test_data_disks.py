@@ -13,7 +13,6 @@ import pytest
 
 from depalma import Client, LocalCluster
 from depalma.agent.checkpoints.directory import CheckpointDirectory
-from depalma.client import blobs
 from depalma.errors import CheckpointFailed, DepalmaError
 from tests.support.directories import contents_of, write_files
 from tests.system.calm import START_S, STEADY
@@ -27,8 +26,6 @@ noise = random.Random(2).randbytes
 def cluster(start_cluster: Callable[..., LocalCluster], wait_until: Call) -> Iterator[LocalCluster]:
     settings = {**STEADY, "host_data_bytes": 10 * MIB, "blob_grace_s": 60, "history_jobs": 1}
     with start_cluster(masters=1, agents=3, slots=2, settings=settings, start_s=START_S) as made:
-        with made.client() as client:
-            wait_until(lambda: client._run(blobs.takes_chunks()))
         yield made
 
 

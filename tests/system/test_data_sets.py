@@ -31,8 +31,7 @@ noise = random.Random(1).randbytes
 def cluster(start_cluster: Callable[..., LocalCluster], wait_until: Call) -> Iterator[LocalCluster]:
     settings = {**STEADY, "max_blob_bytes": 10 * MIB, "others": "list"}
     made = start_cluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S)
-    with made, made.client() as client:
-        wait_until(lambda: client._run(blobs.takes_chunks()))
+    with made:
         yield made
 
 

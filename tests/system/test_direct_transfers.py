@@ -35,8 +35,6 @@ FOR_MASTERS, FOR_HOSTS = 9 * MIB, 26 * MIB
 def cluster(start_cluster: Callable[..., LocalCluster], wait_until: Callable[..., Any]) -> Iterator[LocalCluster]:
     settings = {**STEADY, "max_blob_bytes": 10 * MIB, "api_tls": "on", "others": "list"}
     made = start_cluster(masters=3, agents=3, slots=1, settings=settings, start_s=START_S)
-    with made.client() as client:
-        wait_until(lambda: client._run(blobs.takes_chunks()))
     yield made
     assert made.stop() == []
 

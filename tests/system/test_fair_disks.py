@@ -38,7 +38,7 @@ def cluster(start_cluster: Call, wait_until: Call) -> Iterator[LocalCluster]:
     budgets = {"master_data_bytes": BUDGET_MIB * MIB, "host_data_bytes": BUDGET_MIB * MIB, "backup_every_s": 0}
     with start_cluster(masters=3, agents=2, slots=2, settings=STEADY | budgets, start_s=START_S) as made:
         with made.client() as client:
-            wait_until(lambda: len(client.storage().hosts) == 2 and client._run(blobs.takes_chunks()))
+            wait_until(lambda: len(client.storage().hosts) == 2)
         yield made
 
 
@@ -323,7 +323,6 @@ def test_blobs_of_any_size_leave_a_master_room_for_its_log(
 ) -> None:
     own = fresh_cluster(masters=1, agents=0, directory=small_disk / "cluster", settings={"master_data_bytes": 2**40})
     with own.client() as client:
-        wait_until(lambda: client._run(blobs.takes_chunks()))
         for size_bytes in (4 * MIB, MIB // 2, 20_000):
             with contextlib.suppress(DepalmaError):
                 while True:

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.client import blobs
 from depalma.model import FINAL_STATES
 from tests.support.directories import write_files
 from tests.system.calm import START_S, STEADY
@@ -25,7 +24,7 @@ def cluster(start_cluster: Call, wait_until: Call) -> Iterator[LocalCluster]:
     budgets = {"master_data_bytes": BUDGET_MIB * MIB, "host_data_bytes": BUDGET_MIB * MIB, "backup_every_s": 0}
     with start_cluster(masters=3, agents=2, slots=1, settings=STEADY | budgets, start_s=START_S) as made:
         with made.client() as client:
-            wait_until(lambda: len(client.storage().hosts) == 2 and client._run(blobs.takes_chunks()))
+            wait_until(lambda: len(client.storage().hosts) == 2)
         yield made
 
 

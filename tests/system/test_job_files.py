@@ -19,7 +19,6 @@ from urllib.parse import quote
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request
 from depalma.client.routes import plain
@@ -36,8 +35,7 @@ Call = Callable[..., Any]
 def cluster(start_cluster: Callable[..., LocalCluster], wait_until: Call) -> Iterator[LocalCluster]:
     settings = {**STEADY, "max_blob_bytes": 10 * 2**20, "others": "list"}
     made = start_cluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S)
-    with made, made.client() as client:
-        wait_until(lambda: client._run(blobs.takes_chunks()))
+    with made:
         yield made
 
 

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 
 from depalma import Client, LocalCluster
-from depalma.client import blobs
 from depalma.errors import DepalmaError
 from tests.support.directories import write_files
 from tests.system.calm import START_S, STEADY
@@ -50,8 +49,6 @@ def cluster(clock: Path, wait_until: Call) -> Iterator[LocalCluster]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", str(clock), prepend=os.pathsep)
         with LocalCluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S) as made:
-            with made.client() as client:
-                wait_until(lambda: client._run(blobs.takes_chunks()))
             yield made
 
 

@@ -11,11 +11,9 @@ from depalma.client.decoding import decoded
 from depalma.client.exec import ask_tunnel
 from depalma.client.login import login_name
 from depalma.client.methods.users import UsersMethods
-from depalma.client.old_masters import masters_lack
 from depalma.client.routes import jobs as job_routes
 from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobView, TaskView
-from depalma.model.features import Capability
 from depalma.model.nesting import JOB_USER
 from depalma.model.ports import port_number
 from depalma.model.views import ExecGranted
@@ -65,9 +63,7 @@ class Target(NamedTuple):
         Errors: Rejected (unknown_port, and those of `find`).
         """
         view = yield from self.find()
-        if view.asked is None:
-            raise masters_lack(Capability.STREAMS, "forwarding a port")
-        names = view.asked.ports
+        names = view.asked.ports if view.asked else ()
         if wanted in names or port_number(wanted):
             return (wanted,)
         if not names:

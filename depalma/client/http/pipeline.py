@@ -17,6 +17,7 @@ from depalma.client.http.transport import ATTEMPT_S, Connections
 from depalma.errors import DepalmaError
 from depalma.model.blob_protocol import POLL_S, Introduction
 from depalma.model.digests import BadBlob
+from depalma.model.version_headers import USER_AGENT
 
 #: A machine that moves no byte for this long is given up.
 _STANDSTILL_S = ATTEMPT_S + POLL_S
@@ -66,7 +67,7 @@ class Pipeline:
         self._waiting.append(connection)
         # A host must never see the user's token, since its owner could act as that user.
         secret = self._holder.ticket if self._holder.certificate else pool.token
-        connection.request(method, path, body, {"Authorization": f"Bearer {secret}", "User-Agent": "depalma"})
+        connection.request(method, path, body, {"Authorization": f"Bearer {secret}", "User-Agent": USER_AGENT})
 
     def receive(self, into: memoryview | None = None) -> None:
         """Waits for the success of the oldest request, whose body must fill `into` if that is given."""

@@ -22,9 +22,10 @@ from urllib.parse import quote, urlencode
 
 from depalma.back_off import pauses
 from depalma.client.credentials import expiry_warning, log_warning, logins
-from depalma.client.old_masters import lacking_capability, masters_lack
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.credential_headers import LOGIN_HEADER
+from depalma.model.version_headers import USER_AGENT
+from depalma.upgrades.previous_masters import with_versions
 
 if TYPE_CHECKING:
     from depalma.security.trust import Trust
@@ -294,7 +295,7 @@ class Exchange:
         """The HTTP headers for the next attempt, without the token."""
         request = self.request
         headers = [("Accept", request.accept), (LOGIN_HEADER, self._endpoints.logins), *request.headers]
-        headers.append(("User-Agent", "depalma"))  # see Capability.USER_AGENT
+        headers.append(("User-Agent", USER_AGENT))
         if request.content_type:
             headers.append(("Content-Type", request.content_type))
         if request.key:
@@ -488,9 +489,7 @@ def refusal(answer: Response) -> DepalmaError:
     if answer.status >= 500:
         return DepalmaError(f"the master failed: HTTP {answer.status}: {text}")
     code = str(problem.get("code") or ("not_authorised" if answer.status in (401, 403) else "rejected"))
-    if capability := lacking_capability(text):
-        return masters_lack(capability)
-    return Rejected(text, code=code)
+    return Rejected(with_versions(text, code, answer.headers) if answer.master else text, code=code)
 
 
 def new_key() -> str:

@@ -17,9 +17,7 @@ from msgspec.structs import replace
 from depalma.client.api_call import ApiCall
 from depalma.client.hub import library
 from depalma.client.hub.library import NotOnHub, Revision
-from depalma.client.old_masters import masters_lack
 from depalma.client.routes import blobs, data_sets
-from depalma.client.routes import masters as master_routes
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_packed
 from depalma.errors import ArchiveError, ConfigError, Rejected
@@ -27,7 +25,6 @@ from depalma.files import hub_listing, walker
 from depalma.files.tree_packing import TreePacker
 from depalma.model.amounts import counted, size_text
 from depalma.model.digests import is_digest
-from depalma.model.features import Capability, level_of_release
 from depalma.model.hub import JOB_REPOSITORIES, HubPin, Repository, readings_of, repository_of
 from depalma.model.jobs import DataVersion, Payload
 
@@ -100,23 +97,12 @@ def _stored(address: str, revision: Revision, tell: Tell, quiet: bool) -> ApiCal
     shared = None if pin.private else (yield from _shared_tree(shared_name))
     tree = (yield from _own_tree(pin)) or shared
     if tree is None:
-        yield from _check_masters(revision)
         amount = f"{counted(len(revision.files), 'file')}, {size_text(revision.size_bytes)}"
         tell(f"fetching {address} ({amount}) for the cluster, by way of this machine")
         tree = yield from _upload(repository, revision, quiet)
     if shared is None and not pin.private:
         yield from _share(shared_name, tree, revision)
     return tree
-
-
-def _check_masters(revision: Revision) -> ApiCall[None]:
-    """Raises Rejected if the masters are too old for this revision, so that no long download is wasted."""
-    answer = yield from blobs.missing()
-    if "compact_files" not in answer:  # The same release has brought this field.
-        raise masters_lack(Capability.HUB_DATA, "data from the Hugging Face Hub")
-    masters = (yield from master_routes.masters())["masters"] if revision.pattern else []
-    if any(level_of_release(one["version"]) < Capability.HUB_PARTS for one in masters if one.get("version")):
-        raise masters_lack(Capability.HUB_PARTS, "a part of a repository")
 
 
 def _revision_of(repository: Repository) -> Revision:
@@ -133,7 +119,7 @@ def _shared_tree(name: str) -> ApiCall[Payload | None]:
     try:
         data_set = yield from data_sets.data_set(name)
     except Rejected as error:
-        if error.code not in ("unknown_data", "not_authorised", "not_found"):  # The last comes from old masters.
+        if error.code not in ("unknown_data", "not_authorised"):
             raise
         return None
     return (yield from _if_stored(data_set["tree"].get("digest", "")))

@@ -32,11 +32,6 @@ class HostOptions(TypedDict, total=False):
     person: str  #: whose workstation it is (of a host that exists); empty = nobody's
 
 
-def all_gpus(*, host: str | None = None, model: str | None = None, state: str | None = None) -> ApiCall[list[GpuView]]:
-    """Returns all GPUs that match the filters, as structs."""
-    return [decoded(gpu, GpuView) for gpu in (yield from gpu_routes.gpus(host=host, model=model, state=state))]
-
-
 class HostMethods:
     """Hosts and groups."""
 
@@ -54,7 +49,7 @@ class HostMethods:
     def gpus(self, *, host: str = "", model: str = "", state: str = "") -> ApiCall[list[GpuView]]:
         """Returns the GPUs with the tasks that have them: all, or those of a host, a model, or a state such as
         `free`."""
-        return (yield from all_gpus(host=host, model=model, state=state))
+        return [decoded(gpu, GpuView) for gpu in (yield from gpu_routes.gpus(host=host, model=model, state=state))]
 
     @api_method
     def add_host(self, name: str, **options: Unpack[HostOptions]) -> ApiCall[HostView]:

@@ -170,7 +170,7 @@ class JobMethods:
         A new time limit holds for running tasks too. They keep their hosts and resources.
         """
         tags = None if tags is None else texts("tags", tags)
-        priority = changes.pop("priority", None)  # Every release takes it as a field of its own, outside `changes`.
+        priority = changes.pop("priority", None)  # The route takes it as a field of its own, outside `changes`.
         return (
             yield from job_changes.change((yield from find_ids(jobs)), changes, priority=priority, name=name, tags=tags)
         )

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import JSON, Request
-from depalma.client.old_masters import masters_lack
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.credentials import holds_password
 from depalma.client.project.fetched_code import check_is_sent
@@ -24,12 +23,11 @@ from depalma.client.project.project_snapshot import ProjectSnapshot, git_facts, 
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
-from depalma.errors import ArchiveError, Rejected
+from depalma.errors import ArchiveError
 from depalma.files.names import left_out_text
 from depalma.files.tree_packing import Purpose, scan
 from depalma.files.walker import Found
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform
-from depalma.model.features import Capability
 from depalma.model.jobs import Payload, Project
 from depalma.model.projects import OWN_PACKAGES
 
@@ -212,7 +210,7 @@ class SentProject:
         """Resolves the project's packages for the platforms of the hosts, and stores the resolution in the cache."""
         from depalma.client.project.resolving import resolve
 
-        platforms = self._platforms()  # This also fails early if the cluster is too old.
+        platforms = self._platforms()
         self._cluster.tell("resolving the project's packages")
         resolution = resolve(self._request, entry, platforms)
         entry.save(resolution)
@@ -263,12 +261,7 @@ class SentProject:
 def _check(question: EnvironmentCheck) -> ApiCall[ClusterNeeds]:
     """Asks the leader for the hosts' platforms, and which of the question's URLs and Python they lack."""
     wait_s = _CHECK_S if question.urls or question.python else 0.0
-    try:
-        answer = yield Request("POST", "/v1/environments/check", msgspec.json.encode(question), JSON, wait_s=wait_s)
-    except Rejected as error:
-        if error.code not in ("not_found", "method_not_allowed"):
-            raise
-        raise masters_lack(Capability.PROJECTS, "a project") from None
+    answer = yield Request("POST", "/v1/environments/check", msgspec.json.encode(question), JSON, wait_s=wait_s)
     return msgspec.json.decode(answer.body, type=ClusterNeeds)
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from depalma.client.routes.plain import get
-from depalma.errors import Rejected
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -25,12 +24,6 @@ def gpus(*, host: str | None = None, model: str | None = None, state: str | None
             return found
 
 
-def first_page(*, consistency: str | None = None) -> ApiCall[GpuPageJson | None]:
-    """Returns the first page of GPUs with the counts of all, or None from masters before 0.4, which lack the route."""
-    try:
-        page: GpuPageJson = yield from get(_PATH, {"consistency": consistency})
-    except Rejected as error:
-        if error.code in ("not_found", "old_masters"):
-            return None
-        raise
-    return page
+def first_page(*, consistency: str | None = None) -> ApiCall[GpuPageJson]:
+    """Returns the first page of GPUs with the counts of all."""
+    return get(_PATH, {"consistency": consistency})

@@ -6,10 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from depalma.client.login import login_name
-from depalma.client.old_masters import masters_lack, unknown_field
 from depalma.client.routes.plain import send
-from depalma.errors import Rejected
-from depalma.model.features import Capability
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -22,9 +19,6 @@ if TYPE_CHECKING:
         TasksReachedJson,
     )
 
-#: The code of a refusal which means that not all masters can do this yet.
-OLD_MASTERS = "old_masters"
-
 
 def cancel(jobs: Sequence[int]) -> ApiCall[list[int]]:
     """Cancels jobs, and returns the ids of those that were not over."""
@@ -33,36 +27,15 @@ def cancel(jobs: Sequence[int]) -> ApiCall[list[int]]:
 
 
 def cancel_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
-    """Cancels tasks, named like `42.7`, and returns those that were not over. Errors: Rejected (old_masters)."""
-    try:
-        answer: TasksCancelledJson = yield from send("POST", "/v1/tasks/cancel", {"tasks": tasks, "by": login_name()})
-    except Rejected as error:
-        if error.code not in ("not_found", "method_not_allowed"):
-            raise
-        message = "a master is too old to cancel single tasks: upgrade the masters, or cancel the whole job"
-        raise Rejected(message, code=OLD_MASTERS) from None
+    """Cancels tasks, named like `42.7`, and returns those that were not over."""
+    answer: TasksCancelledJson = yield from send("POST", "/v1/tasks/cancel", {"tasks": tasks, "by": login_name()})
     return answer["cancelled"]
 
 
 def change(action: str, jobs: Sequence[int], fields: Mapping[str, object] = {}) -> ApiCall[JobsChangedJson]:
-    """Applies `hold`, `release`, `suspend`, `resume`, `retry` or `set` to jobs. Fields that are None are left out.
-
-    Masters before 0.4 refuse the fields `changes` and `cancelled` as unknown. A retry is sent again without
-    `cancelled`, and then runs only the failed tasks. Errors: Rejected (old_masters) if they refuse `changes`.
-    """
-    path = f"/v1/jobs/{action}"
+    """Applies `hold`, `release`, `suspend`, `resume`, `retry` or `set` to jobs. Fields that are None are left out."""
     body = {"jobs": jobs, "by": login_name(), **{name: value for name, value in fields.items() if value is not None}}
-    try:
-        answer: JobsChangedJson = yield from send("POST", path, body)
-    except Rejected as error:
-        if error.code != "bad_field" or not unknown_field(str(error)):
-            raise
-        if "changes" in body:
-            raise masters_lack(Capability.JOB_CHANGES, "this change") from None
-        if body.pop("cancelled", None) is None:
-            raise
-        answer = yield from send("POST", path, body)
-    return answer
+    return send("POST", f"/v1/jobs/{action}", body)
 
 
 def change_found(action: str, search: Mapping[str, str], newest: int) -> ApiCall[BulkOutcomeJson]:

@@ -5,11 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from depalma.client.http.transport import BYTES, Request, Response, with_query
-from depalma.client.old_masters import masters_lack
 from depalma.client.routes.jobs import task_path
 from depalma.client.routes.plain import get
-from depalma.errors import Rejected
-from depalma.model.features import Capability
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -56,11 +53,6 @@ def search(
 
 
 def code_archive(job_id: int) -> ApiCall[bytes]:
-    """Returns the code that a job ran, as a .tar.gz. Errors: Rejected (no_result, output_gone, old_masters)."""
-    try:
-        answer = yield Request("GET", f"/v1/jobs/{job_id}/code", accept=BYTES, wait_s=_CODE_DOWNLOAD_S)
-    except Rejected as error:
-        if error.code != "not_found":
-            raise
-        raise masters_lack(Capability.JOB_CODE, "fetching code") from None
+    """Returns the code that a job ran, as a .tar.gz. Errors: Rejected (no_result, output_gone)."""
+    answer = yield Request("GET", f"/v1/jobs/{job_id}/code", accept=BYTES, wait_s=_CODE_DOWNLOAD_S)
     return answer.body

@@ -1,7 +1,7 @@
 """The routes that sum up the tasks of a job: failures, usage, files and reported values.
 
 A function that ends in `_unless_refused` returns None where the other one raises Rejected. It is for details that a
-caller can do without if the masters are too old, or if the job is archived or belongs to another user.
+caller can do without if the job is archived or belongs to another user.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ def failures(job_id: int) -> ApiCall[FailuresJson]:
 
 
 def failures_unless_refused(job_id: int) -> ApiCall[FailuresJson | None]:
-    """Returns the job's failed tasks in groups, or None if the master refuses, for example because it is too old."""
+    """Returns the job's failed tasks in groups, or None if the master refuses."""
     return get_unless_refused(_path(job_id, "failures"))
 
 
@@ -53,7 +53,7 @@ def usage(job_id: int | str) -> ApiCall[JobUsageJson]:
 
 
 def usage_unless_refused(job_id: int) -> ApiCall[JobUsageJson | None]:
-    """Returns what the job's tasks have used, or None if the master refuses, for example because it is too old."""
+    """Returns what the job's tasks have used, or None if the master refuses."""
     return get_unless_refused(_path(job_id, "usage"))
 
 
@@ -63,7 +63,7 @@ def directories(job_id: int) -> ApiCall[JobDirectoriesJson]:
 
 
 def directories_unless_refused(job_id: int) -> ApiCall[JobDirectoriesJson | None]:
-    """Returns where the job's tasks run, or None if the master refuses, for example because it is too old."""
+    """Returns where the job's tasks run, or None if the master refuses."""
     return get_unless_refused(_path(job_id, "folders"))
 
 
@@ -73,7 +73,7 @@ def argument(task: str) -> ApiCall[TaskArgumentJson]:
 
 
 def argument_unless_refused(task: str) -> ApiCall[TaskArgumentJson | None]:
-    """Returns a task's shortened argument, or None if the master refuses, for example because it is too old."""
+    """Returns a task's shortened argument, or None if the master refuses."""
     return get_unless_refused(f"{task_path(task)}/argument")
 
 
@@ -103,9 +103,9 @@ def packed_outputs(job_id: int) -> ApiCall[list[TaskOutputsJson]]:
             return tasks
 
 
-def progress_page(job_id: int, sort: str | None, limit: int, offset: int | None = None) -> ApiCall[SweepJson]:
+def progress_page(job_id: int, sort: str | None, limit: int) -> ApiCall[SweepJson]:
     """Returns tasks of one job that have called `depalma.report`, with their last values."""
-    return get(_path(job_id, "progress"), {"sort": sort, "offset": offset, "limit": limit})
+    return get(_path(job_id, "progress"), {"sort": sort, "limit": limit})
 
 
 def curves(job_id: int, indices: tuple[int, ...]) -> ApiCall[JobCurvesJson]:

@@ -22,7 +22,7 @@ _NOT_YET = frozenset({"not_ready", "busy"})
 
 
 def masters(*, consistency: str | None = None) -> ApiCall[MasterListJson]:
-    """Returns all masters, reachable or not, and the cluster's feature level, which masters before 0.4 leave out."""
+    """Returns all masters, reachable or not."""
     return get("/v1/masters", {"consistency": consistency})
 
 

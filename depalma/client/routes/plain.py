@@ -38,7 +38,7 @@ def get(
 
 
 def get_unless_refused(path: str, params: Mapping[str, object] = {}) -> ApiCall[Any]:
-    """Returns the decoded answer to `GET path`, or None if the master refuses the request or lacks the route."""
+    """Returns the decoded answer to `GET path`, or None if the master refuses the request."""
     answer = yield from ask(path, params, raw=True)
     return answer.json() if answer.status == 200 else None
 

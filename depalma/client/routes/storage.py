@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from depalma.client.http.transport import JSON, Request
 from depalma.client.routes.plain import get
-from depalma.errors import Rejected
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -20,20 +19,10 @@ def storage() -> ApiCall[StorageViewJson]:
     return get("/v1/storage")
 
 
-def storage_if_known() -> ApiCall[StorageViewJson | None]:
-    """Returns what `storage` returns, or None if the masters are too old for the route."""
-    try:
-        return (yield from storage())
-    except Rejected as error:
-        if error.code in ("not_found", "old_masters"):
-            return None
-        raise
-
-
 def spare(job_ids: Sequence[int]) -> ApiCall[None]:
     """Tells the leader not to evict these jobs to make room for the uploads that follow.
 
-    A refusal is ignored, because masters before 0.6 lack the route, and never evict jobs to make room.
+    A refusal is ignored, because the submission that follows says better what is wrong.
     """
     if job_ids:
         yield Request("POST", "/v1/storage/spare", json.dumps({"jobs": job_ids}).encode(), JSON, raw=True)

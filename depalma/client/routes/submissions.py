@@ -81,7 +81,7 @@ def results_request(body: bytes, *, stream: bool) -> Request:
 
 
 def slurm_settings() -> ApiCall[SlurmSettingsJson]:
-    """Returns how the cluster wants Slurm's directives translated. Errors: Rejected, from older masters."""
+    """Returns how the cluster wants Slurm's directives translated."""
     return get("/v1/slurm")
 
 

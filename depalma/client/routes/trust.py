@@ -14,10 +14,7 @@ if TYPE_CHECKING:
 
 
 def trust() -> ApiCall[TrustViewJson]:
-    """Returns the masters' certificates, what is revoked, and the hosts whose identity is in doubt.
-
-    Errors: Rejected, with the code not_found from masters that are too old for the route.
-    """
+    """Returns the masters' certificates, what is revoked, and the hosts whose identity is in doubt."""
     return get("/v1/trust")
 
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from depalma.client.http.transport import Request, segment
-from depalma.client.routes.plain import ask, get, send
+from depalma.client.routes.plain import get, send
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -21,18 +21,10 @@ if TYPE_CHECKING:
         UserViewJson,
     )
 
-_WHOAMI = "/v1/whoami"
-
 
 def whoami() -> ApiCall[IdentityJson]:
-    """Returns whom the caller's token stands for. Errors: Rejected, also by masters of 0.1, which lack the route."""
-    return get(_WHOAMI)
-
-
-def whoami_if_known() -> ApiCall[IdentityJson | None]:
-    """Returns whom the caller's token stands for, or None if the masters refuse the request, as those of 0.1 do."""
-    answer = yield from ask(_WHOAMI, raw=True)
-    return answer.json() if answer.status == 200 else None
+    """Returns whom the caller's token stands for."""
+    return get("/v1/whoami")
 
 
 def users() -> ApiCall[list[UserViewJson]]:

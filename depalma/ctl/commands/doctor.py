@@ -13,7 +13,6 @@ from urllib.parse import urlsplit
 
 import click
 
-from depalma import __version__
 from depalma.client.routes import code as code_routes
 from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import masters as master_routes
@@ -25,15 +24,14 @@ from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.commands.doctor_images import image_findings
 from depalma.ctl.commands.doctor_storage import storage_findings
 from depalma.ctl.commands.doctor_trust import trust_findings
+from depalma.ctl.commands.doctor_versions import version_findings
 from depalma.ctl.commands.gpus import gpu_findings
-from depalma.ctl.releases import fetch_releases, in_words
+from depalma.ctl.releases import fetch_releases
 from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
-from depalma.errors import DepalmaError, Rejected
-from depalma.model.features import (
-    CURRENT_LEVEL,
-)
+from depalma.errors import DepalmaError
+from depalma.model.version_headers import USER_AGENT
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson
@@ -107,7 +105,7 @@ def _master(url: str, trust: Trust | None) -> Finding:
 
     connection = HttpConnection.to(url, trust, timeout_s=_PROBE_S)
     try:
-        connection.request("GET", master_routes.READY_PATH)
+        connection.request("GET", master_routes.READY_PATH, headers={"User-Agent": USER_AGENT})
         answer = connection.getresponse()
         body = answer.read()
     except (OSError, http.client.HTTPException) as error:
@@ -115,6 +113,8 @@ def _master(url: str, trust: Trust | None) -> Finding:
     finally:
         connection.close()
     skew = _skew(answer.getheader("Date"))
+    if answer.status == 409:  # The master does not serve this program's release.
+        return Finding("warn", f"master {url}", _detail(body))
     if answer.status != 200:
         return Finding("warn", f"master {url}", f"not ready: {_detail(body)}")
     if skew is not None and abs(skew) > _SKEW_S:
@@ -152,15 +152,8 @@ def _leader(session: CliSession) -> Iterator[Finding]:
 
 
 def _versions(session: CliSession) -> Iterator[Finding]:
-    """Yields whether all masters and agents run this program's release, with its features switched on."""
-    releases = fetch_releases(session)
-    if {*releases.masters, *releases.agents} != {__version__}:
-        who = f"masters {in_words(releases.masters)}; agents {in_words(releases.agents)}; this program {__version__}"
-        yield Finding("warn", "versions", f"releases are mixed: {who}. To upgrade: depalmactl cluster up")
-    elif releases.feature_level != CURRENT_LEVEL:
-        yield Finding("warn", "versions", f"the features of {__version__} are off until every master has answered")
-    else:
-        yield Finding("ok", "versions", f"{__version__} everywhere, at feature level {releases.feature_level}")
+    """Yields whether the masters, the agents and this program are of one release."""
+    yield from version_findings(fetch_releases(session))
 
 
 def _hosts(session: CliSession) -> Iterator[Finding]:
@@ -193,15 +186,8 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
     is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
     is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])
     yield from image_findings(hosts)
-    yield from isolation_findings(hosts, has_people=_has_users(session), is_local=is_local)
-
-
-def _has_users(session: CliSession) -> bool:
-    """Returns whether the cluster has users with personal tokens, and not only the shared token."""
-    try:
-        return session.run(user_routes.whoami())["has_people"]
-    except Rejected:  # masters of a release without users
-        return False
+    has_people = session.run(user_routes.whoami())["has_people"]
+    yield from isolation_findings(hosts, has_people=has_people, is_local=is_local)
 
 
 def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local: bool) -> Iterator[Finding]:
@@ -223,7 +209,6 @@ def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local:
     ]
     if has_people:
         checks += [
-            (lambda one: not one.method, "fail", "the agent is too old to keep users apart; upgrade it"),
             (lambda one: one.method == "none", "fail", "users are not kept apart; allow user namespaces there"),
             (lambda one: one.method == "landlock", "warn", "only Landlock keeps users apart; allow user namespaces"),
         ]

@@ -25,7 +25,7 @@ class _Place(NamedTuple):
 def backup_findings(masters: list[MasterViewJson]) -> Iterator[tuple[str, str, str]]:
     """Yields status, check and detail for the masters' backups and for their copies.
 
-    Masters that are unreachable, or too old to save backups, are left out.
+    Masters that are unreachable are left out.
     """
     known = {master["id"]: backup for master in masters if (backup := master.get("backup"))}
     if off := [name for name, backup in known.items() if not backup["every_s"]]:

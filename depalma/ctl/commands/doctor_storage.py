@@ -25,11 +25,9 @@ _LATE_S = 600.0
 
 def storage_findings(session: CliSession) -> Iterator[Finding]:
     """Yields the use of budgets and quotas, and the data that is in no backup or has too few copies."""
-    storage = session.run(storage_routes.storage_if_known())
-    if storage is None:
-        return
+    storage = session.run(storage_routes.storage())
     yield from room_findings(storage)
-    yield from hold_findings(storage.get("held_after_restore"), lacks_room=bool(storage.get("awaiting_room")))
+    yield from hold_findings(storage["held_after_restore"], lacks_room=bool(storage["awaiting_room"]))
     for blob in storage["too_few_copies"][:_MOST_NAMED]:
         yield _too_few_copies(blob, storage["copies"])
     if len(storage["too_few_copies"]) > _MOST_NAMED:
@@ -91,17 +89,12 @@ def _of_budgets(storage: StorageViewJson) -> Finding:
     only if no old results can be evicted.
     """
     used_bytes, budget_bytes = storage["master_bytes"], storage["master_budget_bytes"]
-    room_bytes = storage.get("master_room_bytes")
-    if room_bytes is None:  # Masters before 0.5 do not report it.
-        room_bytes = max(0, budget_bytes - used_bytes)
+    room_bytes = storage["master_room_bytes"] or 0
     detail = f"the masters use {size(used_bytes)} of {size(budget_bytes)}"
     if room_bytes < budget_bytes - used_bytes:
         detail += f", and the leader's disk has room for {size(room_bytes)}"
-    # The free fraction of each host's budget. Agents before 0.5 do not report their budget.
-    free = {
-        host["name"]: host["room_bytes"] / max(1, host.get("budget_bytes") or host["kept_bytes"] + host["room_bytes"])
-        for host in storage["hosts"]
-    }
+    # The free fraction of each host's budget.
+    free = {host["name"]: host["room_bytes"] / max(1, host["budget_bytes"]) for host in storage["hosts"]}
     short = [
         f"{host['name']} ({size(host['room_bytes'])})" for host in storage["hosts"] if free[host["name"]] < _NEARLY_FULL
     ]

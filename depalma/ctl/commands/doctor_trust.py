@@ -10,7 +10,6 @@ from depalma.client.routes import trust as trust_routes
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.render.text_format import clean, listed, moment
 from depalma.ctl.session import CliSession
-from depalma.errors import Rejected
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import MasterCertificateJson, TrustViewJson
@@ -22,12 +21,8 @@ _ROTATE = "depalmactl cluster rotate -f FILE"
 
 
 def trust_findings(session: CliSession) -> Iterator[Finding]:
-    """Yields the findings about certificates and identities, or none if the leader is too old to report them."""
-    try:
-        yield from findings_of(session.run(trust_routes.trust()), time.time())
-    except Rejected as error:
-        if error.code != "not_found":
-            raise
+    """Yields the findings about certificates and identities."""
+    yield from findings_of(session.run(trust_routes.trust()), time.time())
 
 
 def findings_of(view: TrustViewJson, now: float) -> Iterator[Finding]:
@@ -39,14 +34,14 @@ def findings_of(view: TrustViewJson, now: float) -> Iterator[Finding]:
     for names in view["doubled"]:
         advice = "remove all but one, or divide it (depalmactl host set HOST --slots N)"
         yield Finding("warn", "identity", f"{listed(names)} are one machine and offer it more than once: {advice}")
-    if names := view.get("turned_away", []):  # Masters before 0.6 do not say.
+    if names := view["turned_away"]:
         text = (
             f"agents were turned away, since the cluster has no host {clean(listed(names, limit=10))}; if the masters "
             "were restored or have begun empty, these may have newer data: `depalmactl host add` them, and start them"
         )
         yield Finding("warn", "identity", text)
     if names := view["without_key"]:
-        advice = "upgrade the agent, or delete a revoked host.key in its directory and restart it"
+        advice = "delete a revoked host.key in its directory and restart it"
         yield Finding("warn", "identity", f"{listed(names, limit=10)} cannot follow a change of secrets: {advice}")
     if names := view["revoked"]:
         yield Finding("ok", "revoked", f"shut out: {listed(names, limit=10)}")

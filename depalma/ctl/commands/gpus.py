@@ -46,13 +46,7 @@ _COLUMNS: Sequence[Column[GpuViewJson]] = (
 @click.pass_obj
 def host_gpus(session: CliSession, /, **filters: str | None) -> None:
     """List the GPUs: which are free, and who has the others."""
-    import msgspec
-
-    from depalma.client.methods.hosts import all_gpus
-
-    # The detour through the structs fills in the fields that older masters do not send.
-    gpus: list[GpuViewJson] = msgspec.to_builtins(session.run(all_gpus(**filters)))
-    show_rows(session, gpus, _COLUMNS, key="uuid")
+    show_rows(session, session.run(gpu_routes.gpus(**filters)), _COLUMNS, key="uuid")
 
 
 def gpu_findings(session: CliSession) -> Iterator[Finding]:
@@ -61,7 +55,7 @@ def gpu_findings(session: CliSession) -> Iterator[Finding]:
     A cluster without GPUs yields nothing.
     """
     page = session.run(gpu_routes.first_page())
-    if not page or not page["total"]:
+    if not page["total"]:
         return
     if page["hides_gpus"]:
         yield Finding("ok", "gpus", f"{states_text(page['states'])}; tasks that ask for none see none (hide_gpus)")

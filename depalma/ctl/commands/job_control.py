@@ -35,7 +35,7 @@ def _common_time_limit_s(session: CliSession, jobs: Sequence[int]) -> float:
     """
     limits: set[float] = set()
     for job in jobs:
-        asked = session.run(job_routes.job(job)).get("asked") or {}  # Masters before 0.4 lack `asked`.
+        asked = session.run(job_routes.job(job))["asked"] or {}
         if not asked.get("timeout_s"):
             raise click.UsageError(f"job {job} shows no time limit to add to; give the whole limit, without the +")
         limits.add(asked["timeout_s"])

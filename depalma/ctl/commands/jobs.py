@@ -151,8 +151,8 @@ def _filters(session: CliSession, given: Mapping[str, Any]) -> dict[str, Any]:
 
 def _own_name(session: CliSession) -> str:
     """Returns the user for `--me`: the owner of a personal token, or else the login name."""
-    caller = session.run(user_routes.whoami_if_known())  # Masters of 0.1 have no users.
-    return caller["name"] if caller and caller["proven"] else login_name()
+    caller = session.run(user_routes.whoami())
+    return caller["name"] if caller["proven"] else login_name()
 
 
 def _search_query(filters: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:

@@ -54,7 +54,6 @@ def _free(free_bytes: int, total_bytes: int) -> str:
     return f"{size(free_bytes)} of {size(total_bytes)}"
 
 
-#: Older masters do not send all figures, and a missing one counts as 0.
 _COLUMNS: Sequence[Column[HostLoadJson]] = (
     Column("HOST", lambda row: row["host"]),
     Column("STATE", lambda row: row["state"]),

@@ -16,7 +16,7 @@ from depalma.ctl.command import command
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
-from depalma.errors import ConfigError, DepalmaError, Rejected
+from depalma.errors import ConfigError, DepalmaError
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostRevokedJson
@@ -74,7 +74,7 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
     with rotation.locked(directory):
         if unfinished := rotation.interrupted(directory, without=master_id):
             rotation.carry_out(unfinished, directory, force=True)
-        urls, old_agents = _connect(session, config, directory, without=master_id)
+        urls, without_key = _connect(session, config, directory, without=master_id)
         url = urls.pop(master_id, "")
         address = urlsplit(url).hostname or config.master(master_id).host
         planned = rotation.plan(config, directory, urls, all_secrets=True)
@@ -88,7 +88,7 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
             _revoke_host(session, name)
         away = rotation.carry_out(planned, directory, force=True)
     session.narrate(f"master {master_id}: revoked")
-    _report(session, directory, sorted(planned.last), [*away, *(name for name in old_agents if name not in hosts)])
+    _report(session, directory, sorted(planned.last), [*away, *(name for name in without_key if name not in hosts)])
     session.narrate("Check what was done since the theft (depalmactl events --audit), and add another master.")
 
 
@@ -102,7 +102,7 @@ def master_revoke(session: CliSession, master_id: str, file: Path) -> None:
 @_FILE
 @click.option("--secrets", "all_secrets", is_flag=True, help="Also replace the tokens and the CA of hosts.")
 @click.option(
-    "--force", is_flag=True, help="Do it even if a master is down or agents are too old. They will need `cluster up`."
+    "--force", is_flag=True, help="Go on even if a master is down or agents lack a key. They will need `cluster up`."
 )
 @click.pass_obj
 def rotate(session: CliSession, file: Path, all_secrets: bool, force: bool) -> None:
@@ -117,14 +117,15 @@ def rotate(session: CliSession, file: Path, all_secrets: bool, force: bool) -> N
     with rotation.locked(directory):
         if unfinished := rotation.interrupted(directory):
             rotation.carry_out(unfinished, directory, force=force)
-        urls, old_agents = _connect(session, config, directory)
+        urls, without_key = _connect(session, config, directory)
         if not all_secrets and config.scheme == "http":
-            old_agents = []  # they use no CA
-        if old_agents and not force:
-            raise DepalmaError(f"the agents of {listed(old_agents)} are too old for this; upgrade them, or add --force")
+            without_key = []  # they use no CA
+        if without_key and not force:
+            problem = f"the agents of {listed(without_key)} have no key with which to fetch new credentials"
+            raise DepalmaError(f"{problem}; see `depalmactl doctor`, or add --force")
         planned = rotation.plan(config, directory, urls, all_secrets=all_secrets)
         away = rotation.carry_out(planned, directory, force=force)
-    _report(session, directory, sorted(planned.last), [*away, *old_agents])
+    _report(session, directory, sorted(planned.last), [*away, *without_key])
 
 
 def _load(file: Path) -> tuple[ClusterConfig, Path]:
@@ -142,7 +143,7 @@ def _connect(
 ) -> tuple[dict[str, str], list[str]]:
     """Connects the session to the cluster of the file, avoiding the master `without`.
 
-    Returns the URL of each member by its id, and the hosts whose agents are too old to fetch new credentials.
+    Returns the URL of each member by its id, and the hosts whose agents have no key to fetch new credentials with.
     """
     from depalma.client.contexts import resolve
     from depalma.deploy.secret_upkeep import read_secret
@@ -153,13 +154,8 @@ def _connect(
         advice = "restore a backup elsewhere, then: depalmactl cluster rotate --secrets"
         raise ConfigError(f"{without} is the only master; {advice}")
     session.connect_to(resolve(urls, token=read_secret(directory / "token"), ca=directory / CA_FILE))
-    try:
-        old_agents = session.run(trust_routes.trust())["without_key"]
-    except Rejected as error:
-        if error.code != "not_found":
-            raise
-        raise DepalmaError("this needs a newer release on the masters; upgrade them: depalmactl cluster up") from error
-    return {master["id"]: master["url"] for master in session.run(master_routes.masters())["masters"]}, old_agents
+    without_key = session.run(trust_routes.trust())["without_key"]
+    return {master["id"]: master["url"] for master in session.run(master_routes.masters())["masters"]}, without_key
 
 
 def _hosts_at(session: CliSession, config: ClusterConfig, master_id: str, address: str) -> list[str]:

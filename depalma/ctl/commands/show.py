@@ -212,7 +212,7 @@ def _show_job(session: CliSession, view: JobViewJson, state: str | None, limit: 
 
 
 def _with_arguments(session: CliSession, job: JobViewJson, tasks: list[TaskWithParameters]) -> list[TaskWithParameters]:
-    """Adds the arguments to the first tasks of a job, unless the masters are too old or refuse the caller."""
+    """Adds the arguments to the first tasks of a job, unless the masters refuse the caller."""
     rows: list[RankedTaskJson] = []
     for offset in range(0, len(tasks), job_routes.PAGE):
         page_size = min(len(tasks) - offset, job_routes.PAGE)
@@ -325,7 +325,7 @@ def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_ta
 
 def _most_used(session: CliSession, job: JobViewJson) -> Lines:
     """Returns the most CPU time, memory, disk and GPU that any finished task of the job has used."""
-    found = session.run(job_reports.usage_unless_refused(job["id"])) or {}  # older masters lack the route
+    found = session.run(job_reports.usage_unless_refused(job["id"])) or {}
     of = "" if job["tasks"]["total"] == 1 else " at most, in task {max_task}"
     return [(title, text(one["max"]) + of.format(**one)) for title, name, text in _USED if (one := found.get(name))]
 

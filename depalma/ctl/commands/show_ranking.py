@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from depalma.client.ranking import fetch_ranking, flat_table
-from depalma.client.routes import job_reports
 from depalma.ctl.render.csv_output import CSV_FORMATS, write_csv
 from depalma.ctl.render.output import is_read_at_terminal, show_rows
 from depalma.ctl.render.ranking import doubt_about, piped_ranking_columns, ranking_columns
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
-from depalma.errors import Rejected
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import RankedTaskJson, RankedTasksJson
-
-
-_OLD_PAGE = 1000
+    from depalma.client.routes.json_types import RankedTasksJson
 
 
 def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int | None) -> None:
@@ -32,13 +26,8 @@ def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int
     is_csv, name = session.output in CSV_FORMATS, sort.removeprefix("-")
     # Scripts rely on getting only those tasks of a single job that have reported.
     with_all = is_csv or len(jobs) > 1
-    try:
-        ranked = session.run(fetch_ranking(jobs, sort, limit, with_all=with_all))
-        answer: RankedTasksJson = msgspec.to_builtins(ranked)
-    except Rejected as error:
-        if error.code != "old_masters" or with_all:
-            raise
-        answer = _from_old_masters(session, jobs[0], sort, limit or sys.maxsize)
+    ranked = session.run(fetch_ranking(jobs, sort, limit, with_all=with_all))
+    answer: RankedTasksJson = msgspec.to_builtins(ranked)
     tasks = answer["tasks"]
     if is_csv:
         table = flat_table(ranked.tasks)
@@ -56,14 +45,3 @@ def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int
         session.narrate(f"these are {len(tasks):,} of {answer['total']:,} tasks; --limit shows more")
     for note in answer.get("notes", ()):
         session.warn(clean(note))
-
-
-def _from_old_masters(session: CliSession, job: int, sort: str, limit: int) -> RankedTasksJson:
-    """Reads a ranking from masters before release 0.6, which rank only one job and know no parameters."""
-    tasks: list[RankedTaskJson] = []
-    while True:
-        page_size = min(_OLD_PAGE, limit - len(tasks))
-        page = session.run(job_reports.progress_page(job, sort or None, page_size, offset=len(tasks)))
-        tasks += cast("list[RankedTaskJson]", page["tasks"])  # They only lack keys, all of which are optional.
-        if not page["tasks"] or len(tasks) >= min(limit, page["total"]):
-            return {"names": page["names"], "total": page["total"], "tasks": tasks}

@@ -21,14 +21,12 @@ from depalma.ctl.failures import Failure
 from depalma.ctl.own_command import own_command
 from depalma.ctl.render.output import print_document
 from depalma.ctl.session import CliSession
-from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME, SSH_SERVER
+from depalma.model.ssh import SSH_SERVER
 
 if TYPE_CHECKING:
-    from depalma.client.api_call import ApiCall
-    from depalma.model.views import ExecGranted
+    pass
 
 _DOMAIN = "depalma"
-_NOT_FOUND = 127
 _CHUNK_BYTES = 256 * 1024
 _LOOK_S = 0.05
 #: The cluster authenticates both ends, and each connection has a new host key.
@@ -139,6 +137,7 @@ def _copy_output(child: subprocess.Popen[bytes]) -> None:
 
 def _be_proxy(session: CliSession, host: str) -> int:
     """Acts as ssh's ProxyCommand: connects stdin and stdout to an SSH server that is started inside the task."""
+    from depalma.client.exec import ask
     from depalma.ctl import ssh_callers
     from depalma.ctl.exec_terminal import ExecTerminal
     from depalma.model.stream_protocol import INTERACTIVE_PATIENCE_S
@@ -149,27 +148,7 @@ def _be_proxy(session: CliSession, host: str) -> int:
         session.warn("your agent is not forwarded, because other users' tasks on the host could use its keys")
     place = ssh_callers.scp_place(callers.get("scp", []), host)
     terminal = ExecTerminal(session, on_tty=False, patience_s=INTERACTIVE_PATIENCE_S)
-    code = terminal.run(lambda: _ask_for_server(session, job, task, place))
-    if code == _NOT_FOUND:
-        session.warn("ssh needs Depalma 0.4 or later on the task's host")
-    return code
-
-
-def _ask_for_server(session: CliSession, job: int, task: int | None, scp_place: str) -> ApiCall[ExecGranted]:
-    """Asks for an exec session with the SSH server, and warns if the host is too old to map scp's `~/` to $HOME."""
-    from depalma.client.exec import ask
-    from depalma.client.routes import hosts
-    from depalma.model.features import LEVEL_0_6, level_of_release
-
-    granted = yield from ask(job, task, SSH_SERVER, terminal=scp_place)
-    if scp_place in (SCP_IN_HOME, SCP_IN_BOTH):
-        version = (yield from hosts.host(granted.host)).get("version", "")
-        if level_of_release(version) < LEVEL_0_6:
-            session.warn(
-                f"host {granted.host} has Depalma {version}, where ~/ of scp is the task's directory; "
-                "for $HOME, use scp -O or rsync"
-            )
-    return granted
+    return terminal.run(lambda: ask(job, task, SSH_SERVER, terminal=place))
 
 
 def _settings(session: CliSession) -> dict[str, str]:

@@ -32,9 +32,9 @@ STORAGE_COLUMNS: Sequence[Column[UserRow]] = (
 
 
 def with_storage(session: CliSession, shares: Sequence[ShareViewJson]) -> list[UserRow]:
-    """Merges the users' shares with what each user stores, sorted by name. Older masters report no storage."""
+    """Merges the users' shares with what each user stores, sorted by name."""
     rows: dict[str, UserRow] = {share["user"]: {**share, **_NOTHING_STORED} for share in shares}
-    for stored in _storage(session).get("users", ()):
+    for stored in _storage(session)["users"]:
         rows[stored["user"]] = {**rows.get(stored["user"], _IDLE), **stored}
     return [rows[user] for user in sorted(rows)]
 
@@ -73,5 +73,4 @@ def next_to_go_text(jobs: Sequence[OldJobJson]) -> str:
 
 
 def _storage(session: CliSession) -> StorageViewJson:
-    """Returns the state of the store, which is empty if the masters are too old to report it."""
-    return session.run(storage_routes.storage_if_known()) or {}
+    return session.run(storage_routes.storage())

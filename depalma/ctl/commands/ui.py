@@ -12,11 +12,9 @@ import click
 
 from depalma.client.routes import users as user_routes
 from depalma.ctl.command import command
-from depalma.ctl.failures import Failure
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import print_document
 from depalma.ctl.session import CliSession, listens
-from depalma.errors import Rejected
 
 
 @command(
@@ -42,12 +40,7 @@ def ui(session: CliSession, page: str, only_print: bool, tunnel: bool, port: int
     ca.crt. With --tunnel that is not needed: this command checks the certificates, and switches to another master if
     one fails.
     """
-    try:
-        signed, leader_url = session.run(user_routes.sign_in())
-    except Rejected as error:
-        if error.code != "not_found":
-            raise
-        raise Failure("these masters have no web UI yet: upgrade them", code="not_found") from error
+    signed, leader_url = session.run(user_routes.sign_in())
 
     def show(origin: str) -> None:
         """Prints the one-time sign-in link for this base URL and, without `--print`, opens it in a browser."""

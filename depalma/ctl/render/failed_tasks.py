@@ -108,7 +108,7 @@ def failure_details(failure: TaskFailureJson) -> list[tuple[str, str]]:
 
 
 def _argument(failure: TaskFailureJson) -> str:
-    """Returns the failed task's argument, with the names of its values if the master gives them (since 0.6)."""
+    """Returns the failed task's argument, with the names of its values if they have any."""
     return str(failure.get("named_argument") or failure["argument"])
 
 

@@ -1,4 +1,4 @@
-"""The lines of `show` about what a job asked for, uses and has reported. Masters before 0.4 tell none of it."""
+"""The lines of `show` about what a job asked for, uses and has reported."""
 
 from __future__ import annotations
 

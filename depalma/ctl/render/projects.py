@@ -61,7 +61,7 @@ def missing_module_notes(session: CliSession, job: JobViewJson) -> list[str]:
     from depalma.shipping.installed import requirement_for
 
     asked = job.get("asked") or session.run(job_routes.job(job["id"])).get("asked")
-    if not asked:  # The masters are too old for projects.
+    if not asked:
         return []
     module, project = modules[-1], asked.get("project")
     top = module.partition(".")[0]

@@ -74,8 +74,6 @@ def with_parameters(tasks: Sequence[TaskRow], values: list[Column[TaskRow]]) -> 
     Parameters in which all rows agree follow the values instead, so a narrow terminal drops them first.
     """
     names = list(dict.fromkeys(name for task in tasks for name in task.get("parameters", ())))
-    if not names and any(task.get("argument") for task in tasks):  # Masters before release 0.6 name no parameters.
-        return [Column("ARGUMENT", lambda task: task["argument"], cut=True), *values]
     leading = [name for name in names if len({_parameter(name, task) for task in tasks}) > 1] or names[:1]
 
     def column(name: str) -> Column[TaskRow]:

@@ -29,7 +29,7 @@ _MISSING_FILE = r"No such file|cannot open|no makefile|\S/\S*: (command )?not fo
 
 
 def directories_of(session: CliSession, job: int) -> JobDirectoriesJson | None:
-    """Returns the directories of a job; None if it is archived or not ours to read, or the masters are too old."""
+    """Returns the directories of a job; None if it is archived or not ours to read."""
     return session.run(job_reports.directories_unless_refused(job))
 
 
@@ -111,13 +111,13 @@ def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson
         lines.append(
             _NOT_IN_SNAPSHOT if _has_project_files(session.run(job_routes.job(job["id"]))) else _NOT_IN_SCRATCH
         )
-    if directories.get("has_outputs"):  # This field and the next one came with 0.5.
+    if directories["has_outputs"]:
         lines.append(f"get the output files with: depalmactl result {job['id']} --output DIR")
-    if directories.get("has_checkpoint"):
+    if directories["has_checkpoint"]:
         lines.append(f"get the checkpoint with: depalmactl result {job['id']} --checkpoint")
     if directories["tasks_with_files"]:
         lines += _file_notes(session, job["id"], directories)
-    killed = directories.get("first_killed", {})  # since 0.4
+    killed = directories["first_killed"]
     for task, sentence in killed.items():
         lines.append(f"task {task}: {clean(sentence)}")
     if killed:

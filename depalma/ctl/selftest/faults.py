@@ -7,12 +7,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from depalma.client.job import JobHandle
-from depalma.client.routes import masters as master_routes
 from depalma.ctl.render.text_format import count
 from depalma.ctl.selftest import checks
 from depalma.ctl.selftest.context import Failed, Result, Selftest, only_task
 from depalma.ctl.selftest.daemons import Daemons
-from depalma.model.features import LEVEL_0_1, Capability, level_of_release
 
 _STAY = "exec sleep 86400"
 BESIDE_FIRST = 42
@@ -86,9 +84,8 @@ def end_agent(test: Selftest, daemons: Daemons, host: str) -> Result:
         daemons.check("agent", host)
         slots = _require_only(test, host, own=0)
         # Taking all slots keeps other work away. Unlike a drain, that needs no undoing if this program is killed.
-        job = _running(
-            test, test.submit("agent", TWO_ATTEMPTS, on_host=host, cpus=slots, **_ends_with_agent(test, host))
-        )
+        # With survive_s=0 the command ends with its agent, so that the next agent does not adopt it.
+        job = _running(test, test.submit("agent", TWO_ATTEMPTS, on_host=host, cpus=slots, survive_s=0.0))
         _require_only(test, host, own=1)
     except Failed as error:
         raise Failed(f"nothing was ended: {error}") from error
@@ -101,16 +98,6 @@ def end_agent(test: Selftest, daemons: Daemons, host: str) -> Result:
     detail = f"killed the agent of {host}: its task was queued again after {requeued_s:.2f} s"
     detail += f", {_second_attempt(test, job, host)}; {host} was back after {back_s:.1f} s"
     return Result("ok", detail, {"requeued_s": requeued_s, "back_s": back_s})
-
-
-def _ends_with_agent(test: Selftest, host: str) -> dict[str, float]:
-    """Returns the job option that makes a command end with its agent, so that the next agent does not adopt it.
-
-    Before 0.4 every command ends with its agent, and the option is unknown.
-    """
-    cluster_level = test.client._run(master_routes.masters()).get("feature_level", LEVEL_0_1)
-    agent_level = level_of_release(test.client.host(host).version)
-    return {"survive_s": 0.0} if min(cluster_level, agent_level) >= Capability.ATTEMPT_LEASES else {}
 
 
 def _second_attempt(test: Selftest, job: JobHandle, host: str) -> str:

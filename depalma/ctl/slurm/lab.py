@@ -7,12 +7,11 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from depalma.client.login import login_name
-from depalma.client.routes import hosts, job_control, jobs, masters, submissions, users
+from depalma.client.routes import hosts, job_control, jobs, submissions, users
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
 from depalma.model import slurm_arrays
-from depalma.model.features import Capability, level_of_release
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson, JobViewJson, SlurmSettingsJson, TaskViewJson
@@ -33,10 +32,7 @@ class Lab:
     @cached_property
     def settings(self) -> SlurmSettingsJson:
         """The cluster's name as `cluster`, and its setting `slurm` as `translations`."""
-        try:
-            return self.session.run(submissions.slurm_settings())
-        except Rejected:  # Older masters lack the route. Any other refusal comes again with the next request.
-            return {"cluster": "depalma", "translations": {}}
+        return self.session.run(submissions.slurm_settings())
 
     @cached_property
     def hosts(self) -> list[HostViewJson]:
@@ -45,26 +41,7 @@ class Lab:
     @cached_property
     def user(self) -> str:
         """The name that the caller's jobs have."""
-        try:
-            return self.session.run(users.whoami())["name"] or login_name()
-        except Rejected:  # Older masters lack the route.
-            return login_name()
-
-    @cached_property
-    def sends_signals(self) -> bool:
-        """Whether the masters and all hosts that may get a job can warn it by a signal."""
-        versions = [host["version"] for host in self.hosts if host["version"] and host["state"] not in ("lost", "down")]
-        return min([self.feature_level, *map(level_of_release, versions)]) >= Capability.SIGNALS
-
-    def can_be_node(self, host: HostViewJson) -> bool:
-        """Returns whether a host can take part in a job with several nodes, now or when it is back."""
-        needed = Capability.SEVERAL_HOSTS
-        return level_of_release(host["version"]) >= needed and self.feature_level >= needed
-
-    @cached_property
-    def feature_level(self) -> int:
-        """The level of features that the masters have switched on; 0 if they are too old to report one."""
-        return self.session.run(masters.masters()).get("feature_level", 0)
+        return self.session.run(users.whoami())["name"] or login_name()
 
     def signal(self, tasks: Sequence[TaskViewJson], signal: str) -> None:
         """Sends a signal, written as `TARGET:SIGNAL`, to running tasks of any jobs. Errors: Rejected."""

@@ -130,7 +130,7 @@ class OptionTable:
 
 
 def _sets_flag_only_here(variable: str, value: str) -> bool:
-    """Returns whether a value such as `true` sets a flag of `sbatch` only because programs for 0.5 may rely on it."""
+    """Returns whether a value such as `true` sets a flag of `sbatch` here, although Slurm would ignore it."""
     return variable.startswith("SBATCH_") and not (
         _sets_flag_in_slurm(variable, value) or _WORDS_FOR_NO.fullmatch(value)
     )

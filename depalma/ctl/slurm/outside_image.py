@@ -101,5 +101,5 @@ def stream_word(option: str, pattern: str, values: Mapping[str, str], start: str
         substitute = quote(pattern)  # The image may have it.
     else:
         substitute = '"$DEPALMA_SCRATCH"/' + quote(path.name if path.is_absolute() or ".." in path.parts else pattern)
-    arguments = option, outside_prefix(file.directory), file.directory, file.pattern, pattern
+    arguments = option, outside_prefix(file.directory), file.directory, file.pattern
     return f'"$(host_file {join(arguments)} {substitute})"'

@@ -87,13 +87,13 @@ def _chosen(lab: Lab, ids: str, options: dict[str, str]) -> list[Row]:
 def _cancels(row: Row, signal: str, target: str) -> bool:
     """Returns whether scancel cancels a row for this signal, instead of sending the signal.
 
-    KILL always cancels. Scripts for release 0.3 cancel by TERM, so TERM is sent as a signal only if the job evidently
-    handles signals and the cluster can deliver them.
+    KILL always cancels. Scripts commonly cancel by TERM too, so TERM is sent as a signal only if the job evidently
+    handles signals.
     """
     if signal != "TERM":
         return signal == "KILL"
     is_handled = target != "steps" or row.job.tag("slurm-signal")
-    return not (is_handled and row.is_on_host and row.job.lab.sends_signals)
+    return not (is_handled and row.is_on_host)
 
 
 def _cancel(lab: Lab, rows: list[Row], partly: set[int]) -> None:

@@ -4,15 +4,14 @@ Programs use it as a seed and make port numbers of its last digits. So it fits i
 arrays ends differently. Nobody hands these ids out: hosts and clients compute them from job and index. Like Slurm's,
 they come round again after many jobs.
 
-Release 0.3 used `job * 10**9 + index`. That is still understood, as the new ids lie in the gaps that it leaves, and
-still used for indices beyond Slurm's own limit of 4,000,000.
+An index beyond Slurm's own limit of 4,000,000 fits in no block. Its id is `job * 10**9 + index`.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-_RELEASED_FACTOR = 1_000_000_000
+_LARGE_FACTOR = 1_000_000_000
 _IDS_IN_A_BLOCK = 900_000_000
 
 
@@ -43,7 +42,7 @@ def encode(job: int, index: int) -> int:
     for block in _BLOCKS:
         if index < block.ids_per_job:
             return block.first_id + job % block.jobs * block.ids_per_job + index
-    return job * _RELEASED_FACTOR + index
+    return job * _LARGE_FACTOR + index
 
 
 def shell_expression(job: str, index: str) -> str:
@@ -52,7 +51,7 @@ def shell_expression(job: str, index: str) -> str:
         f"{index} < {block.ids_per_job} ? {block.first_id} + {job} % {block.jobs} * {block.ids_per_job} : "
         for block in _BLOCKS
     )
-    return f"$(({index} + ({''.join(cases)}{job} * {_RELEASED_FACTOR})))"
+    return f"$(({index} + ({''.join(cases)}{job} * {_LARGE_FACTOR})))"
 
 
 def decode(number: int) -> Task | None:
@@ -61,5 +60,5 @@ def decode(number: int) -> Task | None:
         if 0 <= number - block.first_id < _IDS_IN_A_BLOCK:
             job, index = divmod(number - block.first_id, block.ids_per_job)
             return Task(job or block.jobs, index, block.jobs)
-    job, index = divmod(number, _RELEASED_FACTOR)
-    return Task(job, index) if job else None
+    job, index = divmod(number, _LARGE_FACTOR)
+    return Task(job, index) if job and index >= _BLOCKS[-1].ids_per_job else None

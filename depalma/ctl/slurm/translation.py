@@ -11,7 +11,7 @@ number of nodes, so `_choose_nodes` works them out for each candidate number unt
 the whole job on one host.
 
 Refusing what cannot be honoured was rejected, because typical scripts were then refused one directive at a time. The
-translation happens in the client and yields an ordinary command job, so masters and agents of every release can run it.
+translation happens in the client and yields an ordinary command job, so the daemons need to know nothing of Slurm.
 """
 
 from __future__ import annotations
@@ -163,10 +163,10 @@ class Translation:
     def warning_fields(self, limit_s: float) -> dict[str, str | int]:
         """Returns the spec's fields with which agents send --signal, before the time limit and before an eviction.
 
-        The result is empty without --signal, if its time is not within `limit_s`, or if the agents cannot send it.
-        Where the agents cannot, the job's prologue sends the signal, but only before the time limit.
+        The result is empty without --signal, if its time is not within `limit_s`, or if agents do not send that signal.
+        In the last case the job's prologue sends the signal, but only before the time limit.
         """
-        if self.signal is None or 0 < limit_s <= self.signal.before_s or not self._lab.sends_signals:
+        if self.signal is None or 0 < limit_s <= self.signal.before_s:
             return {}
         try:
             name = signal_named(self.signal.name, WARNING_SIGNALS)
@@ -368,7 +368,7 @@ class Translation:
         return sum(
             all(host[field] >= amount for field, amount in self._needs.items())
             for host in self._hosts()
-            if host["name"] not in excluded and (self.nodes == 1 or (self._may_span and self._lab.can_be_node(host)))
+            if host["name"] not in excluded and (self.nodes == 1 or self._may_span)
         )
 
     def _resources(self, asked_nodes: int) -> tuple[int, int]:
@@ -443,8 +443,6 @@ class Translation:
         """Returns how many GPUs of a model each host offers."""
         from depalma.client.routes.gpus import gpus
 
-        if not any(host["gpus"] and self._lab.can_be_node(host) for host in self._lab.hosts):
-            return Counter()  # only agents and masters since 0.4 know models
         return Counter(gpu["host"] for gpu in self._lab.session.run(gpus(model=model)) if gpu["state"] != "kept")
 
     def _check_fit(self, name: str, field: _Amount, amount: float, what: str) -> None:

@@ -27,7 +27,7 @@ from depalma.client.project.request import (
 from depalma.ctl.failures import USAGE, Failure
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.earlier_job import earlier_job
-from depalma.errors import ConfigError, Rejected
+from depalma.errors import ConfigError
 from depalma.model.images import Image
 from depalma.model.jobs import Project
 
@@ -70,7 +70,6 @@ def project_of(
                 return kept
         else:
             request = request_of(**layered(default_options() if defaults else {}, given))
-        asked = request
         if script and script.path:
             from depalma.client.project.fetched_code import check_is_sent, fetched_around
 
@@ -86,13 +85,7 @@ def project_of(
             request = _for_script(request or ProjectRequest(), script, metadata)
         if request is None or not upload:
             return None
-        try:
-            project = _send(session, request)
-        except Rejected as error:
-            if asked is not None or error.code != "old_masters":
-                raise
-            session.warn(f"the script's packages are not installed: {error}")  # Such scripts have always been taken.
-            return None
+        project = _send(session, request)
     earlier = earlier_job(options).project
     if earlier and earlier.name and not options.get("project"):
         return _with_snapshot(session, project, earlier)

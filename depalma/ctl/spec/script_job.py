@@ -1,4 +1,4 @@
-"""Makes a command job of a script, which masters and agents of every release can run."""
+"""Makes a command job of a script."""
 
 from __future__ import annotations
 

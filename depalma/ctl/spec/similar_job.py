@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -51,7 +50,7 @@ class Earlier(NamedTuple):
         A new command for a map may have replacement strings. Names of columns become positions here, and a shell line
         is sent as `command_line`, which the master fits to the earlier arguments.
         """
-        takes_lines = "advice" in self.job and self.job["kind"] == "command"  # Masters have both since 0.5.
+        takes_lines = self.job["kind"] == "command"
         if (
             command
             and takes_lines
@@ -63,8 +62,7 @@ class Earlier(NamedTuple):
             command = command._replace(words=_without_headings(command.words, argument))
             changes = changes | {"argv": _without_headings(changes["argv"], argument)}
         body: dict[str, Any] = {"changes": changes}
-        fits_words = _is_from_0_6_or_later(self.job)  # Older masters fit only a line to the arguments of a map.
-        if command and takes_lines and (command.is_shell_line or not fits_words) and (line := _line_of_map(command)):
+        if command and takes_lines and command.is_shell_line and (line := _line_of_map(command)):
             body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
         return body if self.task is None else body | {"task": self.task}
 
@@ -72,11 +70,6 @@ class Earlier(NamedTuple):
         """Returns the argument of the first task to be copied. That of a map shows the names of its columns."""
         task = next(ids.tasks(session, self.job["id"], self.task, page_size=1))
         return session.run(job_reports.argument(task["id"]))["argument"]
-
-
-def _is_from_0_6_or_later(job: JobViewJson) -> bool:
-    """Returns whether a job's view comes from such a master, by a field that older ones lack."""
-    return "lifetimes" in job
 
 
 def _check_no_literal_heading(job: JobViewJson, argument: str) -> None:
@@ -129,7 +122,7 @@ def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], co
 
 
 def _line_of_map(command: Command) -> str:
-    """Returns a command with replacement strings, such as `{}`, as one shell line; "" for any other command.
+    """Returns a shell line if it has replacement strings, such as `{}`, and else "".
 
     The master fits that line to the arguments of the map that is copied.
     """
@@ -137,13 +130,7 @@ def _line_of_map(command: Command) -> str:
 
     if command.script or not any(map(REPLACEMENT.search, command.words)):
         return ""
-    if command.is_shell_line:
-        return command.words[0]
-    plain = (REPLACEMENT.sub("x", word) for word in command.words)
-    return " ".join(
-        word if shlex.quote(bare) == bare else shlex.quote(word)
-        for word, bare in zip(command.words, plain, strict=True)
-    )
+    return command.words[0]
 
 
 def _inherited(job: JobViewJson, options: Mapping[str, Any], command: Command | None) -> EarlierJob:
@@ -153,7 +140,7 @@ def _inherited(job: JobViewJson, options: Mapping[str, Any], command: Command | 
         return EarlierJob()
     image, project = asked.get("image"), asked.get("project")
     keeps_image = options["image"] is None
-    tells_of_entry_point = asked.get("has_script") and _is_from_0_6_or_later(job)  # Older masters do not.
+    tells_of_entry_point = asked.get("has_script")
     needs_project = command and command.script and not options["no_project"]
     return EarlierJob(
         image=msgspec.convert({**image, "platforms": ()}, Image) if image and keeps_image else None,
@@ -167,8 +154,6 @@ def _inherited(job: JobViewJson, options: Mapping[str, Any], command: Command | 
 def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *, upload: bool) -> dict[str, Any]:
     """Returns the fields of the specification that the options, and a new command, change. Errors: click.UsageError."""
     options = ctx.params
-    if "asked" not in job:
-        raise click.UsageError("this job cannot be copied: it is archived, or the masters are older than 0.4", ctx)
     project = (job.get("asked") or {}).get("project")
     image = (job.get("asked") or {}).get("image")
     if image and options["image"] is None:
@@ -190,7 +175,7 @@ def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *,
     if options["in_scratch"]:
         changes["cwd"] = ""
     if earlier.image is not None and changes.get("image") == msgspec.to_builtins(earlier.image):
-        del changes["image"]  # Masters of 0.5 cannot complete it, but keep an image that is not named.
+        del changes["image"]  # The master keeps an image that is not named.
     if options["image"] == "":
         changes["image"] = None
     if options["no_project"]:

@@ -6,8 +6,6 @@ import json
 import threading
 from typing import Any
 
-import pytest
-
 from depalma import Client
 
 
@@ -22,14 +20,3 @@ def test_many_go_together_and_nobody_waits_for_the_master(play: Any) -> None:
     assert [task for tasks in requests for task in tasks] == [f"7.{task}" for task in range(15_000)]
     assert len(requests) <= 3
     assert max(map(len, requests)) <= 10_000
-
-
-@pytest.mark.parametrize("refusal", [(405, "method_not_allowed"), (409, "old_masters")])
-def test_with_old_masters_the_job_is_cancelled_at_shutdown(play: Any, refusal: tuple[int, str]) -> None:
-    answers = {"/v1/tasks/cancel": play.problem(*refusal), "/v1/results": play.problem(503, "no_leader")}
-    master = play.master(lambda seen: answers.get(seen.path, play.answer({"id": 7, "cancelled": [7]})))
-    with Client([master.url], token="t") as client, client.executor() as ex:
-        future = ex.submit(abs, 1)
-        ex.flush()
-        assert future.cancel()
-    assert [seen.path for seen in master.seen if "cancel" in seen.path] == ["/v1/tasks/cancel", "/v1/jobs/cancel"]

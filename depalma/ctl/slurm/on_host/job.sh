@@ -41,8 +41,6 @@ begin_job() {
     [ "$1" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + $1))
     [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS" \
         _d_cuda_devices="$CUDA_VISIBLE_DEVICES" _d_rocm_devices="$ROCR_VISIBLE_DEVICES"
-    # Agents before 0.4 name no Python, but their monitor, which has started us, runs on one.
-    [ -n "$DEPALMA_PYTHON" ] || find_python
     _d_restarts=$((DEPALMA_ATTEMPT - 1 - ${SLURM_DEPALMA_RETURNED:-0}))
     [ "$_d_restarts" -le 0 ] || export SLURM_RESTART_COUNT="$_d_restarts"
     # Steps get these back from srun, as in Slurm, after a tool such as Snakemake has removed all SLURM_ variables.
@@ -50,12 +48,6 @@ begin_job() {
         eval "export _d_kept_$_d_name=\"\$SLURM_$_d_name\""
     done
     [ "$2" = 1 ] || join_nodes
-}
-
-find_python() {
-    _d_python=$(tr '\0' '\n' 2>/dev/null <"/proc/$PPID/cmdline" | head -n 1)
-    case ${_d_python##*/} in python*) ;; *) _d_python=python3 ;; esac
-    export _d_python
 }
 
 # join_nodes: starts the step daemon. It returns only on the first node, when the daemons of all nodes are ready.
@@ -134,17 +126,15 @@ open_files() {
     [ -z "$5" ] || [ ! -f /.depalma/warnings ] || cat /.depalma/warnings >&2
 }
 
-# host_file OPTION PREFIX DIRECTORY ABSOLUTE PATTERN SUBSTITUTE: prints a pattern that leads out of the image, or else
-# the substitute (outside_image.py).
+# host_file OPTION PREFIX DIRECTORY ABSOLUTE SUBSTITUTE: prints a pattern that leads out of the image, or else the
+# substitute (outside_image.py).
 host_file() {
     file_name / "$2$4"
-    if [ ! -d /.depalma/outside ]; then
-        printf %s "$5" # The agent is older than 0.6.
-    elif [ -d "$2$3" ] && can_open "$1" "$_d_name"; then
+    if [ -d "$2$3" ] && can_open "$1" "$_d_name"; then
         printf %s "$2$4"
     else
-        printf 'depalma: the task cannot reach %s on this host, so its --%s is its own %s\n' "$4" "$1" "$6" >&2
-        printf %s "$6"
+        printf 'depalma: the task cannot reach %s on this host, so its --%s is its own %s\n' "$4" "$1" "$5" >&2
+        printf %s "$5"
     fi
 }
 

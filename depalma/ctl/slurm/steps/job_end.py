@@ -12,7 +12,7 @@ _ANSWER_S = 5.0
 def is_being_ended() -> bool:
     """Returns whether the job's grace time has begun on this node. Blocks.
 
-    An agent that is away or older than 0.6 does not answer, which counts as no.
+    An agent that is away does not answer, which counts as no.
     """
     try:
         with socket.socket(socket.AF_UNIX) as agent, agent.makefile("rb") as answer:
