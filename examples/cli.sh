@@ -18,7 +18,7 @@ show depalmactl code add "$root/examples/wordstats"
 show depalmactl code status
 show depalmactl submit --name naps --array 0-5 -- sleep 1
 show depalmactl ps
-show depalmactl explain last
+show depalmactl why last
 
 leader=$(depalmactl -o json master ls | python3 -c 'import json, sys
 print(next(m["id"] for m in json.load(sys.stdin) if m["role"] == "leader"))')

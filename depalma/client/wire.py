@@ -1,41 +1,5 @@
 """The frames of a result stream, for programs that read `POST /v1/results` themselves (see `model/wire.py`)."""
 
-from depalma.model.wire import (
-    BATCH_BYTES,
-    BATCH_RESULTS,
-    KEEP_ALIVE,
-    KEEP_ALIVE_S,
-    MAX_FRAME_BYTES,
-    RETRIED,
-    SESSION_HEADER,
-    SILENCE_S,
-    SUBMISSIONS_PATH,
-    BadFrame,
-    FrameReader,
-    ResultBatch,
-    ResultsRequest,
-    Submission,
-    SubmissionAnswer,
-    TaskResult,
-    frame,
-)
+from depalma.model.wire import FrameReader, ResultBatch
 
-__all__ = [
-    "BATCH_BYTES",
-    "BATCH_RESULTS",
-    "KEEP_ALIVE",
-    "KEEP_ALIVE_S",
-    "MAX_FRAME_BYTES",
-    "RETRIED",
-    "SESSION_HEADER",
-    "SILENCE_S",
-    "SUBMISSIONS_PATH",
-    "BadFrame",
-    "FrameReader",
-    "ResultBatch",
-    "ResultsRequest",
-    "Submission",
-    "SubmissionAnswer",
-    "TaskResult",
-    "frame",
-]
+__all__ = ["FrameReader", "ResultBatch"]

@@ -153,7 +153,7 @@ class SubGroup(click.Group):
 
     def summaries(self) -> dict[str, str]:
         """Returns the subcommands that the help lists, each with its one-line description."""
-        return {name: _first_paragraph(found) for name, found in self.commands.items() if not found.hidden}
+        return {name: _first_paragraph(found) for name, found in self.commands.items()}
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         with formatter.section("Commands"):
@@ -196,37 +196,29 @@ class Root(SubGroup):
     It imports a subcommand on first use, and turns each failure into a line and an exit code.
     """
 
-    def __init__(
-        self, *args: Any, sections: Mapping[str, Mapping[str, Entry]], older: Mapping[str, Entry], **kwargs: Any
-    ) -> None:
+    def __init__(self, *args: Any, sections: Mapping[str, Mapping[str, Entry]], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._sections = sections
         self._listed = {name: entry for section in sections.values() for name, entry in section.items()}
-        #: The subcommands of earlier releases. They still work, but the help does not list them.
-        self._older = older
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return [*self._listed, *self._older]
+        return list(self._listed)
 
     def summaries(self) -> dict[str, str]:
         return {name: entry.text for name, entry in self._listed.items()}
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Imports and returns the subcommand of this name. An older form is hidden, and its help names the new one."""
+        """Imports and returns the subcommand of this name."""
         if cmd_name in SLURM_COMMANDS:
             from depalma.ctl.slurm.dispatch import SlurmCommand
 
             return SlurmCommand(cmd_name)
-        entry = self._listed.get(cmd_name) or self._older.get(cmd_name)
+        entry = self._listed.get(cmd_name)
         if entry is None:
             return None
         module, attribute = entry.place.split(":")
         found: click.Command = getattr(import_module(f"depalma.ctl.{module}"), attribute)
-        if cmd_name in self._older:
-            found.hidden = True
-            found.epilog = f"This is the older form of: depalmactl {entry.text}"
-        else:
-            found.short_help = entry.text
+        found.short_help = entry.text
         return found
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -79,27 +79,12 @@ COMMANDS = {
         "selftest": Entry("selftest.command:selftest", "Test that this cluster survives faults"),
     },
 }
-#: Released subcommands that another one has replaced. They keep working, but the help does not list them.
-#: The text of each entry is what to type today.
-OLDER_COMMANDS = {
-    "explain": Entry("commands.why:explain", "why"),
-    "queue": Entry("commands.search:queue", "jobs --waiting"),
-    "search": Entry("commands.search:search", "jobs"),
-    "tail": Entry("commands.logs:tail", "logs -n"),
-    "grep": Entry("commands.logs:grep", "logs --grep"),
-    "report": Entry("commands.report:report", "show --report"),
-    "history": Entry("commands.history:history", "events --cluster"),
-    "rewind": Entry("commands.history:rewind", "events --at"),
-    "audit": Entry("commands.audit:audit", "events --audit"),
-    "accounting": Entry("commands.accounting:accounting", "usage --by"),
-}
 
 
 @click.group(
     "depalmactl",
     cls=Root,
     sections=COMMANDS,
-    older=OLDER_COMMANDS,
     params=root_options(),
     examples=(
         "depalmactl dev --detach  # start a cluster on this machine",

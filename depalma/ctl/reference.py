@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from depalma.ctl.main import COMMANDS, OLDER_COMMANDS, cli
+from depalma.ctl.main import COMMANDS, cli
 from depalma.ctl.render.help_screens import grouped_options
 
 _HEAD = """\
@@ -82,7 +82,6 @@ _GLOBAL = """\
 These may stand before or after the command's name. After the name, an option of the command itself comes first:
 `submit --timeout` is the job's time limit. Everything after the program or script of a job belongs to that job.
 """
-_OLDER = "These keep working as they were released, and each has its `--help`. The overview does not list them."
 
 
 def markdown() -> str:
@@ -94,8 +93,6 @@ def markdown() -> str:
             for path, command in _walk([name]):
                 parts.append(f"### {' '.join(path)}")
                 parts += _command(path, command)
-    rows = [f"| `{name}` | `{entry.text}` |" for name, entry in OLDER_COMMANDS.items()]
-    parts += ["## Older commands", _OLDER, "\n".join(["| older command | today |", "|---|---|", *rows])]
     return "\n\n".join(part.strip("\n") for part in parts if part) + "\n"
 
 
@@ -104,7 +101,7 @@ def leaves() -> dict[str, click.Command]:
     names = [name for section in COMMANDS.values() for name in section]
     return {
         " ".join(path): command
-        for name in [*names, *OLDER_COMMANDS]
+        for name in names
         for path, command in _walk([name])
         if not isinstance(command, click.Group)
     }

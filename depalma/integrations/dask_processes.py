@@ -148,16 +148,11 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
             self._awaited = 0
         return await self._scheduler.broadcast(msg=msg, **arguments)
 
-    async def send(self, comm: Comm | None) -> None:
-        """Sends the queued news to the calling program until the connection ends.
-
-        Without a connection, the news is discarded.
-        """
+    async def send(self, comm: Comm) -> None:
+        """Sends the queued news to the calling program until the connection ends."""
         with contextlib.suppress(OSError):
             while True:
-                piece = await self._queue.get()
-                if comm is not None:
-                    await comm.write(piece)
+                await comm.write(await self._queue.get())
 
 
 async def _schedule(security: Security, n_workers: int, is_local: bool) -> None:

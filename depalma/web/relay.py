@@ -55,7 +55,7 @@ class Relay:
         for pause_s in pauses(*_AGAIN_S):
             try:
                 await self._connect()
-            except* (aiohttp.ClientError, OSError) as errors:  # also a leader of a release without the web UI
+            except* (aiohttp.ClientError, OSError) as errors:
                 log.debug("relaying views: %r", errors.exceptions)
             if (task := asyncio.current_task()) and task.cancelling():
                 return  # an error at the same moment took the place of the cancellation

@@ -22,12 +22,12 @@ Ctl = Callable[..., Done]
 COMMAND = [sys.executable, "-m", "depalma.ctl"]
 #: Every command that asks the cluster for something, with a good call of it.
 READS = [
-    "jobs", "jobs --all --limit 3", "jobs --since 1d", "accounting", "accounting --group-by user",
+    "jobs", "jobs --all --limit 3", "jobs --since 1d", "usage --by job", "usage --by user",
     "show JOB", "show JOB.0", "show JOB --tasks succeeded", "logs JOB.0", "logs JOB",
-    "explain last", "explain JOB.0", "ps", "ps last", "events", "events --after 0", "load", "load h1", "host ls",
+    "why -v last", "why JOB.0", "ps", "ps last", "events", "events --after 0", "load", "load h1", "host ls",
     "host show h1", "group ls", "master ls", "code ls", "code status", "doctor", "top", "version", "context ls",
 ]  # fmt: skip
-WITH_A_JOB = ["show", "wait", "logs", "result", "explain", "cancel", "ps"]
+WITH_A_JOB = ["show", "wait", "logs", "result", "why", "cancel", "ps"]
 
 
 @pytest.fixture(scope="module")
@@ -84,7 +84,7 @@ def test_names_feed_other_commands(ctl: Ctl) -> None:
     assert sorted(named) == sorted(ids)
     assert ctl("cancel", *named).stdout.split() == named
     assert ctl("wait", *named, code=None).returncode != 0
-    assert "the job was cancelled by " in ctl("explain", named[0]).stdout
+    assert "the job was cancelled by " in ctl("why", "-v", named[0]).stdout
 
 
 def test_piped_tables_are_whole(ctl: Ctl) -> None:
@@ -181,7 +181,7 @@ def test_events_resume_after_an_index(ctl: Ctl, a_job: str) -> None:
 
 def test_explain_names_the_reason(ctl: Ctl) -> None:
     job = ctl("submit", "-q", "--group", "nosuch", "--", "true").stdout.strip()
-    assert "nosuch" in ctl("explain", job).stdout
+    assert "nosuch" in ctl("why", "-v", job).stdout
     ctl("cancel", "-q", job)
 
 

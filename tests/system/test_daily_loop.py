@@ -188,23 +188,6 @@ def test_since_and_name_mean_the_same_with_and_without_words(client: Client, ctl
     assert (waiting.state, other.state) == ("cancelled", "held")
 
 
-@pytest.mark.parametrize(
-    ("today", "older"),
-    [
-        ("jobs --waiting -o name", "queue -o name"),
-        ("show JOB --report map --limit 2 --first 1", "report map JOB --rows 2 --first 1"),
-        ("show JOB --report failures", "report failures JOB"),
-        ("events --cluster --kind host.", "history --kind host."),
-        ("events --audit --kind job. -o csv", "audit --action job. -o csv"),
-        ("usage --by user -o csv", "accounting --group-by user -o csv"),
-    ],
-)
-def test_a_command_prints_what_its_older_form_does(today: str, older: str, client: Client, ctl: Ctl) -> None:
-    job = str(client.command(["false"], array="0-3").wait(60).id)
-    client.command(["true"], cpus=99)
-    assert ctl(*today.replace("JOB", job).split()).stdout == ctl(*older.replace("JOB", job).split()).stdout != ""
-
-
 def test_the_events_of_a_job_are_found_behind_many_newer_ones(client: Client, value: Call) -> None:
     job = client.command(["true"]).wait(60)
     client.map(abs, range(600)).wait(60)

@@ -71,9 +71,9 @@ def test_a_gang_loses_a_host_and_runs_again_whole(
     wait_until(lambda: blocker.view().tasks.running, lambda running: running == 3)
     ctl("submit", "--array", "0-3", "--gang", "--survive", "0", "--cwd", ".", "--", "sh", "-c", MEMBER)
     missing = "a gang of 4 needs 4 CPUs at once: 3 are free on hosts that fit, room for 3 of its tasks"
-    wait_until(lambda: ctl("explain", "2").stdout, lambda text: missing in text)
+    wait_until(lambda: ctl("why", "-v", "2").stdout, lambda text: missing in text)
     small = client.command(["true"])  # is behind the gang, and would never end by a time limit
-    assert "jobs with queued tasks before it: 1 (1 of the same user)" in ctl("explain", str(small.id)).stdout
+    assert "jobs with queued tasks before it: 1 (1 of the same user)" in ctl("why", "-v", str(small.id)).stdout
     assert small.view().tasks.queued == 1
 
     blocker.cancel()
@@ -86,7 +86,7 @@ def test_a_gang_loses_a_host_and_runs_again_whole(
     assert lost not in second
     assert members.of(3) == []
 
-    why = ctl("explain", "2.0").stdout
+    why = ctl("why", "-v", "2.0").stdout
     assert "gang member lost: task 2." in why
     assert f" on {lost}: host {lost} was lost" in why
     assert "placed there: gang of 4, all at once: " in why

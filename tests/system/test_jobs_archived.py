@@ -112,7 +112,7 @@ def test_forgotten_jobs_are_found_whoever_leads_and_whatever_becomes_of_a_file(
         assert (failed.tasks, failed.failed, failed.attempts) == (1, 1, 1)
         (by_host,) = grouped(rows, "host")
         assert (by_host.key, by_host.tasks) == ("h1", 50 + len(jobs) - 1)
-        table = list(csv.DictReader(io.StringIO(ctl(cluster, "accounting", "-q", "-o", "csv"))))
+        table = list(csv.DictReader(io.StringIO(ctl(cluster, "usage", "--by", "job", "-q", "-o", "csv"))))
         assert [int(row["job"]) for row in table] == jobs[::-1]
         assert {row["hosts"] for row in table} == {"h1"}
         assert "Archived" in ctl(cluster, "show", str(bad.id))

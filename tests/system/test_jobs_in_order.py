@@ -57,7 +57,7 @@ def test_after_on_the_command_line(ctl: Ctl, value: Callable[..., Any]) -> None:
     first = ctl("submit", "-q", "--hold", "--", "false").stdout.strip()
     second = ctl("submit", "-q", "--after", f"{first}:fail", "--after-each", "last:any", "--", "true").stdout.strip()
     assert value("show", second)["state"] == "blocked"
-    assert f"waits for job {first} to fail" in ctl("explain", second).stdout
+    assert f"waits for job {first} to fail" in ctl("why", "-v", second).stdout
     ctl("release", "-q", first)
     ctl("wait", second)
     assert value("show", second)["state"] == "succeeded"

@@ -67,7 +67,7 @@ def test_a_suspended_job_stands_still_whoever_leads_and_wherever_its_tasks_go(
     assert row["reason"].startswith("suspended by ")
     assert row["reason"].endswith(": the disk is full")
     assert {task["state"] for task in value("show", str(job.id), "--tasks", "suspended")} == {"suspended"}
-    assert "the disk is full" in ctl("explain", f"{job.id}.4").stdout
+    assert "the disk is full" in ctl("why", "-v", f"{job.id}.4").stdout
     words = f"{job.id}.0 is paused: its job is suspended"
     shown = wait_until(lambda: ctl("ps", str(job.id)), lambda done: words in done.stderr)
     assert "suspended" in shown.stdout

@@ -41,7 +41,7 @@ def test_what_a_task_needs_decides_where_it_runs(client: Client, ctl: Ctl, wait_
     ctl("submit", "--gpus", "1", "--array", "0-2", "--cwd", ".", "--", *show)
     seen = wait_until(lambda: sorted(logs_of(ctl, 1)), lambda lines: "" not in lines)
     assert seen == ["h1 0\n", "h1 1\n"]
-    why = ctl("explain", "1.2").stdout
+    why = ctl("why", "-v", "1.2").stdout
     assert "h1: fits, but 2 of 2 GPUs are taken, a task needs 1" in why
     assert "h2: has 0 GPUs, a task needs 1" in why
     assert "gpus 2/2" in ctl("host", "show", "h1").stdout
@@ -49,7 +49,7 @@ def test_what_a_task_needs_decides_where_it_runs(client: Client, ctl: Ctl, wait_
 
     ctl("submit", "--resource", "licence=1", "--array", "0-1", "--cwd", ".", "--", *show)
     wait_until(lambda: json.loads(ctl("show", "2", "-o", "json").stdout)["tasks"]["running"], lambda count: count == 1)
-    assert "fits, but 1 of 1 licence are taken, a task needs 1" in ctl("explain", "2").stdout
+    assert "fits, but 1 of 1 licence are taken, a task needs 1" in ctl("why", "-v", "2").stdout
 
     hard = client.command(["true"], labels=["disk in ssd,nvme", "ram_gb>64"])
     hard.wait()
@@ -77,7 +77,7 @@ def test_two_tasks_share_a_gpu_and_a_third_waits(
     ctl("submit", "--gpus", "0.5", "--array", "0-2", "--cwd", ".", "--", "sh", "-c", show)
     seen = wait_until(lambda: logs_of(ctl, 1), lambda lines: "" not in lines)
     assert seen == ["h1 0 0.5\n"] * 2
-    why = ctl("explain", "1.2").stdout
+    why = ctl("why", "-v", "1.2").stdout
     assert "h1: fits, but no GPU has 0.5 free: all are taken" in why
     assert "h2: has 0 GPUs, a task needs 0.5" in why
     assert "gpus 1/1" in ctl("host", "show", "h1").stdout
@@ -97,7 +97,7 @@ def test_two_tasks_share_a_gpu_and_a_third_waits(
     ctl("submit", "--gpus", "1", "--or", "cpus=4", "--array", "0-2", "--cwd", ".", "--", "sh", "-c", wait)
     seen = wait_until(lambda: logs_of(ctl, 2), lambda lines: "" not in lines)
     assert seen == ["0 1\n", "1 4\n"]
-    why = ctl("explain", "2.2").stdout
+    why = ctl("why", "-v", "2.2").stdout
     assert "h2: has 0 GPUs, a task needs 1; alternative 1: fits, but 4 of 4 CPUs are taken, a task needs 4" in why
     assert [(task.host, task.alternative) for task in client.job(2).tasks()][:2] == [("h1", 0), ("h2", 1)]
     (tmp_path / "release").touch()

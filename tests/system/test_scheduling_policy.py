@@ -43,11 +43,11 @@ def test_limits_hold_over_a_fail_over(cluster: LocalCluster, ctl: Ctl, wait_unti
     assert (tasks(1)["running"], tasks(2)["running"], tasks(3)["running"]) == (1, 0, 2)
     # The hosts have to find the next leader.
     wait_until(
-        lambda: ctl("explain", "2").stdout,
+        lambda: ctl("why", "-v", "2").stdout,
         lambda text: "the limit of tag db is 1 task at once, and 1 is running" in text,
     )
-    assert "the limit of each user (*) is 3 tasks at once, and 3 are running" in ctl("explain", "3").stdout
-    users = {row["user"]: row for row in json.loads(ctl("order", "users", "-o", "json").stdout)}
+    assert "the limit of each user (*) is 3 tasks at once, and 3 are running" in ctl("why", "-v", "3").stdout
+    users = {row["user"]: row for row in json.loads(ctl("usage", "--users", "-o", "json").stdout)}
     assert (users["ann"]["weight"], users["ann"]["tasks"], users["bob"]["waiting"]) == (2.0, 3, 1)
     (quota,) = json.loads(ctl("order", "quotas", "-o", "json").stdout)
     assert (quota["name"], quota["most"], quota["used"]) == ("eve", {"memory_bytes": 1 << 30, "slots": 2}, {})
@@ -93,16 +93,16 @@ def test_a_job_that_preempts_is_made_room_for(
         lambda: [ctl("logs", f"1.{task}", code=None).stdout for task in range(4)], lambda seen: seen == ["began\n"] * 4
     )
     ctl("submit", "--priority", "5", "--", "true")
-    why = ctl("explain", "2").stdout
+    why = ctl("why", "-v", "2").stdout
     assert "fits, but 2 of 2 CPUs are taken" in why
     assert "nobody can say when it starts: no task of job 1 has ended yet, and there is no time limit" in why
     ctl("cancel", "2")
 
     ctl("submit", "--priority", "5", "--preempt", "--", "true")
     making = "room is made for it; told to end: task 1."
-    why = wait_until(lambda: ctl("explain", "3").stdout, lambda text: making in text)
+    why = wait_until(lambda: ctl("why", "-v", "3").stdout, lambda text: making in text)
     victim = why.partition(making)[2].split()[0]
-    assert "told to end within 60 s: preempted by job 3 of priority 5" in ctl("explain", f"1.{victim}").stdout
+    assert "told to end within 60 s: preempted by job 3 of priority 5" in ctl("why", "-v", f"1.{victim}").stdout
     (tmp_path / "go").touch()
     ctl("wait", "3")
     wait_until(lambda: tasks(1)["running"], lambda running: running == 4)

@@ -120,7 +120,8 @@ def test_bob_at_the_command_line(lab: Lab) -> None:
     for words in (
         "cancel 1", "set 1 --name mine", "logs 1", "submit --user ann -- true", "submit --priority 1 -- true",
         f"code add {lab.folder}/helpers.py", "order share bob 9", "order quota user bob slots=99", "host drain h1",
-        "host pause h1 --remote", "host set h1 --owner idle_s=1", "host set h1 --person bob", "cron rm s", "audit",
+        "host pause h1 --remote", "host set h1 --owner idle_s=1", "host set h1 --person bob", "cron rm s",
+        "events --audit",
         "user token bob", "user revoke ann", f"snapshot save {lab.folder}/all",
     ):  # fmt: skip
         assert len(lab.ctl("bob", words, 5).stderr.splitlines()) == 1, words
@@ -205,11 +206,11 @@ def test_the_record_has_the_clients_address_and_outlives_a_masters_files(lab: La
     follower = lab.follower()
     lab.ask("ann", follower, "POST /v1/hosts/h1/undrain")
     lab.ctl("shared", f"snapshot save {lab.folder}/others --for-others")
-    rows = list(csv.DictReader(lab.ctl("shared", "audit --since 7d -o csv").stdout.splitlines()))
+    rows = list(csv.DictReader(lab.ctl("shared", "events --audit --since 7d -o csv").stdout.splitlines()))
     assert [(row["proven"], row["address"], row["action"]) for row in rows[-2:]] == [
         ("yes", "127.0.0.9", "host.undrain"), ("no", "127.0.0.1", "snapshot.save"),
     ]  # fmt: skip
-    assert "-of-the-" not in lab.ctl("shared", "audit -o wide").stdout
+    assert "-of-the-" not in lab.ctl("shared", "events --audit -o wide").stdout
 
     # One follower has an entry that is older than the log; the other loses its files, and gets all back.
     (other,) = {"m1", "m2", "m3"} - {follower, lab.cluster.leader()}

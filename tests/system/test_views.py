@@ -49,37 +49,39 @@ def test_output_is_searched_on_its_host_while_it_runs_and_afterwards(
 ) -> None:
     job = client.command(["sh", "-c", "seq 300000; echo The End; exec sleep 600"], name="counting")
     task = f"{job.id}.0"
-    wait_until(lambda: say("tail", "-n", 2, task), "300000\nThe End\n".__eq__)
+    wait_until(lambda: say("logs", "-n", 2, task), "300000\nThe End\n".__eq__)
     assert "counting" in say("host", "tasks", "h1")
-    wait_until(lambda: say("rewind", "0s"), lambda text: task in text.split())
-    wait_until(lambda: json.loads(say("history", "--counts", "-o", "json")), lambda rows: rows and rows[0]["running"])
-    assert "HOSTS UP" in say("history", "--counts", "--since", "1m")
-    say("history", "--counts", "--host", "h1", code=2)
+    wait_until(lambda: say("events", "--at", "0s"), lambda text: task in text.split())
+    wait_until(lambda: json.loads(say("events", "--counts", "-o", "json")), lambda rows: rows and rows[0]["running"])
+    assert "HOSTS UP" in say("events", "--counts", "--since", "1m")
+    say("events", "--counts", "--host", "h1", code=2)
     assert say("host", "search", "H1", "--sort", "-cpu").splitlines()[1].split()[:2] == ["h1", "up"]
     assert say("host", "search", "--state", "lost,down", "-o", "name") == ""
     for _ in range(2):
-        assert say("grep", "777", task).split() == [str(n) for n in range(300_001) if "777" in str(n)]
-        assert say("grep", "the end", job.id) == f"{task}: The End\n"
-        say("grep", "--case", "the end", task, code=1)
-        say("search", "count", "--do", "cancel")
+        assert say("logs", "--grep", "777", task).split() == [str(n) for n in range(300_001) if "777" in str(n)]
+        assert say("logs", "--grep", "the end", job.id) == "The End\n"
+        say("logs", "--case", "--grep", "the end", task, code=1)
+        say("jobs", "count", "--do", "cancel")
         job.wait()
-    assert say("tail", "-n", 5_000, task).split("\n")[:-2] == list(map(str, range(295_002, 300_001)))
-    say("search", "--tag", "", "--do", "cancel", code=2)
+    assert say("logs", "-n", 5_000, task).split("\n")[:-2] == list(map(str, range(295_002, 300_001)))
+    say("jobs", "--tag", "", "--do", "cancel", code=2)
 
 
 def test_reports_on_jobs(cluster: LocalCluster, client: Client, say: Callable[..., str]) -> None:
     assert client.submit(int, "seven", base=10).exception()
-    assert "'seven', base=10" in say("report", "failures", "last")
+    assert "'seven', base=10" in say("show", "--report", "failures", "last")
     job = client.command(["sh", "-c", "seq 50000 > out.txt"], outputs=["out.txt"])
     job.wait()
-    assert "processor time" in say("report", "usage", job.id)
+    assert "processor time" in say("show", "--report", "usage", job.id)
     hungry = client.command([sys.executable, "-c", "b'x' * 80_000_000"])
     hungry.wait()
-    assert 80e6 < json.loads(say("report", "usage", hungry.id, "-o", "json"))["peak_memory_bytes"]["max"] < 160e6
-    assert say("report", "map", job.id).split() == ["TASKS", "SUCCEEDED", "0-0", "1"]
-    assert "WAITING" in say("report", "timeline", job.id)
-    assert say("report", "files", job.id, "-o", "name") == f"{job.id}.0\n"
-    assert say("report", "files", f"{job.id}.0", "-o", "name") == "out.txt\n"
+    assert (
+        80e6 < json.loads(say("show", "--report", "usage", hungry.id, "-o", "json"))["peak_memory_bytes"]["max"] < 160e6
+    )
+    assert say("show", "--report", "map", job.id).split() == ["TASKS", "SUCCEEDED", "0-0", "1"]
+    assert "WAITING" in say("show", "--report", "timeline", job.id)
+    assert say("show", "--report", "files", job.id, "-o", "name") == f"{job.id}.0\n"
+    assert say("show", "--report", "files", f"{job.id}.0", "-o", "name") == "out.txt\n"
     headers = {"Authorization": f"Bearer {Path(cluster.token_file).read_text().strip()}"}
     for url in cluster.masters:
         request = urllib.request.Request(f"{url}/v1/tasks/{job.id}.0/file?name=out.txt", headers=headers)
@@ -88,9 +90,9 @@ def test_reports_on_jobs(cluster: LocalCluster, client: Client, say: Callable[..
     large = say("submit", "--memory", "900T", "--", "true").strip()
     assert "too little memory: 1" in say("why", large)
     assert "1 task at once" in say("why", large, "--memory", "10M")
-    assert say("queue", "-o", "name") == f"{large}\n"
+    assert say("jobs", "--waiting", "-o", "name") == f"{large}\n"
     held = say("map", "--hold", "true", ":::", *"abcdef").strip()
-    assert say("report", "map", held, "--first", 3, "--count", 2, "-o", "name") == "3-3\n4-4\n"
+    assert say("show", "--report", "map", held, "--first", 3, "--count", 2, "-o", "name") == "3-3\n4-4\n"
 
 
 def test_code_is_compared_between_any_two_entries(say: Callable[..., str], tmp_path: Path) -> None:
@@ -139,7 +141,7 @@ async def test_sockets_outlast_the_leader_and_the_majority_and_the_past_is_kept(
         await page.until("/v1/hosts/h1", lambda host: host["last_seen_s"] is not None)  # only the leader knows that
         await page.watch(past)
         await page.until(past, lambda found: found["snapshots"])
-        before = json.loads(say("rewind", "0s", "-o", "json"))
+        before = json.loads(say("events", "--at", "0s", "-o", "json"))
         cluster.kill(old)
         say("submit", "--name", "afterwards", "--hold", "--", "true")
         for each in (page, second):
@@ -157,6 +159,6 @@ async def test_sockets_outlast_the_leader_and_the_majority_and_the_past_is_kept(
         await page.until(past, lambda found: found["snapshots"])  # which it can only have fetched
         # Followers look once a second, so only the rows of the killed leader are sure to have its last moments.
         await page.until(past, lambda found: any(is_known_until(term, before) for term in found["terms"]))
-    then = json.loads(say("rewind", f"@{before['at']}", "-o", "json"))
+    then = json.loads(say("events", "--at", f"@{before['at']}", "-o", "json"))
     assert (then["leader"], then["hosts"]) == (before["leader"], before["hosts"])
-    assert "s without a leader" in say("history", "--kind", "leader.")
+    assert "s without a leader" in say("events", "--cluster", "--kind", "leader.")

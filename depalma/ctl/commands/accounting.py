@@ -1,4 +1,4 @@
-"""What jobs have used, for spreadsheets and bills: `usage --by`, and its older form `accounting`."""
+"""What jobs have used, for spreadsheets and bills: `usage --by`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from depalma.ctl.command import command
-from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
 from depalma.ctl.render.output import Column, Row, print_json, show_rows
 from depalma.ctl.render.text_format import clean, duration, moment
@@ -59,29 +57,8 @@ TAG = click.option("--tag", metavar="TAG", help="Count only jobs with this tag."
 UNFINISHED = click.option("--unfinished", is_flag=True, help="Also count jobs that have not ended yet.")
 
 
-@command(
-    "accounting",
-    examples=(
-        "depalmactl accounting --since 2026-11-01 --until 2026-12-01 --group-by user",
-        "depalmactl accounting --since 30d -o csv > november.csv",
-        "depalmactl accounting --since 30d -o csv-de > november.csv   # for a German spreadsheet",
-        "depalmactl accounting --since 1d --tag exp1 -o jsonl | jq .slot_s",
-        "depalmactl accounting --group-by day --user ann",
-    ),
-)
-@SINCE
-@UNTIL
-@USER
-@TAG
-@click.option("--name", metavar="NAME", help="Count only jobs with this name. It may contain * and ?.")
-@UNFINISHED
-@click.option(
-    "--group-by", type=click.Choice(GROUPS), default="job", show_default=True, help="Add up by user, tag, host or day."
-)
-@OUTPUT_WITH_CSV
-@click.pass_obj
-def accounting(session: CliSession, /, group_by: str, **filters: Any) -> None:
-    """Export what jobs have used: tasks, attempts, time, slots, memory and GPUs.
+def show_use(session: CliSession, group_by: str, filters: Mapping[str, Any]) -> None:
+    """Prints what jobs have used: tasks, attempts, time, slots, memory and GPUs.
 
     Archived jobs are included. A job belongs to the period in which it ended. docs/accounting.md describes the columns.
     """

@@ -1,22 +1,17 @@
-"""The audit log: `events --audit`, and its older form `audit`."""
+"""The audit log: `events --audit`."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any
-
-import click
+from typing import TYPE_CHECKING
 
 from depalma.client.routes import users as user_routes
-from depalma.ctl.command import command
-from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
 from depalma.ctl.render.output import Column, print_json, show_rows
 from depalma.ctl.render.text_format import clean, moment
 from depalma.ctl.session import CliSession
-from depalma.ctl.time_options import PAST
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AuditViewJson
@@ -35,25 +30,7 @@ _COLUMNS: Sequence[Column[AuditViewJson]] = (
 )
 
 
-@command(
-    "audit",
-    examples=("depalmactl audit --since 7d -o csv > week.csv", "depalmactl audit --person bob --action task.exec"),
-)
-@click.option("--since", type=PAST, metavar="TIME", help="Start at this time: 7d, 03:00, 2026-11-27.")
-@click.option("--until", type=PAST, metavar="TIME", help="Stop at this time.")
-@click.option("--person", metavar="NAME", help="Show only what this user did.")
-@click.option("--action", metavar="TEXT", help="Show only actions that start with this: job.cancel, host, user.")
-@OUTPUT_WITH_CSV
-@click.pass_obj
-def audit(session: CliSession, /, **filters: Any) -> None:
-    """Print the audit log of the last year, oldest first.
-
-    Only administrators may read it. docs/operations/users.md describes the columns.
-    """
-    show_audit_log(session, filters)
-
-
-def show_audit_log(session: CliSession, filters: Mapping[str, object], last: int | None = None) -> None:
+def show_audit_log(session: CliSession, filters: Mapping[str, object], last: int | None) -> None:
     """Prints the entries of the audit log that match the filters, or only the `last` of them.
 
     CSV and JSON lines are printed page by page, so a long log need not fit into memory.

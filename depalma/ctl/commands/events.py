@@ -82,11 +82,11 @@ def events(ctx: click.Context, /, job: str | None, last: int | None, **given: An
     refuse_without(ctx, "--audit", "--user")
     if given["at"] is not None:
         refuse_other_options(ctx, "--at", "--host", "--output")
-        ctx.invoke(history.rewind, at=given["at"], host=given["host"])
+        history.show_cluster_at(session, given["at"], given["host"])
     elif given["cluster"] or given["counts"]:
         refuse_other_options(ctx, "--counts" if given["counts"] else "--cluster", "--cluster", "--host", *common)
         filters = {name: given[name] for name in ("counts", "host", "kind", "since", "until")}
-        ctx.invoke(history.history, limit=min(last or _DEFAULT_LAST, _PAGE), **filters)
+        history.show_history(session, limit=min(last or _DEFAULT_LAST, _PAGE), **filters)
     else:
         number = session.run(job_routes.job(job))["id"] if job else None
         wanted = _Filter(number, given["kind"], given["host"], **period)

@@ -1,4 +1,4 @@
-"""The past of the cluster: `events --cluster`, `--counts` and `--at`, and their older forms `history` and `rewind`."""
+"""The past of the cluster: `events --cluster`, `--counts` and `--at`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from depalma.client.routes import history as history_routes
-from depalma.ctl.command import command
-from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import clean, count, duration, listed, moment
 from depalma.ctl.session import CliSession
-from depalma.ctl.time_options import PAST
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import MarkJson, PastTaskJson
@@ -37,23 +34,8 @@ _TASK_COLUMNS: Sequence[Column[PastTaskJson]] = (
 )
 
 
-@command(
-    "history",
-    examples=(
-        "depalmactl history --host ws17",
-        "depalmactl history --kind leader. --since 30d",
-        "depalmactl history --counts --since 1d",
-    ),
-)
-@click.option("--counts", is_flag=True, help="Count tasks, slots and hosts over time (default: the last hour).")
-@click.option("--host", metavar="NAME", help="Show only this host or master.")
-@click.option("--kind", metavar="PREFIX", help="Show only kinds that start with this: host.lost, leader., code.")
-@click.option("--since", type=PAST, help="Start at this time.")
-@click.option("--until", type=PAST, help="Stop at this time.")
-@click.option("--limit", type=Whole(1, 1_000), default=50, show_default=True, metavar="N", help="List at most N.")
-@click.pass_obj
-def history(session: CliSession, /, counts: bool, **filters: Any) -> None:
-    """List what happened to hosts, masters and the code, newest first."""
+def show_history(session: CliSession, /, counts: bool, **filters: Any) -> None:
+    """Lists what happened to hosts, masters and the code, newest first; with `counts`, their numbers over time."""
     if counts:
         if any([filters.pop("host"), filters.pop("kind")]):
             raise click.UsageError("--counts is about the whole cluster: leave out --host and --kind")
@@ -82,12 +64,8 @@ def _show_counts(session: CliSession, since: float | None, until: float | None, 
     session.narrate(f"each row covers {duration(found['step_s'])}; FINISHED and FAILED are totals, the rest averages")
 
 
-@command("rewind", examples=("depalmactl rewind 03:12", "depalmactl rewind 2026-11-27T03:12:40 --host ws17"))
-@click.option("--host", metavar="HOST", help="Show only the tasks that ran on this host.")
-@click.argument("at", type=PAST, metavar="TIME")
-@click.pass_obj
-def rewind(session: CliSession, at: float, host: str | None) -> None:
-    """Show the leader, the hosts and the running tasks at a time in the past."""
+def show_cluster_at(session: CliSession, at: float, host: str | None) -> None:
+    """Shows the leader, the hosts and the running tasks at a time in the past."""
     found = session.run(history_routes.cluster_at(at, host))
     states = Counter(each["state"] for each in found["hosts"])
     lines = [

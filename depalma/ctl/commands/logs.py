@@ -1,4 +1,4 @@
-"""`logs`: the output of tasks. `tail` and `grep` are its older forms."""
+"""`logs`: the output of tasks."""
 
 from __future__ import annotations
 
@@ -30,12 +30,6 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-_LINES = Whole(0, 10**9)
-_FOLLOW = click.option("-f", "--follow", is_flag=True, help="Keep printing new output until the job has ended.")
-_CASE = click.option("--case", "match_case", is_flag=True, help="Make the search case-sensitive.")
-_STDERR = click.option("--stderr", is_flag=True, help="Print only stderr.")
-_ATTEMPT = click.option("--attempt", type=Whole(1), metavar="N", help="Print this attempt (default: the latest).")
-_TARGET = click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 
 
 @command(
@@ -46,15 +40,17 @@ _TARGET = click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
         "depalmactl logs last --grep error  # the newest job",
     ),
 )
-@_FOLLOW
-@click.option("-n", "--tail", "last", type=_LINES, metavar="N", help="Print only the last N lines of each task.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new output until the job has ended.")
+@click.option(
+    "-n", "--tail", "last", type=Whole(0, 10**9), metavar="N", help="Print only the last N lines of each task."
+)
 @click.option("--grep", "text", metavar="TEXT", help="Print only lines with this plain text, from both streams.")
-@_CASE
+@click.option("--case", "match_case", is_flag=True, help="Make the search case-sensitive.")
 @click.option("--stdout", is_flag=True, help="Print only stdout.")
-@_STDERR
+@click.option("--stderr", is_flag=True, help="Print only stderr.")
 @click.option("--both", is_flag=True, help="Print both streams, also into a pipe or a file.")
-@_ATTEMPT
-@_TARGET
+@click.option("--attempt", type=Whole(1), metavar="N", help="Print this attempt (default: the latest).")
+@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
 @click.pass_obj
 def logs(
     session: CliSession,
@@ -85,42 +81,11 @@ def logs(
     elif last is None and search is None:
         output.print_all()
     else:
-        output.print_lines(last, search, with_task=output.has_several_tasks())
+        output.print_lines(last, search)
     if not follow:
         output.report_missing()
     if stream == "stdout" and not stdout and last != 0:
         output.mention_stderr()
-
-
-@command("tail", examples=("depalmactl tail 42.7", "depalmactl tail -n 1 42 --stderr"))
-@click.option("-n", "--lines", "last", type=_LINES, default=10, show_default=True, metavar="N", help="Print N lines.")
-@_FOLLOW
-@_STDERR
-@_ATTEMPT
-@_TARGET
-@click.pass_obj
-def tail(session: CliSession, target: ids.Target, last: int, follow: bool, stderr: bool, attempt: int | None) -> None:
-    """Print the last lines of a task, or of each task of a job."""
-    output = _JobOutput(session, target, "stderr" if stderr else _default_stream(session), attempt)
-    if follow:
-        output.follow(last, None)
-    else:
-        output.print_lines(last, None, with_task=target[1] is None)
-
-
-@command("grep", examples=("depalmactl grep 'out of memory' 42 --stderr", "depalmactl grep --case NaN 42.7"))
-@_CASE
-@_STDERR
-@_ATTEMPT
-@click.argument("text", metavar="TEXT")
-@_TARGET
-@click.pass_obj
-def grep(
-    session: CliSession, text: str, target: ids.Target, match_case: bool, stderr: bool, attempt: int | None
-) -> None:
-    """Print the lines of output that contain a text. The exit code is 1 if there are none."""
-    output = _JobOutput(session, target, "stderr" if stderr else _default_stream(session), attempt)
-    output.print_lines(None, Search(text, match_case), with_task=target[1] is None)
 
 
 def _default_stream(session: CliSession) -> str:
@@ -154,7 +119,7 @@ class _JobOutput:
         #: The ids of the tasks whose output is gone or out of reach.
         self._unavailable: list[str] = []
 
-    def has_several_tasks(self) -> bool:
+    def _has_several_tasks(self) -> bool:
         return self._index is None and self._session.run(job_routes.job(self._job))["tasks"]["total"] > 1
 
     def follow(self, last: int | None, search: Search | None) -> None:
@@ -186,9 +151,9 @@ class _JobOutput:
         if session.output in ("json", "yaml") and (documents or self._index is None):
             print_document(session, documents if self._index is None else documents[0])
 
-    def print_lines(self, last: int | None, search: Search | None, *, with_task: bool) -> None:
+    def print_lines(self, last: int | None, search: Search | None) -> None:
         """Prints the last or the matching lines of each task. Errors: Failure if a search finds nothing."""
-        session, documents = self._session, []
+        session, documents, with_task = self._session, [], self._has_several_tasks()
         for task, output in self._started_tasks():
             for line in self._unless_unavailable(task, self._lines(output, last, search)):
                 self._has_printed = True
@@ -202,7 +167,7 @@ class _JobOutput:
         if session.output in ("json", "yaml"):
             print_document(session, documents)
         if search and not self._has_printed:
-            hint = " in stdout; `logs --grep` searches stderr too" if self._stream == "stdout" else ""
+            hint = " in stdout" if self._stream == "stdout" else ""
             raise Failure(f"no line has {search.text!r}{hint}", code="not_found")
 
     def report_missing(self) -> None:

@@ -11,17 +11,15 @@ import click
 from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import scheduling_policy as policy_routes
 from depalma.ctl.command import SubGroup
-from depalma.ctl.commands.stored_bytes import STORAGE_COLUMNS, tell_largest, with_storage
 from depalma.ctl.option_values import DURATION, Number
-from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows, show_value
-from depalma.ctl.render.text_format import count, duration, size
+from depalma.ctl.render.output import Column, show_rows, show_value
+from depalma.ctl.render.text_format import count, size
 from depalma.ctl.session import CliSession
 from depalma.model.quantities import parse_size
 from depalma.model.storage import STORAGE
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import LimitViewJson, QuotaViewJson
-    from depalma.ctl.commands.stored_bytes import UserRow
 
 _KIND = click.argument("kind", metavar="tag|user|group", type=click.Choice(["tag", "user", "group"]))
 _NAME = click.argument("name", metavar="NAME")
@@ -38,22 +36,6 @@ _QUOTAS: Sequence[Column[QuotaViewJson]] = (
     Column("NAME", lambda row: row["name"]),
     Column("QUOTA", lambda row: _listed(row["most"])),
     Column("IN USE", lambda row: _listed(row["used"]) if row["name"] != "*" else "-"),
-)
-_USERS: Sequence[Column[UserRow]] = (
-    Column("USER", lambda row: row["user"] or "-"),
-    Column("WEIGHT", lambda row: f"{row['weight']:g}", right=True),
-    Column("USAGE", lambda row: f"{row['usage_s']:.0f}", right=True),
-    Column("SLOTS", lambda row: f"{row['slots']:g}", right=True),
-    Column("TASKS", lambda row: row["tasks"], right=True),
-    Column("WAITING", lambda row: row["waiting"], right=True),
-)
-_USERS_AT_TERMINAL: Sequence[Column[UserRow]] = (
-    Column("USER", lambda row: row["user"]),
-    Column("CPUS NOW", lambda row: f"{row['slots']:g}", right=True),
-    Column("RUNNING TASKS", lambda row: row["tasks"], right=True),
-    Column("WAITING JOBS", lambda row: row["waiting"], right=True),
-    Column("RECENT USE", lambda row: duration(row["usage_s"]), right=True),
-    Column("WEIGHT", lambda row: f"{row['weight']:g}", right=True),
 )
 
 
@@ -90,19 +72,6 @@ def order_show(session: CliSession) -> None:
         ("Users", len(view["users"])),
     ]
     show_value(session, view, lines, key="half_life_s")
-
-
-@order.command("users", hidden=True, examples=("depalmactl order users", "depalmactl order users -o json"))
-@click.pass_obj
-def order_users(session: CliSession) -> None:
-    """Show who uses the cluster. This is the older form of `usage --users`.
-
-    USAGE is in slot seconds, and older use counts less.
-    """
-    rows = with_storage(session, session.run(policy_routes.policy())["users"])
-    columns = _USERS_AT_TERMINAL if is_read_at_terminal(session) else _USERS
-    show_rows(session, rows, (*columns, *STORAGE_COLUMNS), key="user")
-    tell_largest(session, rows)
 
 
 @order.command("limits", examples=("depalmactl order limits",))

@@ -1,4 +1,4 @@
-"""Tables about all tasks of a job: `show --report`, and its older form `report`."""
+"""Tables about all tasks of a job: `show --report`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import click
 from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
-from depalma.ctl.command import SubGroup
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import Column, Row, print_document, show_rows, show_value
 from depalma.ctl.render.text_format import count, duration, listed, moment, size
@@ -21,18 +20,9 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import MeasuredJson
 
 
-_JOB = click.argument("job", type=ids.JOB, metavar="JOB")
 MOST_ROWS = 4_000
-_ROWS = click.option(
-    "--rows", type=Whole(2, MOST_ROWS), default=20, show_default=True, metavar="N", help="Print at most N rows."
-)
 FIRST = click.option("--first", type=Whole(0), metavar="INDEX", help="Begin the map with this task.")
 COUNT = click.option("--count", "most", type=Whole(1), metavar="N", help="Limit the map to N tasks.")
-
-
-@click.group("report", cls=SubGroup, examples=("depalmactl report failures 42", "depalmactl report usage last"))
-def report() -> None:
-    """Summarise all tasks of a job: failures, usage, states, times and files."""
 
 
 def _field(name: str, shown: Callable[[Any], object] = str, heading: str = "", *, right: bool = True) -> Column[Row]:
@@ -48,9 +38,6 @@ def _show(session: CliSession, answer: Row, rows: Sequence[Row], columns: Sequen
         show_rows(session, rows, columns, key=key)
 
 
-@report.command("failures", examples=("depalmactl report failures 42",))
-@_JOB
-@click.pass_obj
 def failures(session: CliSession, job: str) -> None:
     """Group the failed tasks by their error message."""
     number = ids.job_id(session, job)
@@ -71,9 +58,6 @@ def failures(session: CliSession, job: str) -> None:
         session.narrate(f"and {count(found['other'], 'task')} with other messages")
 
 
-@report.command("usage", examples=("depalmactl report usage 42",))
-@_JOB
-@click.pass_obj
 def usage(session: CliSession, job: str) -> None:
     """Show the run time, processor time, peak memory and disk of the finished tasks."""
     found = session.run(job_reports.usage(job))
@@ -92,12 +76,6 @@ def usage(session: CliSession, job: str) -> None:
     _show(session, found, rows, [*columns, _field("max_task", heading="MAX IN", right=False)], "figure")
 
 
-@report.command("map", examples=("depalmactl report map 42", "depalmactl report map 42 --rows 100"))
-@FIRST
-@COUNT
-@_ROWS
-@_JOB
-@click.pass_obj
 def task_map(session: CliSession, job: str, rows: int, first: int | None, most: int | None) -> None:
     """Count the tasks in each state, by ranges of their indices."""
     found = session.run(job_reports.task_map(job, rows, first, most))
@@ -109,10 +87,6 @@ def task_map(session: CliSession, job: str, rows: int, first: int | None, most: 
     _show(session, found, cells, [_field("tasks", right=False), *map(_field, states)], "tasks")
 
 
-@report.command("timeline", examples=("depalmactl report timeline 42",))
-@_ROWS
-@_JOB
-@click.pass_obj
 def timeline(session: CliSession, job: str, rows: int) -> None:
     """Show over time how many tasks waited, ran and ended."""
     found = session.run(job_reports.timeline(job, rows))
@@ -124,9 +98,6 @@ def timeline(session: CliSession, job: str, rows: int) -> None:
     _show(session, found, bins, [_field("time", moment, right=False), *map(_field, names)], "time")
 
 
-@report.command("files", examples=("depalmactl report files 42", "depalmactl report files 42.7"))
-@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
-@click.pass_obj
 def files(session: CliSession, target: ids.Target) -> None:
     """List the result files of a job or a task."""
     job, index = ids.job_id(session, target[0]), target[1]
@@ -146,9 +117,6 @@ def files(session: CliSession, target: ids.Target) -> None:
     show_rows(session, tasks, [_field("task", right=False), _field("size_bytes", size, "PACKED")], key="task")
 
 
-@report.command("argument", examples=("depalmactl report argument 42.7",))
-@click.argument("target", type=ids.TARGET, metavar="JOB.TASK")
-@click.pass_obj
 def argument(session: CliSession, target: ids.Target) -> None:
     """Show the argument of a task, shortened."""
     if target[1] is None:

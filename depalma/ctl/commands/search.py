@@ -1,4 +1,4 @@
-"""Searches jobs and acts on all that are found: for `jobs`, and for its older forms `search` and `queue`."""
+"""Searches jobs and acts on all that are found, for `jobs`."""
 
 from __future__ import annotations
 
@@ -10,17 +10,12 @@ import click
 
 from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
-from depalma.client.routes import masters as master_routes
-from depalma.ctl.command import command
 from depalma.ctl.failures import REFUSED, Failure
-from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_table import show_job_rows
 from depalma.ctl.render.output import is_read_at_terminal, show_rows, show_value
 from depalma.ctl.render.ranking import best_task_columns, doubt_about
 from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
-from depalma.ctl.time_options import PAST
-from depalma.errors import Rejected
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobsFoundJson, JobViewJson, RankedTaskJson
@@ -37,7 +32,6 @@ _ACTIONS = {
     "rm": "removed",
 }
 _SORT_FIELDS = ("id", "name", "user", "state", "priority", "tasks", "started", "finished")
-LIMIT = click.option("--limit", type=Whole(1), default=50, show_default=True, metavar="N", help="List at most N.")
 GROUP = click.option("--group", metavar="GROUP", help="List only jobs that asked for this group of hosts.")
 HOST = click.option("--host", metavar="HOST", help="List only jobs that run on this host now.")
 SORT = click.option(
@@ -54,47 +48,6 @@ DO = click.option(
     help=f"Act on all these jobs: {', '.join(_ACTIONS)}. Without --user, rm takes only your own.",
 )
 YES = click.option("-y", "--yes", is_flag=True, help="Do not ask before --do.")
-
-
-@command("queue", examples=("depalmactl queue", "depalmactl queue --limit 500 -o wide"))
-@LIMIT
-@click.pass_obj
-def queue(session: CliSession, limit: int) -> None:
-    """List the jobs that wait for a host: by priority, then by the fair share of their users, then by age."""
-    show_queue(session, limit)
-
-
-@command(
-    "search",
-    examples=(
-        "depalmactl search resnet --state failed --sort -finished",
-        "depalmactl search --user ann --archive --since 90d",
-        "depalmactl search --tag sweep-7 --state queued --do cancel",
-    ),
-)
-@click.option("--state", metavar="STATE,…", help="List only jobs in these states.")
-@click.option("--user", metavar="NAME", help="List only the jobs of this user.")
-@click.option("--tag", metavar="TAG", help="List only jobs with this tag.")
-@GROUP
-@HOST
-@click.option("--since", type=PAST, help="Leave out jobs that were submitted before this time.")
-@click.option("--until", type=PAST, help="Leave out jobs that were submitted after this time.")
-@click.option("--archive", is_flag=True, help="Search the archive too.")
-@SORT
-@LIMIT
-@DO
-@YES
-@click.argument("words", nargs=-1, metavar="[WORD…]")
-@click.pass_context
-def search(
-    ctx: click.Context, /, words: tuple[str, ...], limit: int, action: str | None, yes: bool, **filters: Any
-) -> None:
-    """Find the jobs that have all the words in their id, name, user, tags or command."""
-    filters["q"] = " ".join(words) if words else None
-    if action is None:
-        show_found(ctx.obj, limit, filters)
-    else:
-        act_on_all(ctx, action, filters, yes=yes)
 
 
 def is_by_reported_number(sort: str | None) -> bool:
@@ -198,17 +151,10 @@ def _show_best_tasks(
 
 
 def _search_page(session: CliSession, query: Mapping[str, Any]) -> JobsFoundJson:
-    """Returns one page of a search. Errors: Failure if the masters are too old for one of its filters."""
+    """Returns one page of a search."""
     extra_time_s = 0.0
     if is_by_reported_number(query.get("sort")):
         from depalma.model.ranking import RANKING_WAIT_S
 
         extra_time_s = RANKING_WAIT_S
-    try:
-        return session.run(job_routes.search_page(query, extra_time_s=extra_time_s))
-    except Rejected as error:
-        is_new_key = any(query.get(key) is not None and key in str(error) for key in ("ended_since", "name"))
-        if not is_new_key or session.run(master_routes.masters()).get("feature_level"):
-            raise
-        message = "masters before 0.4 cannot search like this; add --all, and leave out --since and --name"
-        raise Failure(message, exit_code=REFUSED, code=error.code) from error
+    return session.run(job_routes.search_page(query, extra_time_s=extra_time_s))

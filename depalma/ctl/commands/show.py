@@ -148,7 +148,7 @@ def show(
     if is_comparison or sort or topic == "progress":
         _compare(session, targets, sort or "", limit)
     elif topic:
-        _show_report(ctx, topic, targets[0], limit, range_of_map)
+        _show_report(session, topic, targets[0], limit, range_of_map)
     elif index is not None:
         _show_task(session, session.run(job_routes.task(f"{ids.job_id(session, job)}.{index}")))
     else:
@@ -167,19 +167,25 @@ def _compare(session: CliSession, targets: list[ids.Target], sort: str, limit: i
 
 
 def _show_report(
-    ctx: click.Context, topic: str, target: ids.Target, limit: int | None, range_of_map: Mapping[str, int | None]
+    session: CliSession, topic: str, target: ids.Target, limit: int | None, range_of_map: Mapping[str, int | None]
 ) -> None:
-    """Runs `show --report TOPIC` by invoking the subcommand `report TOPIC`."""
+    """Prints the table of `show --report TOPIC`."""
     job, index = target
-    if topic in ("files", "argument"):
-        ctx.invoke(report.report.commands[topic], target=target)
+    rows = min(max(2, limit or _ROWS), report.MOST_ROWS)
+    if topic == "files":
+        report.files(session, target)
+    elif topic == "argument":
+        report.argument(session, target)
     elif index is not None:
         raise click.UsageError(f"this table is about all tasks: give the job, {job}, instead of one task")
-    elif topic in ("failures", "usage"):
-        ctx.invoke(report.report.commands[topic], job=job)
+    elif topic == "failures":
+        report.failures(session, job)
+    elif topic == "usage":
+        report.usage(session, job)
+    elif topic == "timeline":
+        report.timeline(session, job, rows)
     else:
-        rows = min(max(2, limit or _ROWS), report.MOST_ROWS)
-        ctx.invoke(report.report.commands[topic], job=job, rows=rows, **(range_of_map if topic == "map" else {}))
+        report.task_map(session, job, rows, **range_of_map)
 
 
 def _show_job(session: CliSession, view: JobViewJson, state: str | None, limit: int | None) -> None:

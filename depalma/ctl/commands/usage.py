@@ -12,8 +12,8 @@ from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import accounting
-from depalma.ctl.commands.order import order_users
 from depalma.ctl.commands.stored_bytes import tell_next_to_go
+from depalma.ctl.commands.usage_of_users import show_users
 from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.failures import Failure
 from depalma.ctl.ids import job_id
@@ -88,7 +88,7 @@ def usage(ctx: click.Context, /, of_users: bool, by: str | None, runs: int, **fi
     """
     if by:
         refuse_other_options(ctx, "--by", "--user", "--since", "--until", "--tag", "--unfinished", "--output")
-        ctx.invoke(accounting.accounting, group_by=by, **filters)
+        accounting.show_use(ctx.obj, by, filters)
         return
     refuse_csv(ctx.obj, "--by")
     refuse_without(ctx, "--by, for example --by user", "--since", "--until", "--tag", "--unfinished")
@@ -100,7 +100,7 @@ def usage(ctx: click.Context, /, of_users: bool, by: str | None, runs: int, **fi
         raise click.UsageError("--users lists all users and takes no name")
     else:
         refuse_other_options(ctx, "--users", "--output")
-        ctx.invoke(order_users)
+        show_users(ctx.obj)
 
 
 def _show_advice(session: CliSession, name: str | None, user: str | None, runs: int) -> None:

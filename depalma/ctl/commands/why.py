@@ -1,4 +1,4 @@
-"""`why`, and its hidden twin `explain`: what keeps a job waiting, what would help, and how a job ended."""
+"""`why`: what keeps a job waiting, what would help, and how a job ended."""
 
 from __future__ import annotations
 
@@ -79,9 +79,8 @@ def _advise(job: JobViewJson) -> None:
 
 
 def _verdict(found: WhyWaitingJson) -> str:
-    """Returns the master's sentence on why a job waits. For masters before 0.4 it is made of state and reason."""
-    before_0_4 = f"Job {found['job']} is {found['state']}. {found['reason']}".strip()
-    return clean(found.get("verdict", before_0_4))
+    """Returns the master's sentence on why a job waits."""
+    return clean(found["verdict"])
 
 
 def _why_task(session: CliSession, job: int, index: int) -> None:
@@ -134,15 +133,6 @@ def _start(found: WhyWaitingJson) -> str:
         return f"{count(found['starting'], 'task')} at once"
     when = f"about {moment(found['starts_about'])}" if found["starts_about"] else "unknown"
     return f"{when} ({found['forecast']})"
-
-
-@command("explain", examples=("depalmactl explain 42", "depalmactl explain 42.7", "depalmactl explain last -o json"))
-@click.argument("target", type=ids.TARGET, metavar="JOB[.TASK]")
-@click.pass_obj
-def explain(session: CliSession, target: ids.Target) -> None:
-    """Say why a job or a task waits, why it ran where it ran, or why it ended as it did."""
-    job, task = target
-    _explain(session, ids.job_id(session, job), task)
 
 
 def _explain(session: CliSession, job: int | str, index: int | None = None) -> None:

@@ -32,9 +32,8 @@ const ROUTES = [
   route(/^\/code\/(\d+)$/, "code-entry"),
   route(/^\/masters$/, "masters"),
   route(/^\/webhooks$/, "webhooks"),
-  // Links from before 0.4 have the second names.
-  route(/^\/(users|people)$/, "users"),
-  route(/^\/(audit|record)$/, "audit"),
+  route(/^\/users$/, "users"),
+  route(/^\/audit$/, "audit"),
 ];
 
 export const routeOf = (path) => ROUTES.find(({ pattern }) => pattern.test(path));

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from depalma.ctl import habits
-from depalma.ctl.main import OLDER_COMMANDS, cli
+from depalma.ctl.main import cli
 from depalma.ctl.reference import leaves
 from depalma.ctl.render.help_screens import grouped_options
 
@@ -64,16 +64,6 @@ def test_an_option_without_sense_is_not_offered_but_still_read(name: str, words:
     assert flag not in ctl(f"{name} --help").stdout
     values, _, _ = LEAVES[name].make_parser(click.Context(LEAVES[name])).parse_args(words.split())
     assert values[next(option.name for option in LEAVES[name].params if flag in option.opts)]
-
-
-def test_older_commands_are_not_listed_and_name_their_successors() -> None:
-    listed = re.findall(r"^  (\w+) ", ctl("help").stdout, re.MULTILINE)
-    assert "jobs" in listed
-    for name, entry in OLDER_COMMANDS.items():
-        assert name not in listed
-        assert f"older form of: depalmactl {entry.text}" in ctl(f"{name} --help").stdout
-        successor, _, option = entry.text.partition(" ")
-        assert option in ctl(f"{successor} --help").stdout
 
 
 @pytest.mark.parametrize("line", ["help host drain", "host help drain", "help drain", "node cordon --help"])

@@ -54,8 +54,7 @@ export const named = (values, name) => (Object.hasOwn(values, name) ? values[nam
 
 /** Returns the lines of a task for a `Plot`. `pointsOf` picks one curve from a line of the API. */
 function linesOf(task, style, pointsOf) {
-  const all = task.lines ?? [task]; // A leader of release 0.4 joins all attempts.
-  const lines = all.filter((line) => pointsOf(line)?.length);
+  const lines = task.lines.filter((line) => pointsOf(line)?.length);
   return lines.map((line) => ({
     name: lines.length > 1 ? `${task.task}, attempt ${line.attempts.at(-1)}` : task.task,
     task: task.task,

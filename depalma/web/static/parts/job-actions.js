@@ -64,7 +64,7 @@ export const controlJobs = (verb, ids, done) => ({
   },
 });
 
-// Changes need masters of 0.4, so a request without any must not name them.
+// Without any changes, there is nothing for the masters to parse.
 const changesOf = (texts) => (Object.keys(texts).length ? parseOptions(texts) : undefined);
 
 /** For one job, the form shows what that `job` asks for, or `suggested` texts. */

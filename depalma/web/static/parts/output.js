@@ -139,12 +139,9 @@ function Download({ task, source }) {
 
 export function Output({ task, query }) {
   const route = `/v1/tasks/${task.id}/output`;
-  const [fallback, setFallback] = useState("both");
-  const source = { stream: query.stream ?? fallback, attempt: query.attempt ?? task.attempt };
+  const source = { stream: query.stream ?? "both", attempt: query.attempt ?? task.attempt };
   const following = Object.keys(NOWHERE).every((name) => !query[name]);
   const view = useView(route, { ...source, offset: query.line ?? query.from, before: query.before });
-  // Agents before 0.4 cannot give both streams as one.
-  useLayoutEffect(() => void (view.error?.message.startsWith("stream:") && setFallback("stdout")), [view.error]);
   const context = useFetched(query.line && route, { ...source, before: query.line, limit: CONTEXT_BYTES });
   const wanted = useSettled(query.find);
   const options = flags({ [source.stream]: source.stream !== "both", attempt: query.attempt, grep: wanted });
@@ -153,7 +150,7 @@ export function Output({ task, query }) {
     <${Choice}
       name="stream"
       label="Stream"
-      fallback=${fallback}
+      fallback="both"
       resets=${Object.keys(NOWHERE)}
       options=${[
         ["both", "Both"],

@@ -32,9 +32,7 @@ function ranking(jobs, query) {
 /** Returns the page of the table that the address asks for. */
 function usePage(jobs, sort) {
   const { route, query } = ranking(jobs, { sort, offset: offsetOf(), limit: LOOKS });
-  const all = useView(route, { ...query, all: 1 });
-  const reported = useView(all.error && route, query); // A leader of release 0.4 refuses `all`.
-  return all.error ? reported : all;
+  return useView(route, { ...query, all: 1 });
 }
 
 /**
