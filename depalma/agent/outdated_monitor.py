@@ -15,15 +15,12 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.runner import Runner
 
-_TOPIC = "older monitor"
-_WARNING = "until this host has been idle once, its monitor is older than 0.6, and "
-
 
 class OutdatedMonitor(AttemptListener):
     """`replace` ends the monitor and starts a new one."""
 
     def __init__(self, core: AgentCore, runner: Runner, commands: HostCommands, replace: Callable[[], None]) -> None:
-        self.version = depalma.__version__  #: of the monitor; empty for releases before 0.6
+        self.version = depalma.__version__  #: of the monitor
         self._core = core
         self._runner = runner
         self._commands = commands
@@ -42,27 +39,3 @@ class OutdatedMonitor(AttemptListener):
         core = self._core
         has_work = core.attempts or core.pending or core.executors.kept or self._commands.is_busy
         return core.connected and not (has_work or core.stopping)
-
-    async def started(self, attempt: ev.LocalAttempt) -> None:
-        """Warns an attempt that could lose something by the old monitor."""
-        if not self.version and (text := _warning_for(attempt)):
-            self._runner.emit(ev.WarnUser(attempt.ref, _TOPIC, text))
-
-    def ended(self, attempts: dict[ev.LocalAttempt, float]) -> None:
-        """Adds the warning about the old monitor to ended attempts, which may have been too short for `started`."""
-        if not self.version:
-            for attempt in attempts:
-                if text := _warning_for(attempt):
-                    attempt.warnings[_TOPIC] = text
-
-
-def _warning_for(attempt: ev.LocalAttempt) -> str:
-    """Returns the warning about what a command may lose under a monitor before 0.6; empty if nothing."""
-    spec, risks = attempt.job.spec, []
-    if spec.image is not None:
-        risks.append(
-            "does not keep files that are written into the image, or notice a script that its entry point skips"
-        )
-    if spec.checkpoint or spec.warn_signal:
-        risks.append("lets a signal run a script's exit trap before the program has saved")
-    return _WARNING + "; it also ".join(risks) if risks and not attempt.job.is_function else ""

@@ -64,7 +64,6 @@ from depalma.api.routes import (
     slurm,
     snapshot,
     storage,
-    submission_socket,
     task_cancellation,
     task_streams,
     tasks,
@@ -107,7 +106,6 @@ log = logging.getLogger(__name__)
 
 API_ROUTES: tuple[Route, ...] = (
     *jobs.ROUTES,
-    *submission_socket.ROUTES,
     *job_listing.ROUTES,
     *archived_jobs.ROUTES,
     *job_code.ROUTES,

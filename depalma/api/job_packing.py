@@ -84,7 +84,7 @@ async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Pa
     archives = (*stored, *((packed.digest, ".") for packed in elsewhere))
     for digest, _ in archives:
         links.locations.allow(packer, digest)
-    order = PackDataSet(tuple(files.left.get(packer, ())), archives, compact=True)
+    order = PackDataSet(tuple(files.left.get(packer, ())), archives)
     tree = await _ask(links, packer, order)
     if tree.pending:
         return _PENDING

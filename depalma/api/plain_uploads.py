@@ -109,5 +109,5 @@ class PlainUpload:
                 asking = self._blobs.ask_peer(self._leader, ADMISSION_PATH, msgspec.msgpack.encode(request))
                 if answer := await asyncio.wait_for(asking, _ANSWER_S):
                     return msgspec.msgpack.decode(answer, type=str)
-            self._leader = None  # The leader is down or of an older release, so this master judges by what it knows.
+            self._leader = None  # The leader is down, so this master judges by what it knows.
         return await refusal_of(self._blobs, request)

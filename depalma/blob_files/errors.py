@@ -31,7 +31,7 @@ class NoRoom(BadBlob):
 class StoreFull(NoRoom):
     """The blob would fit into the cluster if other data were removed.
 
-    Users get the code of `NoRoom`. Agents get another one, on which those of every release try again.
+    Users get the code of `NoRoom`. Agents get another one, on which they try again.
     """
 
     CODE_FOR_AGENTS = "no_room"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from depalma.blob_files.errors import UnknownBlob
-from depalma.blobs.receipts import UNKNOWN_UPLOADER, Receipts
+from depalma.blobs.receipts import Receipts
 from depalma.blobs.references import EVERYBODY, Owner
 from depalma.model.digests import is_chunked
 from depalma.model.environments import digest_of
@@ -71,8 +71,7 @@ class Readers:
         if self.is_known_reader(caller, digest):
             return True
         await self._referenced.refresh_owners()
-        holders = [f"user {caller.name}", UNKNOWN_UPLOADER] if caller.reads_all else [f"user {caller.name}"]
-        return self.is_known_reader(caller, digest) or await self.receipts.find(holders, digest)
+        return self.is_known_reader(caller, digest) or await self.receipts.find(f"user {caller.name}", digest)
 
     async def check(self, caller: Requester, digest: str) -> None:
         """Refuses a caller who may not read a blob, without telling whether it exists. Errors: UnknownBlob."""
@@ -111,7 +110,7 @@ class Readers:
 
     async def was_first_sender(self, user: str, digest: str) -> bool:
         """Returns whether a user may resume an upload of which this leader knows only the chunks."""
-        return await self.receipts.find([f"sender {user}"], digest)
+        return await self.receipts.find(f"sender {user}", digest)
 
     # ------------------------------------------------------------ hosts
 
@@ -140,7 +139,7 @@ class Readers:
         if self.is_known_need(name, digest):
             return True
         await self._referenced.refresh()
-        return self.is_known_need(name, digest) or await self.receipts.find([f"host {name}"], digest)
+        return self.is_known_need(name, digest) or await self.receipts.find(f"host {name}", digest)
 
     async def note_made_for(self, name: str, digest: str) -> None:
         """Lets a host read a blob that the leader has made for it, and that no job names."""

@@ -9,9 +9,7 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-import time
 from collections import OrderedDict
-from collections.abc import Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -28,10 +26,6 @@ log = logging.getLogger(__name__)
 RECEIPTS_PATH = "/internal/blob-receipts"
 #: Beyond this number the oldest receipts are forgotten.
 MOST_RECEIPTS = 5 * MOST_DIGESTS
-#: Stands for the uploader of what was sent to an earlier release, which did not record that.
-UNKNOWN_UPLOADER = "unknown"
-#: At an upgrade, blobs older than this get no receipt, because they cannot still be waiting for their job.
-_BEFORE_UPGRADE_S = 86_400.0
 _PEERS_S = 5.0
 
 
@@ -54,33 +48,20 @@ class Receipts:
         self._blobs = blobs
         self._file = blobs.store.directory / "receipts"
         self._writing = asyncio.Lock()
-        if self._file.exists():
-            lines = self._file.read_text("ascii", errors="ignore").split()
-        else:
-            lines = self._of_earlier_release()
-            self._append(lines)
+        lines = self._file.read_text("ascii", errors="ignore").split() if self._file.exists() else []
         self._lines = len(lines)
         self._known = OrderedDict.fromkeys(lines[-MOST_RECEIPTS:])
-
-    def _of_earlier_release(self) -> list[str]:
-        """Returns records of an upload by an unknown user, for the recent blobs in the store.
-
-        An earlier release recorded no uploaders, and the jobs for these blobs may still come after the upgrade.
-        """
-        files = ((path.stat().st_mtime, path) for path in self._blobs.store.directory.glob("??/*"))
-        recent = sorted((at, path) for at, path in files if at > time.time() - _BEFORE_UPGRADE_S)
-        return [_receipt(UNKNOWN_UPLOADER, path.parent.name + path.name) for _, path in recent]
 
     def has(self, uploader: str, digest: str) -> bool:
         """Returns whether this master has a record that `uploader` has uploaded the blob."""
         return _receipt(uploader, digest) in self._known
 
-    async def find(self, uploaders: Iterable[str], digest: str) -> bool:
-        """Returns whether any of the uploaders is recorded as having uploaded a blob, here or on other masters.
+    async def find(self, uploader: str, digest: str) -> bool:
+        """Returns whether `uploader` is recorded as having uploaded a blob, here or on other masters.
 
         Records are stored on a majority, so asking a majority suffices.
         """
-        request = ReceiptRequest([_receipt(uploader, digest) for uploader in uploaders])
+        request = ReceiptRequest([_receipt(uploader, digest)])
         return await self.answer(request) or any(await self._ask_majority(request))
 
     async def issue(self, uploader: str, digest: str) -> None:

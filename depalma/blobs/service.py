@@ -68,11 +68,8 @@ MAPPED_FILES = 64
 KNOWN_DIGESTS = 50_000
 #: How long another master is assumed to still have a blob: a small part of the shortest grace period.
 TRUST_S = 20.0
-#: By this header, leaders of 0.2 and 0.3 recognise a master that keeps attachments.
-TAKES_ATTACHMENTS = "Depalma-Attachments"
 _TIMEOUT = aiohttp.ClientTimeout(total=600, sock_connect=1.0, sock_read=15.0)
 _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
-_TELL_S = 0.5
 _TABLES = 4096
 #: Where a master says which of some blobs it has.
 HELD_PATH = "/internal/held-blobs"
@@ -107,8 +104,8 @@ class BlobService:
         self._leader_id = leader_id
         self.budget_bytes = budget_of(store.directory, budget_bytes)  #: for all chunked blobs
         self.referenced = ReferencedBlobs(state, self)
-        self.readers = Readers(self)
         self.plain_names = PlainNames(self)
+        self.readers = Readers(self)
         self.uploads = Uploads(self)
         self.freeing = Freeing(self)
         self.restore_hold = RestoreHold(self)
@@ -458,13 +455,6 @@ class BlobService:
         except (aiohttp.ClientError, TimeoutError) as error:
             log.info("master %s does not answer %s: %s", peer, path, str(error) or type(error).__name__)
         return None
-
-    async def tell_peers(self, path: str, news: msgspec.Struct) -> None:
-        """Posts something to all other masters, and waits a moment for them to take it."""
-        body = msgspec.msgpack.encode(news)
-        telling = [self.tasks.start((peer, body), partial(self.ask_peer, peer, path, body)) for peer in self._peers]
-        if telling:
-            await asyncio.wait(telling, timeout=_TELL_S)
 
     async def _send(self, peer: str, digest: str) -> bool:
         """Copies a blob to a peer, and returns whether that worked.

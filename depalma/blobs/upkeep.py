@@ -90,7 +90,6 @@ class BlobUpkeep:
         deleted = await self._collect(here - referenced, begin_s, grace_s)
         self._blobs.uploads.expire()
         self._blobs.admission.expire()
-        self._blobs.plain_names.keep_only(referenced)
         missing = self.referenced.durable(referenced) - here
         try:
             on_no_master = await self._blobs.on_no_master(set(filter(is_chunked, missing)))

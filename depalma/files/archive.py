@@ -35,9 +35,9 @@ from depalma.model.ignore_rules import IgnoreRules
 
 MODULE_MEMBER = "module"
 IGNORE_FILE = ".depalmaignore"
-#: The extended header with a second path for a member at the top. Releases before 0.4 ignore it.
+#: The extended header with a second path for a member at the top.
 ALIAS_HEADER = "DEPALMA.alias"
-#: The extended header of a hard link that is stored with its contents, so that releases before 0.5 make a copy.
+#: The extended header of a hard link that is stored with its contents. It names the file's first link.
 SAME_FILE_HEADER = "DEPALMA.same-file"
 #: In archives up to this size an alias is a copy, since programs such as gzip refuse links. Beyond it, a link.
 _COPIED_BYTES = 16 * 1024 * 1024

@@ -61,7 +61,8 @@ class Listing(msgspec.Struct, frozen=True):
 def encode(files: Iterable[ListedFile], left_out: Iterable[ListedFile] = ()) -> bytes:
     """Returns the contents of `listing.json`, which are the same for all users."""
     listing = Listing(sorted(files), sorted(left_out))
-    return msgspec.json.encode(listing if listing.left_out else listing.files)  # Hosts of 0.5 read only a list.
+    # The hash of these bytes identifies a stored revision, so they must not change.
+    return msgspec.json.encode(listing if listing.left_out else listing.files)
 
 
 def read(tree: Path) -> Listing:

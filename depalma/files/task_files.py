@@ -120,7 +120,7 @@ class _Packer:
         """Writes the header and the contents of a regular file.
 
         A further hard link to a large file has no contents in a compact archive. Otherwise it has them, and a header
-        that names the first link, so that releases before 0.5 can make a copy.
+        that names the first link.
         """
         inode = walker.shared_inode(status)
         if inode and (first_name := self._first_names.get(inode)):

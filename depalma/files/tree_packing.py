@@ -119,7 +119,7 @@ class BaseIsGone(Exception):
 class TreePacker:
     """Call `add` for each file, then `lay_out`, and `read` for the chunks to send. Errors: ArchiveError, OSError.
 
-    `compact`: whether all hosts can read the compact form (see `walker.COMPACT_FROM_BYTES`).
+    `compact`: whether to use the compact form (see `walker.COMPACT_FROM_BYTES`).
     """
 
     def __init__(self, root: Path, purpose: Purpose = "data set", *, compact: bool = False) -> None:

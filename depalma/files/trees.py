@@ -9,7 +9,7 @@ A listing has the entries of about a hundred files, and the pack after it has th
 Listings form layers, each sorted by name, and an entry replaces that of the same name in a lower layer. So a new
 version can keep all chunks of the last one, even if its changes are scattered over every pack.
 
-Fields are only added at the end of `Entry` and `Contents`, where release 0.4 ignores them.
+Fields are only added at the end of `Entry` and `Contents`, with defaults, so that stored trees stay readable.
 Whoever reads a tree trusts nothing in it.
 """
 
@@ -51,12 +51,11 @@ class Kind(IntEnum):
 class Entry(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """A path in a tree."""
 
-    name: str  #: see `names.escaped`; release 0.4 refuses every name that has an escape
+    name: str  #: see `names.escaped`
     kind: Kind
     size_bytes: _Count = 0  #: of the contents that are stored
     fingerprint: bytes = b""  #: of these contents; see `fingerprint_of`
     link: str = ""  #: the text of a link
-    # Since 0.5.
     mode: _Count | None = None
     modified_ns: int | None = None
     same_file: str = ""  #: of a hard link, the name of the file's first entry; a compact one has no contents
@@ -86,7 +85,7 @@ class Entry(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def is_compact(self) -> bool:
-        """Whether the entry omits holes or the contents of a hard link, which release 0.4 would not notice."""
+        """Whether the entry omits holes or the contents of a hard link."""
         return bool(self.sparse_extents or (self.same_file and not self.fingerprint))
 
     @property
@@ -108,9 +107,9 @@ class Entry(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
 class Contents(Struct, frozen=True, array_like=True):
     """The table of contents, which is the last chunk."""
 
-    format: Literal["tree 1", "tree 2"]  #: the second if an entry is compact, so that release 0.4 refuses the tree
+    format: Literal["tree 1", "tree 2"]  #: the second if an entry is compact
     layers: Annotated[list[_Count], Meta(max_length=MAX_LAYERS)]  #: the number of listings in each, the lowest first
-    has_attributes: bool = False  #: whether the fields that entries have since 0.5 are valid
+    has_attributes: bool = False  #: whether the fields of entries from `mode` on are valid
     is_snapshot: bool = False  #: tasks get only copies of it, so a host does not make it read-only
 
 
@@ -208,7 +207,7 @@ class Tree:
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
                 raise _damaged(f"a listing cannot be read: {error}") from error
             if not self.contents.has_attributes:
-                # A client of 0.4 may have added a layer, and so outdated the times and hard links of lower ones.
+                # A layer without attributes outdates the times and hard links of lower ones.
                 entries = [Entry(one.name, one.kind, one.size_bytes, one.fingerprint, one.link) for one in entries]
             pack, offset = range(number + 1, number + 2), len(PACK_START)
             if offset + sum(entry.packed_bytes for entry in entries) != self.manifest.size_of(pack):

@@ -14,8 +14,8 @@ from typing import NamedTuple, TypeVar
 from depalma.files import names, sparse
 from depalma.files.sparse import FileData
 
-#: A *compact* archive or tree omits holes, and the contents of a file's further hard links. Releases before 0.5 refuse
-#: that form, so it is used only for files on which it saves at least this much.
+#: A *compact* archive or tree omits holes, and the contents of a file's further hard links. That form is used only
+#: for files on which it saves at least this much.
 COMPACT_FROM_BYTES = 1024 * 1024
 #: Larger holes are omitted in any case, because reading them as zeros could take hours.
 _HUGE_HOLES_BYTES = 4 * 1024**3

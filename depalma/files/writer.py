@@ -223,7 +223,7 @@ def copy_project(tree: str, entries: Iterable[Found], target: str) -> None:
     """
     writer = DirectoryWriter(target, resumes=os.path.isdir(target))
     os.makedirs(target, exist_ok=True)
-    # A project snapshot of release 0.4 has no modes, and the host holds it read-only. Its copy has to be writable.
+    # The host holds a tree read-only unless that is marked as a snapshot. Its copy has to be writable.
     added_mode = stat.S_IWUSR & ~os.stat(tree).st_mode
     try:
         writer.add_copies(entries, added_mode)

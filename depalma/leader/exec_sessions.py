@@ -1,4 +1,4 @@
-"""Keeps the requests to enter a task until their users connect, and relays the exec sessions of releases before 0.4.
+"""Keeps the requests to enter a task until their users connect, and relays the exec sessions that have no stream.
 
 Only the event that records who opened a session is replicated (`state/handlers/exec.py`). A session without a stream
 (`api/routes/task_streams.py`) ends when this master stops leading, or when the host or the user disconnects.

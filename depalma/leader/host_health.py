@@ -61,7 +61,7 @@ class HostHealth:
     def told(self, session: AgentSession, report: HealthReport | None) -> None:
         """Stores the health report of an agent's hello or heartbeat, and decides whether its host gets work.
 
-        Attempts that hang on a file system are moved. `report` is None for agents of earlier releases.
+        Attempts that hang on a file system are moved.
         """
         if report is not None:
             had_gpu_problem = _has_gpu_problem(session.health)

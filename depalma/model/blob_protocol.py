@@ -74,7 +74,7 @@ class LeftFilesWanted(Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
     job: int
     host: str
-    task: int | None = None  #: since 0.6: only the files of this task, without a directory for it
+    task: int | None = None  #: only the files of this task, without a directory for it
 
 
 class Packed(Struct, frozen=True):
@@ -116,7 +116,7 @@ class Admit(_Message, frozen=True):
     digest: str
     ticket: str
     is_for_writing: bool
-    gives_way: bool = False  #: since 0.6: the reader is a master that catches up, and for which nobody waits
+    gives_way: bool = False  #: the reader is a master that catches up, and for which nobody waits
 
 
 class Written(_Message, frozen=True):
@@ -224,7 +224,7 @@ class PackDataSet(_Message, frozen=True):
 
     left: tuple[LeftBy, ...]
     archives: tuple[tuple[str, str], ...]  #: the digest and the directory of each; a later one replaces files
-    compact: bool
+    compact: bool = True  #: only an agent of the previous release reads it
 
 
 class UploadPacked(_Message, frozen=True):
@@ -307,5 +307,5 @@ class Holdings(_Message, frozen=True):
 
     blobs: dict[str, Holding | None]
     room_bytes: int  #: for more durable copies
-    budget_bytes: int = 0  #: for all its blobs; 0 from agents before 0.5
-    parts: list[str] = []  #: since 0.6: all blobs of which it has a part, so that a new leader resumes uploads there
+    budget_bytes: int = 0  #: for all its blobs
+    parts: list[str] = []  #: all blobs of which it has a part, so that a new leader resumes uploads there

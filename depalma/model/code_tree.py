@@ -32,7 +32,7 @@ class CodeEntry(Struct, frozen=True, kw_only=True):
     argv: tuple[str, ...] = ()  #: of a command
     timeout_s: float = 0.0  #: of a command: it is killed then, and has failed; 0 = none
     rollback_of: int = 0  #: the whole tree is that of this index again; the other fields repeat that entry
-    #: The name of a large archive in the store. Agents before 0.4 ignore it, and the masters serve them by `digest`.
+    #: The name of a large archive in the store.
     chunked: str = ""
 
     @property

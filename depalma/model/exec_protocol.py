@@ -39,7 +39,7 @@ class Sizes(NamedTuple):
     chunk_bytes: int
 
 
-#: Over the agent's main connection, as before 0.4; and over a stream, which has connections of its own.
+#: Over the agent's main connection; and over a stream, which has connections of its own.
 SMALL, LARGE = Sizes(WINDOW_BYTES, CHUNK_BYTES), Sizes(2 * 1024 * 1024, 256 * 1024)
 
 

@@ -1,4 +1,4 @@
-"""The frames of a result stream (`POST /v1/results`) and the messages of `/v1/submissions`, for both ends. [pure]
+"""The frames of a result stream (`POST /v1/results`), for both ends. [pure]
 
 A frame is its length (u32, little endian) and that many bytes of msgpack: one `ResultBatch`. A frame of length zero
 says only that the master lives. A batch repeats nothing: a reader that keeps the last `cursor` of each job can go on
@@ -8,7 +8,6 @@ at another master after a broken stream and misses none, gets none twice.
 from __future__ import annotations
 
 import struct
-from typing import Annotated
 
 import msgspec
 from msgspec import Struct
@@ -16,9 +15,6 @@ from msgspec import Struct
 from depalma.model import Payload
 from depalma.model.output_tail import OutputTail
 
-SUBMISSIONS_PATH = "/v1/submissions"
-#: The longest message on that socket.
-MAX_SUBMISSION_BYTES = 65_535
 #: Names the result stream that a new job is added to.
 SESSION_HEADER = "Depalma-Session"
 _LENGTH = struct.Struct("<I")
@@ -60,7 +56,7 @@ class TaskResult(Struct, frozen=True, array_like=True, gc=False):
     on_host_only: bool = False  #: the result is of a job with `durable=False`, and is fetched only when it is wanted
     #: If it was cancelled because a task that it depends on has failed: the job and the result of that task.
     cause: tuple[int, TaskResult] | None = None
-    warnings: tuple[str, ...] = ()  #: for its user; since 0.6
+    warnings: tuple[str, ...] = ()  #: for its user
 
 
 #: `state` of a result that no longer counts, as its task was retried; a new one follows.
@@ -76,24 +72,6 @@ class ResultBatch(Struct, frozen=True, array_like=True):
     results: tuple[TaskResult, ...]
     state: str
     final: bool
-
-
-class Submission(Struct, frozen=True, array_like=True):
-    """`POST /v1/jobs`, or with a `job` `POST /v1/jobs/{job}/tasks`: its headers, and its body in msgpack."""
-
-    job: Annotated[int, msgspec.Meta(ge=0, le=2**53)]
-    key: str
-    seen: Annotated[int, msgspec.Meta(ge=0, lt=10**18)]
-    session: str
-    body: msgspec.Raw
-
-
-class SubmissionAnswer(Struct, frozen=True):
-    """The response to a `Submission` of either kind, with a version of the state that has the new tasks."""
-
-    id: int
-    first: int
-    version: int
 
 
 class BadFrame(ValueError):

@@ -270,7 +270,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         this name.
         """
         make, arguments, attributes = reduced
-        fill = step("set_attributes", operator.is_)  # older releases do without them
+        fill = step("set_attributes", operator.is_)  # a program without Depalma does without them
         if self._is_named(value, name):
             make, fill = step("make_named", make, name), step("fill_named", fill)
         return make, arguments, attributes, None, None, fill

@@ -4,7 +4,7 @@ The copy gets the attributes that the original has now. The script's own metacla
 not run again: what they did is in those attributes and in the script's globals. The hooks of modules do run, because
 this process has imported the modules anew.
 
-The named tuples are pickled as plain ones, which every release can load.
+The named tuples are pickled as plain ones, which any program can load.
 """
 
 from __future__ import annotations

@@ -11,7 +11,6 @@ import os
 import sys
 import types
 from collections.abc import Callable, Sequence
-from importlib.machinery import PathFinder
 from typing import Any
 
 from depalma.errors import RemoteError
@@ -46,9 +45,7 @@ def take_apart(error: BaseException, dumps: Dumps) -> dict[str, Any]:
         records.append(record)
     if not any(isinstance(one, ModuleNotFoundError) for one in found):
         return {"exceptions": records}
-    pip, uv = [sys.executable, "-m", "pip", "install"], ["uv", "pip", "install", "--python", sys.executable]
-    installer = pip if PathFinder.find_spec("pip") else uv  # for clients before 0.4
-    return {"exceptions": records, "installer": installer, "project": os.environ.get(JOB_PROJECT, "")}
+    return {"exceptions": records, "project": os.environ.get(JOB_PROJECT, "")}
 
 
 def contents_of(error: BaseException) -> tuple[tuple[Any, ...], dict[str, Any]]:

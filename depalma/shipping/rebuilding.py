@@ -1,13 +1,12 @@
 """Steps that replace those of cloudpickle when a function or class that was sent by value is unpickled.
 
 cloudpickle's copies do not always behave like the originals: each pickle gets its own globals, and a result replaces
-the methods of the caller's classes. A pickle format of our own would mend that, but a client cannot know the release of
-the worker, nor a worker that of the reader. So the pickle stays one of cloudpickle, and each of our steps is looked up
-when it is loaded.
+the methods of the caller's classes. A pickle format of our own would mend that, but a program without Depalma could not
+load it. So the pickle stays one of cloudpickle, and each of our steps is looked up when it is loaded.
 
 cloudpickle rebuilds a definition in two steps: it *makes* an empty one, which other objects can refer to, and later
 *fills* it. `by_value.py` wraps these in `step(...)`. A process that has this module runs the function of that name
-below. Any other, such as a worker or client of an older release, runs cloudpickle's own step, here called `default`.
+below. Any other runs cloudpickle's own step, here called `default`.
 
 In a task, definitions join its `script.Script`. Anywhere else, as in a result, those that the process has already stand
 for their copies and are left unchanged.
@@ -70,7 +69,7 @@ def step(name: str, default: Default, *details: object) -> Applied:
 
 
 def choose(request: tuple[Any, ...], default: Default) -> Default:
-    """Returns the step that a pickle asks for; the default for one of a later release."""
+    """Returns the step that a pickle asks for; the default for one that it does not know."""
     name, *details = request
     return partial(_STEPS[name], default, *details) if name in _STEPS else default
 
@@ -301,9 +300,9 @@ def _add_members(default: Default, members: list[tuple[Any, ...]], cls: Any) -> 
 
 
 def _begin_members(default: Default, beginnings: list[tuple[Any, ...]], order: dict[str, Any], cls: Any) -> None:
-    """Runs `_add_members`, which is the default and all that 0.5 knows, and then makes the new members usable.
+    """Runs `_add_members`, which is the default, and then makes the new members usable.
 
-    `order` has the method by which a flag lists its members. It needs their attributes, so 0.5 must not get it early.
+    `order` has the method by which a flag lists its members. It needs their attributes, so the default must not set it.
     """
     if id(cls) in _unfilled() and not cls.__members__:
         default(cls)

@@ -5,7 +5,7 @@
 The details have the worker's Python, and for an exception its parts (exception_parts.py). Values of built-in types
 have no trailer.
 
-Large buffers, such as those of arrays, stand in the pickle, so that any release and any program can load it. But they
+Large buffers, such as those of arrays, stand in the pickle, so that any program can load it. But they
 are aligned, and the details say where they are. So they are written straight from the array's memory, and a reader that
 knows of this uses them where they lie.
 """

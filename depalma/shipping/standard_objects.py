@@ -1,7 +1,7 @@
 """Reductions for objects of the standard library that scripts define, and that pickle refuses or copies wrongly.
 
 A process pool never pickles these: its processes have the script. The reductions refer to the standard library alone,
-so that workers of every release can load them.
+so that any program can load them.
 """
 
 from __future__ import annotations

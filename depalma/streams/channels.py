@@ -24,8 +24,8 @@ _BUDGET_BYTES, _BUDGET_SHARES = 32 * 1024 * 1024, 8
 _SMALL_BYTES = 4096
 _TEXT_BYTES = 2000
 _OPEN, _ACCEPT, _DATA, _CREDIT, _EOF, _CLOSE = range(6)
-#: These two name no open channel, so that an end before 0.6 passes over them. WIND_DOWN from the client says that it
-#: knows of winding down, and from the agent that this begins. ASK comes before the OPEN of a channel that `only_asks`.
+#: These two name no open channel. WIND_DOWN from the client says that it can wind down, and from the agent that this
+#: begins. ASK comes before the OPEN of a channel that `only_asks`.
 _WIND_DOWN, _ASK = 6, 7
 #: So long a reader has for the rest of its answers, once the attempt has ended.
 LAST_ANSWERS_S = 600

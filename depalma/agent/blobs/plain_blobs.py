@@ -1,4 +1,4 @@
-"""Transfers plain blobs, which are small or of an earlier release, between this host and the masters."""
+"""Transfers plain blobs, which have no chunks, between this host and the masters."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ class _Record(Struct):
     boot: str  #: in which its contents were last written or verified; they are not synced
     signature: int
     disk_bytes: int
-    has_attributes: bool = False  #: False if an agent of 0.4 has unpacked it, which ignores modes and times
+    has_attributes: bool = False  #: its files have got their modes and times; if not, it is unpacked anew
 
 
 @dataclass
@@ -163,7 +163,7 @@ class HostTrees:
         reboot the contents are read too, since they were never synced. A check that takes long goes on in the
         background, and the tree counts as sound meanwhile.
         """
-        if not held.record.has_attributes and await asyncio.to_thread(_lacks_attributes, held):
+        if not held.record.has_attributes:
             return False
         if held.record.boot != boot_id():
             return await asyncio.to_thread(_verify, held)
@@ -396,13 +396,6 @@ def _is_untouched(held: _Held) -> bool:
     except OSError:
         return False
     return signature == held.record.signature
-
-
-def _lacks_attributes(held: _Held) -> bool:
-    """Returns whether a tree that an agent of 0.4 has unpacked has modes and times that its files did not get."""
-    with contextlib.suppress(ArchiveError, BadBlob, OSError):
-        held.record.has_attributes = not _opened(held.directory).tree.contents.has_attributes
-    return not held.record.has_attributes
 
 
 def _verify(held: _Held) -> bool:

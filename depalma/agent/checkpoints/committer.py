@@ -368,10 +368,7 @@ class Committer(AttemptListener):
             if not files and not all_commit:
                 raise CheckpointFailed(_EMPTY.format(directory.name))
             try:
-                compact = True
-                hashes, left_out, modes = await asyncio.to_thread(
-                    directory.pack, files, archive, compact=compact, has_ended=at_exit
-                )
+                hashes, left_out, modes = await asyncio.to_thread(directory.pack, files, archive, has_ended=at_exit)
                 if not at_exit and not self._runs(attempt):  # the scratch directory may be the next task's by now
                     raise CheckpointFailed("the task has ended")
                 self._runner.emit(WarnUser(attempt.ref, _LEFT_OUT, left_out_text("the checkpoint", left_out)))

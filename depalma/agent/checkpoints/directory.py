@@ -94,7 +94,7 @@ class CheckpointDirectory(NamedTuple):
                 if stat.S_ISREG(entry.status.st_mode) and has_writer(entry.path):
                     raise NotReady(f"{entry.name!r} is still open for writing")
 
-    def pack(self, expected: Listing, target: Path, *, compact: bool, has_ended: bool = False) -> Packed:
+    def pack(self, expected: Listing, target: Path, *, has_ended: bool = False) -> Packed:
         """Packs the directory into `target`, and raises NotReady if its files differ from `expected` afterwards.
 
         With `has_ended` the task cannot write any more, so contents are not hashed to detect concurrent writes.
@@ -109,7 +109,7 @@ class CheckpointDirectory(NamedTuple):
                 hashes = {} if has_ended else content_hashes.of_files(scratch_walk.readable(path))
                 with open(target, "wb") as file:  # It is not compressed, since the task waits.
                     task_files.write_archive(
-                        files.members.items(), file, os.path.realpath(path), compress=False, compact=compact
+                        files.members.items(), file, os.path.realpath(path), compress=False, compact=True
                     )
                 if rewritten := content_hashes.changed(hashes, scratch_walk.readable(path)):
                     raise NotReady(f"{min(rewritten)!r} changed while it was read")

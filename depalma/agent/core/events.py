@@ -377,7 +377,7 @@ class LocalAttempt:
         self.warnings: dict[str, str] = {}  #: for its user, by topic
         self.last_values: LastValues = ()  #: what it has reported, once it has ended
         self.gpu_use: GpuUse | None = None  #: once it has ended
-        self.deciding_exits: tuple[tuple[str, int], ...] | bool = ()  #: see `ProcessExit`; also of `sys.exit`
+        self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `ProcessExit`; also of `sys.exit`
         self.is_interrupted = False  #: see `Outcome` of a worker
         self.exited_ago_s = 0.0  #: how long after its exit the monitor has told of it; the runner sets it
         self.undisturbed_until_s = 0.0  #: it is known to have been neither warned nor stopped before this time

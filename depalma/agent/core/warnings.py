@@ -113,15 +113,13 @@ def _wants_commit(attempt: LocalAttempt, report: Report) -> bool:
 
 def _deciding_exits(attempt: LocalAttempt, report: Report) -> tuple[tuple[str, int], ...]:
     """Returns name and exit code of the processes that may have been saving (agent/monitor/save_watch.py)."""
-    if attempt.deciding_exits is True:  # from a monitor of 0.4
-        return (("a process", -_SIGKILL),)
     name = "the function" if attempt.job.is_function else "the command"
     return attempt.deciding_exits or (() if report.exit_code is None else ((name, report.exit_code),))
 
 
 def has_died_of_own_requeue(attempt: LocalAttempt) -> bool:
     """Returns whether a command has requeued itself, and was ended before it could tell by an exit how it had saved."""
-    return not isinstance(attempt.deciding_exits, bool) and OWN_REQUEUE in attempt.deciding_exits
+    return OWN_REQUEUE in attempt.deciding_exits
 
 
 def exit_problem(attempt: LocalAttempt, report: Report) -> str:

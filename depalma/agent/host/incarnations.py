@@ -12,6 +12,8 @@ import logging
 import os
 from pathlib import Path
 
+from depalma.upgrades.agent_directories import upgraded_boot
+
 log = logging.getLogger(__name__)
 
 NAME = "incarnations"
@@ -60,13 +62,13 @@ class Incarnations:
             lines = self._path.read_text(errors="replace").splitlines()
         except FileNotFoundError:
             return []
-        return [(words[0], words[1], words[2]) for line in lines if len(words := line.split()) == 3]
+        records = (words for line in lines if len(words := line.split()) == 3)
+        return [(incarnation, machine, upgraded_boot(boot, self._place[1])) for incarnation, machine, boot in records]
 
     def _is_over(self, incarnation: str, machine: str, boot: str) -> bool:
         """Returns whether a recorded incarnation is certainly dead.
 
-        In the same boot, holding the same lock proves that. So does a reboot of the same machine. Records of release
-        0.1 name the boot alone, without the lock.
+        In the same boot, holding the same lock proves that. So does a reboot of the same machine.
         """
         own_machine, own_boot = self._place
-        return boot in (own_boot, own_boot.partition("/")[0]) or (machine == own_machine != "-")
+        return boot == own_boot or (machine == own_machine != "-")

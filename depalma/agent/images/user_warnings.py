@@ -96,7 +96,7 @@ def _entry_point_warning(spec: JobSpec, image: Image) -> str:
 def _python_path_warning(image: Image, of_job: str) -> str:
     """Returns the warning that a worker keeps directories of its image's PYTHONPATH which the job's leaves out.
 
-    A worker starts with them, and functions that were written for 0.5 may rely on that.
+    A worker starts with them, and functions may rely on that.
     """
     try:
         of_image = variables_of(image).get("PYTHONPATH", "")

@@ -143,7 +143,7 @@ class JobPacker:
             self._blobs.spare(digest)
             await asyncio.to_thread(merging.add_newer, place / "next", place / "all")
         await asyncio.to_thread(merging.add_newer, place / "files", place / "all")
-        packer = TreePacker(place / "all", "files of a job", compact=order.compact)
+        packer = TreePacker(place / "all", "files of a job", compact=True)
         manifest = await asyncio.to_thread(_lay_out, packer, place / "all")
         self._blobs.cache.evict(room_bytes=manifest.size_bytes)
         await asyncio.to_thread(_write_tree, packer, manifest, place / "blob")

@@ -176,11 +176,11 @@ def describe(entry: Found, former_path: str) -> LeftoverFile:
     if entry.link:
         inside = links.target_of(entry.name, entry.link, former_path)
         link = "" if inside is None else quote(os.fsencode(links.safe_text(entry.name, entry.link, inside)))
-        # Clients before 0.4 know no `link`, and without a `problem` would write an empty file.
+        # A reader that makes no links tells its user the `problem`.
         return LeftoverFile(name, problem=f"a link to {entry.link!a}", link=link)
     if entry.problem:
         return LeftoverFile(name, problem=entry.problem)
-    if entry.is_directory:  # Without a `problem`, clients before 0.6 would write an empty file.
+    if entry.is_directory:
         return LeftoverFile(
             name,
             problem="an empty directory",

@@ -45,7 +45,7 @@ class ExecRequest(NamedTuple):
     isolated: bool  #: the task is a process below its worker, which alone knows the limits
 
 
-#: In `ProcessExit.error`, a warning for the user follows this. An agent before 0.6 shows both as one text.
+#: In `ProcessExit.error`, a warning for the user follows this.
 BEFORE_WARNING = "\nwarning: "
 #: The one error that comes with the exit code 126 although a program has run.
 SKIPPED_COMMAND = (
@@ -70,8 +70,7 @@ class ProcessExit(NamedTuple):
     left_files: bool = False  #: its scratch directory went to `keep_scratch`
     in_submit_dir: bool = False
     left_running: tuple[str, ...] = ()  #: names of the processes that were killed because it had ended
-    #: See `SaveWatch.deciding_exits`. A monitor of 0.4 says here only whether it has killed a process that was saving.
-    deciding_exits: tuple[tuple[str, int], ...] | bool = ()
+    deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
 
 
 #: Makes a worker that a fork server has started known under a key. `start` tells it from a later process with its id.
@@ -144,12 +143,12 @@ STUCK = "stuck"
 #: It was killed, or not started, because its lease was over. That is no failure of the task.
 LEASE_OVER = "lease_over"
 #: The target of the warning of a task with a checkpoint, as in `savers:USR1`. The signal goes where it would without a
-#: target, also under a monitor of 0.4, and the task lasts until those that handle the signal have ended.
+#: target, and the task lasts until those that handle the signal have ended.
 SAVERS = "savers"
 #: Among the `deciding_exits` of a command, this says that a process has died of the SIGTERM that it had asked for.
 OWN_REQUEUE = ("the job's own scontrol requeue", 0)
 #: `poller=PID:CONT` says that `should_stop()` warns this process, named by its id in its own namespace. No signal is
-#: sent. A monitor of 0.5 or before sends SIGCONT, which does nothing to a running task.
+#: sent.
 POLLER = "poller="
 
 

@@ -29,7 +29,7 @@ from depalma.agent.runner import Runner
 from depalma.agent.sampler import AttemptPids, Sampler
 from depalma.model import AttemptRef
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
-from depalma.model.progress import MAX_ATTEMPTS_IN_FRAME, AttemptCurves, TaskSample, thinned
+from depalma.model.progress import AttemptCurves, TaskSample, thinned
 from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
 
 #: CPU and memory are measured this often at first, and less often once all attempts have run for a minute.
@@ -193,8 +193,6 @@ class ProgressTracker(AttemptListener):
         for ref in question.attempts:
             record = self._followed[ref].record if ref in self._followed else files.load(self._runner.output.root, ref)
             found.append(record.series if record else AttemptCurves())
-        if len(found) > MAX_ATTEMPTS_IN_FRAME:  # Only a master of release 0.4 asks for more, and it ignores positions.
-            found = [replace(series, positions={}) for series in found]
         return CurvesAnswer(question.request, tuple(found))
 
     # ------------------------------------------------------------ when they end

@@ -108,7 +108,7 @@ class EnvironmentDirectory:
     def is_intact(self, digest: str) -> bool:
         """Returns whether an environment still has its Python and the same packages (blocks)."""
         if (self.own / digest / "conda-meta").exists() and not (self.own / digest / ACTIVATION).exists():
-            return False  # Depalma 0.4 has installed it, without activating it.
+            return False  # A conda environment does not work without the variables that activate it.
         return (self._ready / digest).read_bytes() == self._contents(digest)
 
     def _contents(self, digest: str) -> bytes:

@@ -6,11 +6,8 @@ import asyncio
 import contextlib
 import logging
 import posixpath
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.blobs.trees import FETCH_FOR_S, HostTrees
@@ -32,8 +29,7 @@ from depalma.model import AttemptRef
 from depalma.model.jobs import checkpoint_dependency, trees_of
 from depalma.model.old_wording import NOT_STAGED
 from depalma.model.path_claims import data_claims, start_of
-from depalma.model.protocol import JobOutput, JobTemplate
-from depalma.model.task_parts import Part
+from depalma.model.protocol import JobOutput
 
 log = logging.getLogger(__name__)
 
@@ -118,7 +114,7 @@ class AttemptInputs:
                 pins.enter_context(self._blobs.cache.pinned(digest))
                 return await self._blobs.have(digest, FETCH_FOR_S)
 
-            for output in (*with_parts(template), *attempt.argument.job_outputs):
+            for output in (*template.job_outputs, *attempt.argument.job_outputs):
                 with _errors_about(f"the output files of job {output.source}", output.digest):
                     if output.problem:
                         raise ArchiveError(output.problem)
@@ -192,24 +188,6 @@ class AttemptInputs:
     def _on_tree_removed(self, digest: str, user: str) -> None:
         """Tells the core that an unpacked directory was evicted, so that a project snapshot is unpacked again."""
         self._deliver(ev.Evicted(ProjectSnapshotNeed(user, digest)))
-
-
-def with_parts(template: JobTemplate) -> Iterator[JobOutput]:
-    """Yields the files of other jobs, each with its part, which a leader before 0.6 does not name.
-
-    Such a leader sends outputs to `TARGET` or `TARGET/INDEX`, and appends the directory's name for a checkpoint.
-    """
-    targets = {dependency.job: dependency.files for dependency in template.spec.after if dependency.files}
-    archive_counts = Counter(output.job for output in template.job_outputs if output.digest)
-    for output in template.job_outputs:
-        if output.part or output.problem:
-            yield output
-        elif output.left_on:
-            yield replace(output, part=Part.LEFT)
-        else:
-            below_target = posixpath.relpath(f"/{output.directory}", f"/{targets[output.job]}")
-            is_index = below_target.isdecimal() and archive_counts[output.job] > 1
-            yield replace(output, part=Part.OUTPUTS if below_target == "." or is_index else Part.CHECKPOINT)
 
 
 @contextlib.contextmanager

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections import deque
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -32,8 +31,6 @@ log = logging.getLogger(__name__)
 _ROOM_AGAIN_S = 2.0
 _FETCH_FOR_S = 30.0
 _FETCH_ERRORS = (DepalmaError, TimeoutError, OSError, ValueError)
-_LOST_AGAIN_S = 2.0
-_LOST_REMEMBERED = 10_000
 
 
 class TaskData:
@@ -53,7 +50,6 @@ class TaskData:
         self._code = code
         self._staging = staging
         self._tails = tails
-        self._lost: deque[str] = deque(maxlen=_LOST_REMEMBERED)
         self._deliver = deliver
 
     async def fetch_blob(self, need: BlobNeed) -> None:
@@ -62,10 +58,6 @@ class TaskData:
         try:
             await self._blobs.have(digest, _FETCH_FOR_S)
         except BlobLost as error:
-            if digest in self._lost:
-                await asyncio.sleep(_LOST_AGAIN_S)  # A leader of 0.4 would send the attempts round in a tight loop.
-            else:
-                self._lost.append(digest)
             self._give_back(need, BLOB_IS_LOST + digest, fault_of(error, digest))
         except _FETCH_ERRORS as error:
             self._give_back(need, _reason(digest[:20], error), fault_of(error, digest))
@@ -213,5 +205,5 @@ class TaskData:
 
 
 def _reason(subject: str, error: Exception) -> str:
-    """Formats why a need is unprepared. Older leaders parse the start of this text (model/old_wording.py)."""
+    """Formats why a need is unprepared."""
     return printable(f"{subject}: {str(error) or type(error).__name__}")

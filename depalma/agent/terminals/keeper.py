@@ -6,8 +6,7 @@ a viewer the output goes to the task's log.
 
 An `attached` command starts when its first viewer comes, and is hung up when that one goes without detaching.
 
-This is the task's terminal server. The file cannot be renamed: a monitor of 0.4, which may go on under a newer agent,
-recognises the server by this path.
+This is the task's terminal server. The monitor, which may be of the previous release, recognises it by this path.
 """
 
 from __future__ import annotations

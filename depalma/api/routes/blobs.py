@@ -21,7 +21,6 @@ from depalma.api.schemas import BlobStored
 from depalma.api.submission import check_digest
 from depalma.blob_files.errors import BadBlob
 from depalma.blobs.readers import is_restricted, not_readable
-from depalma.blobs.service import TAKES_ATTACHMENTS
 from depalma.model.digests import is_chunked
 from depalma.model.manifests import Bytes
 from depalma.model.protocol import HOST_HEADER
@@ -56,7 +55,9 @@ async def put_here(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def get(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a blob, fetched from another master if necessary. Supports ranges; `check=1` verifies the digest first."""
-    digest = api.services.blobs.plain_names.resolve(digest_in(request), for_agent=api.caller.role == "agent")
+    digest = digest_in(request)
+    # The code log shows each archive by its SHA-256, although a large one is stored in chunks.
+    digest = next((entry.blob for entry in api.state.code if entry.digest == digest), digest)
 
     async def respond() -> web.StreamResponse:
         if query_choice(request, "check", ("1",)) and not is_chunked(digest):  # chunks are verified anyway
@@ -121,8 +122,6 @@ async def get_here(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a blob that this master has, and keeps it from being collected for a while."""
     digest = digest_in(request)
     if not api.services.blobs.use(digest):
-        if request.method == "HEAD":
-            return web.Response(status=404, headers={TAKES_ATTACHMENTS: "1"})
         raise Problem("unknown_blob", f"this master does not have blob {digest}")
     return await send_file(api, digest, {})
 

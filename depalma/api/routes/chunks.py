@@ -19,7 +19,6 @@ from depalma.blob_files.errors import BadBlob
 from depalma.blob_files.pulling import Holder
 from depalma.blob_files.sending import send_bytes
 from depalma.blobs.freeing import FREEING_PATH, FreeingRequest
-from depalma.blobs.plain_names import PLAIN_NAME_PATH, PlainName
 from depalma.blobs.readers import is_restricted
 from depalma.blobs.receipts import RECEIPTS_PATH, ReceiptRequest
 from depalma.blobs.service import HELD_PATH
@@ -34,7 +33,6 @@ from depalma.model.protocol import HOST_HEADER
 _DIGESTS = BodyDecoder(AttachmentsToSend)
 _FREEING = BodyDecoder(FreeingRequest)
 _HOST = BodyDecoder(Introduction)
-_PLAIN_NAME = BodyDecoder(PlainName)
 _RECEIPTS = BodyDecoder(ReceiptRequest)
 
 
@@ -201,12 +199,6 @@ async def receipts(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, await api.services.blobs.readers.receipts.answer(await api.parsed(request, _RECEIPTS)))
 
 
-async def plain_name(api: Api, request: web.Request) -> web.StreamResponse:
-    """Notes the plain SHA-256 of a chunked blob, by which a client that knows no chunked blobs will ask for it."""
-    api.services.blobs.plain_names.add(await api.parsed(request, _PLAIN_NAME))
-    return api.reply(request, Empty())
-
-
 _PUBLIC, _INTERNAL = "/v1/blobs/{digest}", "/internal/blobs/{digest}"
 _NUMBERS, _TICKET = frozenset({"numbers"}), frozenset({"ticket"})
 ROUTES = (
@@ -234,6 +226,4 @@ ROUTES = (
           body=_FREEING, returns=list[str]),
     Route("POST", RECEIPTS_PATH, Permission.MASTER, receipts, Mode.LOCAL, "Note or ask who has uploaded a blob",
           body=_RECEIPTS, returns=bool),
-    Route("POST", PLAIN_NAME_PATH, Permission.MASTER, plain_name, Mode.LOCAL, "Note the SHA-256 of a chunked blob",
-          body=_PLAIN_NAME, returns=Empty),
 )  # fmt: skip

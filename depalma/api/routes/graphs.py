@@ -50,7 +50,7 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     assert isinstance(applied.value, tuple | list)
     session = request.headers.get(SESSION_HEADER)
     streamed = session and all(api.streams.attach(session, job) for job in applied.value)
-    headers = {"Depalma-Streamed": "true"} if streamed else None  # older masters ignore the session here
+    headers = {"Depalma-Streamed": "true"} if streamed else None
     created = GraphCreated(list(applied.value), await in_slices(never_warnings(api.state, applied.value)))
     return api.reply(request, created, status=201, version=applied.version, headers=headers)
 

@@ -210,9 +210,8 @@ async def _answer(api: Api, join_request: JoinRequest, address: str) -> JoinAnsw
 
 
 def _as_file(config: ClusterConfig) -> str:
-    """Returns a cluster file as YAML, with as few settings as possible: an older agent refuses unknown settings."""
+    """Returns a cluster file as YAML, with only the settings that were stated."""
     raw = msgspec.to_builtins(config) | {"settings": config.settings.stated()}
-    raw["settings"].pop("others", None)
     return msgspec.yaml.encode(raw).decode()
 
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from aiohttp import web
 
 from depalma.api.context import Api
-from depalma.api.problems import Problem, bad_field
+from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_choice, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import or_archived
@@ -181,8 +181,6 @@ class OutputReader:
                 count_lines=self._count_lines,
             )
         if output is not None and not output.error:
-            if self._stream == "both" and output.runs is None:
-                raise bad_field("stream", "both", f"stdout or stderr, because the agent of {host} is older than 0.4")
             ended = output.ended and offset + len(output.data) >= output.size_bytes
             found = None if output.hits is None else (list(output.hits), output.searched_to)
             piece = OutputPiece(

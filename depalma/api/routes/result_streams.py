@@ -27,11 +27,10 @@ from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.services import Services
 from depalma.api.streaming import live_response
-from depalma.blobs.plain_names import is_old_client
 from depalma.blobs.references import owner_of
 from depalma.consensus import NotLeader
 from depalma.event_loop import Slices
-from depalma.leader.change_notifier import LEADER, state_at_rest
+from depalma.leader.change_notifier import LEADER
 from depalma.model.output_tail import OutputTail
 from depalma.model.wire import (
     BATCH_BYTES,
@@ -117,7 +116,6 @@ class CompletionStream:
         self._has_work = asyncio.Event()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._closed = False
-        self.is_for_old_client = False  #: the client knows no chunked blobs
         self._unsubscribe_leader = self._hub.subscribe(LEADER, self._leader_changed)
 
     def add(self, job: int, cursor: int) -> None:
@@ -175,7 +173,7 @@ class CompletionStream:
         """Writes one round of batches, or a keep-alive if one is due and there are no results."""
         if self._closed:
             return
-        data = await self._collect()
+        data = self._collect()
         if self._keep_alive is None:
             self._begin_period(stuck)
             data = data or KEEP_ALIVE
@@ -209,7 +207,7 @@ class CompletionStream:
         if not self._services.replica.is_leader:
             self.close()
 
-    async def _collect(self) -> bytes:
+    def _collect(self) -> bytes:
         """Takes jobs from the marked ones, and returns their new results as frames, up to about BATCH_BYTES in all."""
         frames: list[bytes] = []
         room = BATCH_BYTES
@@ -218,18 +216,9 @@ class CompletionStream:
             batch = self._batch(job, room)
             room -= _JOB_BYTES
             if batch is not None:
-                if self.is_for_old_client:
-                    batch = await self._with_plain_names(batch)
                 frames.append(frame(batch))
                 room -= len(frames[-1])
         return b"".join(frames)
-
-    async def _with_plain_names(self, batch: ResultBatch) -> ResultBatch:
-        """Renames chunked results to plain digests, for a client that is too old to know chunked blobs."""
-        names = self._services.blobs.plain_names
-        results = [replace(each, result=await names.rename(each.result)) for each in batch.results]
-        await state_at_rest(self._services.machine, self._hub)
-        return replace(batch, results=tuple(results))
 
     def _batch(self, job_id: int, room: int) -> ResultBatch | None:
         """Returns the next results of a job and advances its cursor; None if there is nothing new.
@@ -368,7 +357,6 @@ async def stream(api: Api, request: web.Request) -> web.StreamResponse:
     session = wanted.session and api.caller.scoped(wanted.session)
     response = live_response("application/octet-stream")
     results = api.streams.open(session)
-    results.is_for_old_client = is_old_client(request.headers)
     try:
         for job, cursor in cursors.items():
             results.add(job, cursor)

@@ -18,7 +18,6 @@ from depalma.api.routes.archived_jobs import archive_line, or_archived, output_g
 from depalma.api.routes.job_listing import MAX_PAGE, STATES
 from depalma.api.routes.jobs import find_job
 from depalma.api.schemas import Lines, TaskList
-from depalma.blobs.plain_names import is_old_client
 from depalma.blobs.service import UnknownBlob
 from depalma.leader.task_failures import with_failures
 from depalma.model import TaskState, TaskView
@@ -98,8 +97,6 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     (view,) = await with_failures(
         api.state, api.services.blobs, [_with_outage(api, job, task_view(api.state, job, index))]
     )
-    if is_old_client(request.headers) and api.caller.may_read(job):
-        view = replace(view, outputs=await api.services.blobs.plain_names.rename(view.outputs))
     return api.reply(request, view, version=version)
 
 

@@ -68,7 +68,7 @@ def _find(api: Api, name: str) -> Webhook:
 def _check_kinds(kinds: Sequence[str] | None) -> None:
     """Refuses patterns that match no kind of event.
 
-    The state cannot check this, because masters of other releases know other kinds and would decide otherwise.
+    The state cannot check this, because a later release knows more kinds, and has to replay the log alike.
     """
     for pattern in kinds or ():
         if not any(matches(pattern, kind) for kind in KINDS):

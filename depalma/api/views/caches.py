@@ -86,10 +86,7 @@ def dependencies_of(spec: JobSpec) -> tuple[Dependency, ...]:
 
 
 def _as_shown(one: Dependency) -> Dependency:
-    """Returns a dependency without the fields that 0.6 fills in by itself.
-
-    Clients of 0.5 refuse unknown fields, so a job that they could have submitted must show none.
-    """
+    """Returns a dependency as it was asked for, without the fields that the masters fill in."""
     return replace(one, job_name="", task=None if one.checkpoint and not one.files else one.task)
 
 

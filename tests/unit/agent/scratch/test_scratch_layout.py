@@ -7,13 +7,12 @@ from pathlib import Path
 import pytest
 
 from depalma.agent.checkpoints.directory import CheckpointDirectory
-from depalma.agent.scratch.attempt_inputs import with_parts
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.errors import ArchiveError
-from depalma.model.jobs import DataVersion, Dependency, JobSpec
+from depalma.model.jobs import DataVersion, JobSpec
 from depalma.model.path_claims import data_claims, linked_in_checkpoint
-from depalma.model.protocol import JobOutput, JobTemplate
+from depalma.model.protocol import JobOutput
 from depalma.model.task_parts import Part
 from tests.support.directories import write_files
 from tests.unit.agent.scratch.test_staging import archive_of
@@ -77,22 +76,6 @@ def test_a_named_output_stays_in_place_when_the_checkpoint_around_it_is_set_asid
 
     assert names == {"ckpt.job-7.2/epoch", "ckpt/best"}
     assert "--checkpoint ckpt=job:7.2" in warning
-
-
-@pytest.mark.parametrize(
-    ("directories", "part"),
-    [
-        (["in"], Part.OUTPUTS),
-        (["in/0", "in/1"], Part.OUTPUTS),
-        (["in/42"], Part.CHECKPOINT),
-        (["in/0/c", "in/1/c"], Part.CHECKPOINT),
-    ],
-)
-def test_the_archives_that_a_leader_of_0_5_sends_are_told_apart(directories: list[str], part: Part) -> None:
-    spec = JobSpec(kind="command", after=(Dependency(7, files="in"),))
-    outputs = tuple(JobOutput(7, "digest", directory) for directory in directories)
-
-    assert {output.part for output in with_parts(JobTemplate(9, spec, 0, "", job_outputs=outputs))} == {part}
 
 
 def test_the_warning_says_when_several_checkpoints_are_set_aside(tmp_path: Path) -> None:

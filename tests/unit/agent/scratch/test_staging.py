@@ -126,7 +126,7 @@ def test_a_write_through_a_memory_map_during_a_commit_is_noticed(tmp_path: Path)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(task_files, "write_archive", write_meanwhile)
             with pytest.raises(NotReady, match="'weights' changed while it was read"):
-                directory.pack(directory.listing(), tmp_path / "archive", compact=True)
+                directory.pack(directory.listing(), tmp_path / "archive")
 
 
 def test_the_sizes_of_the_last_version_outlast_a_change_that_only_its_contents_show(tmp_path):
