@@ -34,7 +34,8 @@ SPEAKS_TLS = ("prefer", "on")
 COUNTED_ANYWAY = frozenset({"memory", "memory_bytes", "gpu", "gpus", "slots", "cpus"})
 _NAME_RULE = "letters, digits, '.', '_', '-', at most 63, no leading sign"
 #: A file that states 30 days differs from one that omits the setting (`Settings.results_last`). So the default is
-#: longer by less than a nanosecond, which survives every encoding. None cannot be the default, as users' code needs a number.
+#: longer by less than a nanosecond, which survives every encoding. None cannot be the default, as users' code needs
+#: a number.
 _UNSTATED_HISTORY_DAYS = math.nextafter(30.0, math.inf)
 
 

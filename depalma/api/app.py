@@ -16,8 +16,10 @@ from functools import partial
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
+from depalma import __version__
 from depalma.api import origins
 from depalma.api.caller import CALLER, SERVED
+from depalma.api.client_versions import check_client
 from depalma.api.context import Api, now
 from depalma.api.forwarding import FORWARDED, Forwarder
 from depalma.api.job_totals import JobTotals
@@ -101,6 +103,7 @@ from depalma.consensus import (
 from depalma.errors import Rejected
 from depalma.leader.change_notifier import LEADER
 from depalma.model.credential_headers import EXPIRES_HEADER, WARN_S
+from depalma.model.version_headers import VERSION_HEADER
 
 log = logging.getLogger(__name__)
 
@@ -225,13 +228,14 @@ def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
 
 
 def _guard(api: Api) -> Middleware:
-    """Returns the only middleware: it checks the origin, serves the route, and turns errors into problem responses."""
+    """Returns the only middleware: it checks client and origin, serves the route, and turns errors into problems."""
     counts = api.requests
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         route = api.routes_by_handler.get(handler)
         try:
+            check_client(request.headers.get("User-Agent", ""))
             if "Origin" in request.headers and (preflight := origins.check(api, request)) is not None:
                 return preflight
             if route is None:
@@ -376,5 +380,6 @@ async def _add_headers(api: Api, request: web.Request, response: web.StreamRespo
     headers.setdefault("Cache-Control", "no-store")
     headers["X-Content-Type-Options"] = "nosniff"
     headers["Server"] = "depalma"
+    headers[VERSION_HEADER] = __version__
     if "Origin" in request.headers:
         origins.add_headers(api, request, response)

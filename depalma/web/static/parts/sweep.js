@@ -18,7 +18,7 @@ const DRAWN_TASKS = 50;
 /** The extremes are looked for in this many names, because the masters rank all tasks twice for each. */
 const SEARCHED_NAMES = 16;
 
-/** Returns the request for ranked rows. One job has a route of its own, which leaders before 0.6 know too. */
+/** Returns the request for ranked rows. One job has a route of its own. */
 function ranking(jobs, query) {
   const ids = jobs.map(({ id }) => id);
   return {
@@ -65,17 +65,14 @@ function omission(drawn, total, extremes) {
   return `${amount}, with the lowest result (task ${extremes[0]}) and the highest (task ${extremes[1]}).`;
 }
 
-/** A leader before release 0.6 gives no names. */
-const parametersOf = (row) => row.parameters ?? (row.argument ? { argument: row.argument } : {});
-
 function differingParameters(rows) {
-  const all = rows.map(parametersOf);
+  const all = rows.map((row) => row.parameters);
   const names = [...new Set(all.flatMap(Object.keys))];
   return names.filter((name) => all.some((one) => named(one, name) !== named(all[0], name)));
 }
 
 const parameterText = (row, names) =>
-  Object.entries(parametersOf(row))
+  Object.entries(row.parameters)
     .filter(([name]) => names.includes(name))
     .map(([name, value]) => (name === "argument" ? value : `${name}=${value}`))
     .join(" ");
@@ -86,7 +83,7 @@ function parameterColumns(names) {
     title: name === "argument" ? "Argument" : name,
     class: names.length > 1 ? "parameter minor" : "argument",
     cell(row) {
-      const value = named(parametersOf(row), name);
+      const value = named(row.parameters, name);
       return value === undefined ? NOTHING : html`<code title=${value}>${value}</code>`;
     },
   });
