@@ -8,6 +8,7 @@ no path of this machine is in the files. Takes some two minutes: a schedule has 
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shutil
@@ -16,7 +17,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -103,6 +103,8 @@ READS_COMPACT = r"""
 cd "$0"
 head -n 1 sparse; stat -c %s sparse; stat -c '%h %s' second; cat "$(printf 'odd\377')"
 """
+GREETS = '#!/bin/sh\necho "hello, $1"\n'
+SLURM_SCRIPT = '#!/bin/sh\n#SBATCH --export=NONE\n#SBATCH --output=/dev/stdout\necho "$SLURM_JOB_NAME $1"\n'
 
 
 def write_cluster_file(directory: Path, **settings: object) -> None:
@@ -117,7 +119,7 @@ def write_cluster_file(directory: Path, **settings: object) -> None:
     (directory / CLUSTER_FILE).write_text(json.dumps(config, indent=1) + "\n")
 
 
-@contextmanager
+@contextlib.contextmanager
 def private_index() -> Iterator[None]:
     """Points uv to an index that needs a login, so that its packages travel with the jobs."""
     with package_index(SCRATCH / "index", private=True) as url:
@@ -408,6 +410,37 @@ class Maker:
         self.until(self.client.command(gang, name="two-hosts", hosts=2, ports="web").id, "succeeded")
         self.client.command(gang, name="held-two-hosts", hosts=2, ports="web", hold=True)
 
+    def typed_commands(self) -> None:
+        """Lines, scripts and maps as people type them, each once finished and once held."""
+        script = write(SCRATCH / "scripts", {"greet.sh": GREETS, "slurm.sh": SLURM_SCRIPT})
+        many = [f"value-{number:04}-{'x' * 200}" for number in range(30)]  # too long for the log
+        typed = {
+            "line": ("submit", "echo 'a  b' | tr a-z A-Z"),
+            "bash-line": ("submit", "[[ 1 == 1 ]] && echo {1..3}"),
+            "script": ("submit", "--in-scratch", str(script / "greet.sh"), "two words"),
+            "map-line": ("map", "echo {1} {2.} | cat", ":::", "a b", ":::", "x.txt", "y.txt"),
+            "map-words": ("map", "echo", "got", "{}", ":::", "it's"),
+            "map-header": ("map", "--header", ":", "echo rate={rate}", ":::", "rate", "0.1", "0.2"),
+            "map-in-blob": ("map", "echo {1} {2} | cut -c 1-10", ":::", *many, ":::", "y"),
+        }
+        for name, (command, *words) in typed.items():
+            self.until(int(self.cluster.ctl("-q", command, "--name", name, *words)), "succeeded")
+            self.cluster.ctl(command, "--name", f"held-{name}", "--hold", *words)
+        self.cluster.ctl("sbatch", "--hold", "--job-name", "held-slurm", str(script / "slurm.sh"), "argument")
+        self.cluster.ctl("cron", "add", "typed", "0 3 29 2 *", "--mail-type", "end", "echo 'in a schedule' | cat")
+
+    def options_and_attachments(self) -> None:
+        """A kept job, the files of a single task, and calls whose functions and arguments have attachments."""
+        array = self.client.command(["sh", "-c", "echo $DEPALMA_TASK_INDEX >part"], name="kept", array=2,
+                                    outputs=["part"], keep=True).wait()  # fmt: skip
+        self.client.command(["cat", "part"], name="takes-one-task", inputs=[f"job:{array.id}.1"], hold=True)
+        self.cluster.ctl("submit", "--name", "held-mail", "--hold", "--mail-type", "end", "--mail-user", "bob", "true")
+        program: dict[str, Any] = {"__name__": "__main__", "TABLE": bytes(2_000_000)}
+        exec(compile("def with_table(text):\n    return len(TABLE) + len(text)\n", "tables.py", "exec"), program)
+        self.client.map(program["with_table"], ["ab"], name="attached-to-function", hold=True)
+        stored = self.client.put("word " * 3_000)
+        self.client.map("words:count", [stored, *["many words " * 40] * 30], name="attached-in-blob", hold=True)
+
     def waiting(self) -> None:
         """Jobs that wait: held, for another, for a time, for a host; and one whose answer is asked for again."""
         held = self.job("echo", "released", name="held", hold=True, priority=7, env={"COLOUR": "blue"})
@@ -493,6 +526,8 @@ def make(directory: Path) -> dict[str, Any]:
         maker.nested()
         maker.data_sets()
         maker.projects()
+        maker.typed_commands()
+        maker.options_and_attachments()
         maker.futures()
         maker.training()
         maker.mail()
@@ -542,7 +577,7 @@ def main(name: str) -> None:
     os.environ |= {"USER": "ada", "LOGNAME": "ada", "TZ": "UTC", "XDG_CACHE_HOME": str(SCRATCH / "cache")}
     shutil.rmtree(SCRATCH, ignore_errors=True)
     (SCRATCH / "cluster").mkdir(parents=True)
-    with alone():
+    with alone(), contextlib.chdir(SCRATCH):  # jobs note the directory of their submission
         expected = make(SCRATCH / "cluster")
     target = Path(__file__).with_name("stored") / name
     target.mkdir(parents=True, exist_ok=True)
