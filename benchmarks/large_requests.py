@@ -29,13 +29,12 @@ import msgspec
 from depalma.api.route import Mode
 from depalma.master import Master, spare_old_objects
 from depalma.model import Dependency
-from depalma.model.features import LEVEL_0_4
 from depalma.state import commands as c
 from depalma.web.app import ROUTES
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 from tests.support.large_commands import AT, SHAPES, Shape, post_for, spec
-from tests.support.one_master import FACTS, agent, eventually, running_master
+from tests.support.one_master import FACTS, agent, running_master
 
 NOTABLE_S = 0.1
 LARGE_HOST = msgspec.structs.replace(FACTS, memory_bytes=1 << 30)
@@ -223,7 +222,6 @@ async def measure(name: str, scale: float, hosts: int) -> None:
     async with contextlib.AsyncExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         master = await stack.enter_async_context(running_master(directory, lease_s=3600))
-        await eventually(lambda: master.state.feature_level >= LEVEL_0_4)
         for number in range(hosts):
             await master.execute(c.AddHost("", f"idle{number}", (), {"room": str(number)}, 0, 0, 0, time.time()))
             await stack.enter_async_context(agent(master, host=f"idle{number}", facts=LARGE_HOST))

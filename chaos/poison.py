@@ -45,13 +45,14 @@ def damaged(data: bytes, random: Random) -> bytes:
 
 
 def is_refused(data: bytes) -> bool:
-    """Returns whether every release with these kinds of commands must refuse the data: it is no valid command, and not
+    """Returns whether a master must refuse the data: it is no valid command, and not
     of an unknown kind either."""
     try:
         commands.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         try:
-            return isinstance(ClusterStateMachine().apply(data, 1), LogCommandRejected)
+            outcome = ClusterStateMachine().apply(data, 1)
+            return isinstance(outcome, LogCommandRejected) and outcome.code == "bad_command"
         except UnknownLogCommand:
             return False
     return False

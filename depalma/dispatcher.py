@@ -86,7 +86,7 @@ def plan_in_steps(
     """Returns the assignments of one round, at most `limit` tasks; changes nothing.
 
     `hosts`: those that are connected now. `mean_s`: how long tasks of a job take, for jobs where that is known.
-    `nested`: the assignments will be proposed as `AssignNested`. The state must not change between the steps.
+    `nested`: the assignments will be marked as `nested`. The state must not change between the steps.
     `retirements` gets the commands by which kept workers yield. `bytes_per_s`: how fast hosts fetch results.
     """
     if not state.ready or limit <= 0:

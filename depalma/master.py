@@ -76,7 +76,7 @@ from depalma.state.commands import (
     encode,
 )
 from depalma.state.commands import LogCommandRejected as RefusedCommand
-from depalma.state.commands.origin import Origin, with_origin
+from depalma.state.commands.origin import Origin
 from depalma.state.completions import SharedOutcome
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
@@ -268,7 +268,7 @@ class Master:
             assignments = leader_services.first_assignments(command, authenticated=origin is not None and origin.proven)
         is_single_result = isinstance(command, FinishTasks) and len(command.reports) == 1
         outcome = await self.replica.propose(
-            with_origin(encode(command), origin),
+            encode(command, origin),
             followed_by=[(encode(each), partial(leader_services.send_first_assignment, each)) for each in assignments],
             # Both are signs of an idle cluster, where waiting for other log commands to share the sync gains nothing.
             at_once=bool(assignments) or is_single_result,

@@ -19,6 +19,7 @@ from depalma.agent.monitor import takeover
 from depalma.agent.monitor.channel import Message, MonitorChannel
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.model.protocol import Welcome
+from depalma.upgrades.values import upgraded
 
 _ASK_EVERY_S = 0.05
 
@@ -100,9 +101,9 @@ def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
         if sandbox:
             sandboxes[sandbox] = channel.received_fds.popleft()
         for key, (_, job_slot, record) in outliving.items():
-            commands.append(
-                InheritedCommand(key, sandbox, job_slot, msgspec.msgpack.decode(record, type=OutlivingCommand))
-            )
+            command = msgspec.msgpack.decode(record, type=OutlivingCommand)
+            command = msgspec.structs.replace(command, template=upgraded(command.template))
+            commands.append(InheritedCommand(key, sandbox, job_slot, command))
     placed = on_distinct_slots([each.command for each in commands])
     commands = [each._replace(command=command) for each, command in zip(commands, placed, strict=True)]
     notes = msgspec.msgpack.decode(notes, type=AgentNotes)

@@ -19,7 +19,7 @@ from depalma.files.archive import top_level_names
 from depalma.model.code_tree import COMMAND
 from depalma.shipping.installed_modules import installed_among
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddCode, AppendCode
+from depalma.state.commands import AddCode
 
 #: How long hosts may take to report which of the names are installed on them.
 ASK_S = 3.0
@@ -46,7 +46,7 @@ class CodeNames:
         self._services = services
         self._in_wheel: dict[str, frozenset[str]] = {}
 
-    async def check(self, command: AddCode | AppendCode, caller: Caller, state: ClusterState) -> None:
+    async def check(self, command: AddCode, caller: Caller, state: ClusterState) -> None:
         """Checks an entry that a user adds to the code log, the list of code changes that all hosts apply.
 
         All jobs import from that code. So the entry must not add requirements, nor shadow a module that is reserved, is
@@ -55,7 +55,7 @@ class CodeNames:
         Errors: Problem not_authorised, bad_field; UnknownBlob.
         """
         try:  # Every archive is read, not only a wheel: an entry that hosts cannot unpack would block their code log.
-            members = await self._members((isinstance(command, AppendCode) and command.chunked) or command.digest)
+            members = await self._members(command.chunked or command.digest)
         except ArchiveError as error:
             raise Problem("bad_field", f"digest: {error}; allowed: what `depalmactl code add` packs") from None
         wanted = _importable([command.name]).union(members if command.kind == "wheel" else ())
@@ -66,7 +66,7 @@ class CodeNames:
             if owners.get(name, caller.name) != caller.name:
                 raise refusal(f"the name {name} in the code log is not yours; choose another, or ask an administrator")
         in_force = state.code_in_force().get(command.name)
-        if isinstance(command, AppendCode) and command.requirements not in ("", in_force and in_force.requirements):
+        if command.requirements not in ("", in_force and in_force.requirements):
             raise refusal("requirements are installed for everybody's tasks; ask an administrator to add them")
         await self._check_not_installed(tuple(wanted))
 

@@ -26,9 +26,11 @@ from depalma.event_loop import in_slices
 from depalma.leader.change_notifier import ANY, LEADER, Key, state_at_rest
 from depalma.leader.known_masters import known_masters, urls
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddCode, AddSchedule, AnyLogCommand, AppendCode, Applied, ForgetJobs, RemoveSchedule
+from depalma.state.commands import AddCode, AddSchedule, AnyLogCommand, Applied, ForgetJobs, RemoveSchedule
 from depalma.state.commands.origin import Origin
 from depalma.state.steps import listed
+from depalma.upgrades.previous_client import is_previous_client
+from depalma.upgrades.values import upgraded
 
 if TYPE_CHECKING:
     from depalma.api.forwarding import Forwarder
@@ -74,7 +76,7 @@ class Api:
         # command and its commit. So these log commands are proposed one at a time.
         code, schedules = asyncio.Lock(), asyncio.Lock()
         self._locks: dict[type, asyncio.Lock] = {
-            AddCode: code, AppendCode: code, AddSchedule: schedules, RemoveSchedule: schedules,
+            AddCode: code, AddSchedule: schedules, RemoveSchedule: schedules,
         }  # fmt: skip
         self._request_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._thread_in_use = asyncio.Lock()
@@ -135,8 +137,10 @@ class Api:
         """Returns the value in the request's body. Errors: those of `body`; Problem bad_json, bad_field."""
         data = await self.body(request)
         if len(data) <= LARGE_BODY_BYTES:
-            return decoder.decode(request, data)
-        return await self.in_thread(lambda: decoder.decode(request, data))
+            value = decoder.decode(request, data)
+        else:
+            value = await self.in_thread(lambda: decoder.decode(request, data))
+        return upgraded(value) if is_previous_client(request.headers) else value
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         """Runs a long computation that cannot be sliced in a thread, one at a time. `work` must not touch the state."""
@@ -161,7 +165,7 @@ class Api:
         if lock is None:
             return await self._propose(command)
         async with lock:
-            if isinstance(command, AddCode | AppendCode) and self.caller.role != "admin":
+            if isinstance(command, AddCode) and self.caller.role != "admin":
                 await self._code_names.check(command, self.caller, self.state)
             return await self._propose(command)
 

@@ -19,6 +19,7 @@ from depalma.model.visibility import Audience, audience_of
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.cluster_state import ClusterState
 from depalma.state.snapshot import codec
+from depalma.state.snapshot.pieces import AnyPiece
 
 #: The state hash of a snapshot without secrets, by which `restore` recognises and refuses it.
 NO_STATE_HASH = "0" * 32
@@ -51,7 +52,7 @@ def _pieces(state: ClusterState) -> Iterator[bytes]:
     # Whoever knows an idempotency key could fetch that request's answer again.
     state.dedup.younger, state.dedup.older = {}, {}
     state.audit.clear()
-    pieces, decoder = codec.encode(state, NO_STATE_HASH), msgspec.msgpack.Decoder(codec.AnyPiece)
+    pieces, decoder = codec.encode(state, NO_STATE_HASH), msgspec.msgpack.Decoder(AnyPiece)
     yield next(pieces)
     for data in pieces:
         yield msgspec.msgpack.encode(_cleared("", decoder.decode(data)))

@@ -8,8 +8,6 @@ import msgspec
 
 from depalma.consensus.settings import MIB, MemberList
 
-#: protocol version, negotiated in the TLS handshake
-PROTOCOL = 1
 #: a longer frame closes the connection
 MAX_FRAME_BYTES = 16 * MIB
 

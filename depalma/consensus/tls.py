@@ -9,12 +9,12 @@ import ssl
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
-from depalma.consensus.messages import PROTOCOL
 from depalma.errors import ConfigError
+from depalma.model.releases import RELEASE, release_name
 from depalma.security.certificates import CertificateFiles, member_of
 
-#: negotiated in the handshake, so that replicas with another protocol version do not connect
-ALPN: Final = f"depalma-raft/{PROTOCOL}"
+#: Masters of two releases must never share a log, so the handshake between them fails.
+ALPN: Final = f"depalma-raft/{release_name(RELEASE)}"
 #: more than a handshake with our certificates needs
 MAX_HANDSHAKE_BYTES = 64 << 10
 _RECORD_BYTES = 16 << 10
@@ -35,7 +35,7 @@ class Reason(StrEnum):
     EXPIRED = "expired"  #: or not valid yet
     WRONG_NAME = "wrong_name"  #: the certificate names no master of this cluster, or not the one that was dialled
     NOT_A_MEMBER = "not_a_member"  #: the certificate names a master that is not a member
-    PROTOCOL = "protocol"  #: TLS before 1.3, malformed TLS, or another version of our protocol
+    PROTOCOL = "protocol"  #: TLS before 1.3, malformed TLS, or a master of another release
     TIMEOUT = "timeout"  #: the handshake took too long
     CLOSED = "closed"  #: the peer closed the connection before it was authenticated
     CROWDED = "crowded"  #: closed in favour of a newer one, because too many were not authenticated

@@ -16,9 +16,10 @@ from msgspec import Raw, Struct
 
 from depalma.state.completions import CompletionsRecord
 from depalma.state.snapshot.records import JobRecord
+from depalma.upgrades.snapshots import upgrade_job
 
-#: Increased when older releases cannot read what this one writes.
-FORMAT = 1
+#: Raised by each release that stores a job in another form.
+FORMAT = 2
 #: Bytes that are handled in one call, and entries of a list.
 _PIECE_BYTES = 1 << 20
 _PIECE_ENTRIES = 1_000
@@ -64,9 +65,12 @@ def decode(detail: bytes) -> JobRecord:
             break
     if not decompressor.eof:
         raise ValueError("it is cut short")
-    if data[:1] != bytes([FORMAT]):
-        raise ValueError(f"it has format {data[:1].hex()}; this release reads format {FORMAT}: upgrade it")
+    number = int.from_bytes(data[:1])
+    if not 1 <= number <= FORMAT:
+        raise ValueError(f"it has format {number}; this release reads formats 1 to {FORMAT}: upgrade it")
     job: JobRecord = _decoded(Raw(memoryview(data)[1:]), JobRecord)
+    if number < FORMAT:
+        upgrade_job(job)
     return job
 
 
@@ -89,7 +93,7 @@ def _decoded(data: Raw, kind: Any) -> Any:
 
 def _by_field(data: Raw, kind: type[Struct]) -> Struct:
     """Decodes an array-like struct one field at a time."""
-    # Another release may have written more fields or fewer.
+    # An earlier release may have written fewer fields.
     fields = zip(_decoder(list[Raw]).decode(data), msgspec.structs.fields(kind), strict=False)
     return kind(*(_decoded(value, field.type) for value, field in fields))
 

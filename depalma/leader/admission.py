@@ -18,6 +18,7 @@ import msgspec
 from aiohttp import WSMsgType, web
 from msgspec.structs import replace
 
+from depalma import __version__
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession, NotAdmitted
@@ -26,9 +27,11 @@ from depalma.leader.leases import Leases
 from depalma.leader.renamed_hosts import former_names, hand_over
 from depalma.model import HostFacts, protocol
 from depalma.model.protocol import Hello, Refused
+from depalma.model.releases import RELEASE, is_served, release_name
 from depalma.state.commands import HostRecovered, HostUp
 from depalma.state.hosts import Host
 from depalma.state.printable_text import moment
+from depalma.upgrades.agent_reports import upgraded_facts
 
 HELLO_TIMEOUT_S = 5.0
 #: A refused agent that has not asked again for so long is gone.
@@ -52,7 +55,7 @@ def stranger(host: str) -> Refused:
 
 
 async def receive_hello(websocket: web.WebSocketResponse, host: str, *, joined: bool = False) -> Hello:
-    """Returns the hello with which an agent must begin, after checking its protocol version and that it names `host`.
+    """Returns the hello with which an agent must begin, after checking its release and that it names `host`.
 
     `joined` says that the agent has credentials of its own, and overwrites what the hello claims. Errors: NotAdmitted.
     """
@@ -66,12 +69,18 @@ async def receive_hello(websocket: web.WebSocketResponse, host: str, *, joined: 
         raise NotAdmitted(Refused(f"the hello cannot be read: {error}", stop=True)) from error
     if not isinstance(frame, Hello):
         raise NotAdmitted(Refused("the first frame must be a hello"))
-    if frame.protocol != protocol.PROTOCOL_VERSION:
-        wanted = protocol.PROTOCOL_VERSION
-        raise NotAdmitted(Refused(f"protocol {frame.protocol} given; this master speaks {wanted}", stop=True))
+    if not is_served(frame.facts.version):
+        raise NotAdmitted(_wrong_release(frame.facts.version))
     if frame.host != host:
         raise NotAdmitted(Refused(f"the hello names host {frame.host!r}, the request {host!r}", stop=True))
-    return replace(frame, facts=replace(frame.facts, identity=replace(frame.facts.identity, joined=joined)))
+    facts = upgraded_facts(frame.facts)
+    return replace(frame, facts=replace(facts, identity=replace(facts.identity, joined=joined)))
+
+
+def _wrong_release(version: str) -> Refused:
+    """Refuses an agent that cannot be served, but without `stop`, at which the agent would kill its tasks."""
+    advice = f"install {release_name(RELEASE)} here and restart it, or run `depalmactl cluster up`; its data is kept"
+    return Refused(f"this agent is {version[:20]}, and the cluster {__version__}; {advice}")
 
 
 class Admission:

@@ -16,6 +16,7 @@ from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import TaskSample
 from depalma.model.protocol import Answer, Refused, RendezvousOffer, ReportsCommitted, ToAgent
+from depalma.model.releases import RELEASE, release_of
 
 log = logging.getLogger(__name__)
 
@@ -44,6 +45,7 @@ class AgentSession:
         self.host = host
         self.incarnation = incarnation
         self.facts = facts
+        self.is_outdated = release_of(facts.version) < RELEASE  #: it may only finish the tasks that it has
         self.load = Load()
         #: the agent has yet to list its GPUs; those in the state may be what an earlier agent saw
         self.awaits_cards = facts.finds_cards

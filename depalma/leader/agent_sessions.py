@@ -81,6 +81,7 @@ from depalma.state.commands import (
 from depalma.state.handlers.code import MAX_TEXT
 from depalma.state.jobs import Attempt, Job
 from depalma.upgrades.previous_agent import for_any_agent
+from depalma.upgrades.values import upgraded
 
 log = logging.getLogger(__name__)
 
@@ -371,7 +372,7 @@ class AgentSessions:
             except msgspec.MsgspecError as error:
                 log.warning("host %s sent a frame that cannot be read (%s); closing", session.host, error)
                 break
-            self._handle(session, frame)
+            self._handle(session, upgraded(frame) if session.is_outdated else frame)
 
     def _handle(self, session: AgentSession, frame: FromAgent) -> None:
         """Dispatches one frame of an agent.

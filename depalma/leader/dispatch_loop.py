@@ -11,6 +11,8 @@ import contextlib
 import logging
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from depalma import dispatcher
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
@@ -25,7 +27,6 @@ from depalma.scheduler.preemption import preemptions
 from depalma.state.commands import (
     AddTasks,
     Applied,
-    AssignNested,
     AssignOutcome,
     AssignTasks,
     FinishTasks,
@@ -182,7 +183,7 @@ class DispatchLoop:
 
     async def _commit(self, commands: list[dispatcher.Assignment]) -> bool:
         """Proposes a round's assignments and sends the accepted ones. Returns whether there were any."""
-        proposed = [AssignNested(c, c.at) for c in commands] if self._waiting.are_uncounted else commands
+        proposed = [replace(c, nested=True) for c in commands] if self._waiting.are_uncounted else commands
         outcomes = await asyncio.gather(*(self._context.execute(c) for c in proposed), return_exceptions=True)
         any_accepted = False
         for command, outcome in zip(commands, outcomes, strict=True):

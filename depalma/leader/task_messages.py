@@ -198,6 +198,10 @@ class TaskMessages:
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         """Sends templates and assignments in one frame, and allows the host to fetch the blobs that they name."""
+        if session.is_outdated:  # It could not read them. They were assigned before the upgrade, but never reached it.
+            refs = [(task.job, task.task, task.attempt) for task in tasks]
+            self.kill(session, refs, outcome="returned", reason="its agent is of the previous release")
+            return
         # The jobs' references would allow these reads too, but only after the next scan of those jobs.
         for digest in blobs_named([template.spec for template in templates.values()], tasks):
             self.data_locations.allow(session.host, digest)

@@ -27,7 +27,7 @@ class WaitingTasks:
         self._tasks: list[WaitingTask] = []  #: those of the last look
         #: open jobs of executors whose task was cancelled
         self.abandoned: set[int] = set()
-        #: Limits and quotas count one of the waiting tasks. They must not, so this round proposes `AssignNested`.
+        #: Limits and quotas count one of the waiting tasks. They must not, so this round proposes `nested` assignments.
         self.are_uncounted = False
 
     @property

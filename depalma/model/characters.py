@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from functools import cache
 
-from depalma.model.unicode_tables import ADDED_AFTER_UNICODE_14, PRINTABLE_IN_UNICODE_17
+from depalma.model.unicode_tables import PRINTABLE_IN_UNICODE_17
 
 _UPPER_CASE = {code: chr(code - ord("a") + ord("A")) for code in range(ord("a"), ord("z") + 1)}
 _LOWER_CASE = {ord(upper): chr(code) for code, upper in _UPPER_CASE.items()}
@@ -19,11 +19,6 @@ _LOWER_CASE |= {0x0130: "i\u0307", 0x212A: "k"}
 def is_printable(text: str) -> bool:
     """Returns what `str.isprintable` returns in Python 3.15."""
     return all(" " <= each <= "~" or _is_in(PRINTABLE_IN_UNICODE_17, each) for each in text)
-
-
-def has_recent_characters(text: str) -> bool:
-    """Returns whether the text has characters that are printable in Python 3.15, but not in Python 3.11."""
-    return not text.isascii() and any(_is_in(ADDED_AFTER_UNICODE_14, each) for each in text)
 
 
 def ascii_lower(text: str) -> str:

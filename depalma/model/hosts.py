@@ -6,10 +6,6 @@ from typing import Literal
 
 from msgspec import Struct
 
-from depalma.model.features import (
-    UNNUMBERED,
-    level_of_release,
-)
 from depalma.model.identity import HostIdentity
 
 HostState = Literal["up", "suspect", "lost", "draining", "drained", "lagging", "kicked", "owner", "down"]
@@ -27,20 +23,10 @@ class HostFacts(Struct, frozen=True, array_like=True, gc=False):
     address: str
     limits: str = ""  #: how tasks are limited there, for humans: `memory: cgroup v2, …`
     lease_s: float = 0.0  #: the lease that this incarnation was given; the leader fills it in. 0 = that of the settings
-    attachments: bool = False  #: it fetches user code and large data for calls (model/attachments.py)
+    retired: bool = False  #: holds the place of a field that stored facts have
     identity: HostIdentity = HostIdentity()
     has_long_leases: bool = False  #: an attempt of this incarnation has had a lease of its own; the masters fill it in
     finds_cards: bool = False  #: it has a GPU driver, and tells its cards after each welcome
-
-    @property
-    def release(self) -> str:
-        """The agent's release, for humans. Agents of 0.2 and 0.3 report exactly the same."""
-        return "0.2/0.3" if self.version == UNNUMBERED and self.attachments else self.version
-
-    @property
-    def feature_level(self) -> int:
-        """The agent's feature level. It is derived from the version, which masters of every release store."""
-        return level_of_release(self.release)
 
 
 class GpuLoad(Struct, frozen=True, gc=False):
@@ -50,7 +36,7 @@ class GpuLoad(Struct, frozen=True, gc=False):
     busy_percent: float
     memory_used_bytes: int = 0
     memory_total_bytes: int = 0
-    uuid: str = ""  #: since 0.4
+    uuid: str = ""
     reading_s: float = 0.0  #: how long the driver took to answer for all cards of the host
 
 

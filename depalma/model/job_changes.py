@@ -11,7 +11,6 @@ from typing import Any
 from msgspec import defstruct
 from msgspec.structs import asdict, replace
 
-from depalma.model.features import Capability
 from depalma.model.jobs import OPTIONS, Alternative, JobSpec, first_request, further_requests, spec_as, wants_gpus
 
 #: Most requests that a job remembers. Agents count on numbers below 1,000.
@@ -29,11 +28,6 @@ _ChangeableFields: Any = defstruct(
 
 class JobChanges(_ChangeableFields, frozen=True, omit_defaults=True, forbid_unknown_fields=True):  # type: ignore[misc,call-arg]
     """New values for the changeable fields of a job's specification. What is not given stays as it is."""
-
-    def needed_level(self) -> int:
-        """Returns the feature level that masters need to read these changes."""
-        given = self.given()
-        return max([Capability.JOB_CHANGES, *(option.since for option in OPTIONS.values() if option.field in given)])
 
     def given(self) -> dict[str, Any]:
         """Returns the new value of each field that is to change."""

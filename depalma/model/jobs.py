@@ -5,16 +5,13 @@ User input is decoded with `forbid_unknown_fields`, so that a misspelt field is 
 
 # Annotations are not postponed here: as texts, the options would have to be compiled at each start of a program.
 from math import ceil
-from operator import attrgetter
 from typing import Annotated, Literal, get_args
 
 from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
-from depalma.model.characters import has_recent_characters
-from depalma.model.features import LEVEL_0_1, LEVEL_0_4, Capability
 from depalma.model.gpu_fractions import normal
-from depalma.model.hub import QUOTED_SLASH, HubPin, Repository, is_hub_address, repository_of
+from depalma.model.hub import HubPin, Repository, is_hub_address, repository_of
 from depalma.model.images import Image
 from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
 from depalma.model.options import Option, options_of
@@ -64,12 +61,12 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     job: int  #: in a graph, -1 is the first job of the same submission, -2 the second, and so on
     when: Literal["ok", "fail", "any"] = "ok"
     each: bool = False  #: each task waits for that job's task of equal index, not for the whole job
-    #: since 0.4: the directory in which each task finds that job's output files, `.` for its own; empty = it gets none
+    #: the directory in which each task finds that job's output files, `.` for its own; empty = it gets none
     files: str = ""
-    checkpoint: bool = False  #: since 0.5: the tasks start from that job's checkpoint
+    checkpoint: bool = False  #: the tasks start from that job's checkpoint
     checkpoint_task: int | None = None  #: whose checkpoint they all get; None = its only one, or that of equal index
-    task: int | None = None  #: since 0.6: only this task is waited for, and only its files are taken
-    job_name: str = ""  #: since 0.6: the name by which the user gave that job as an input; empty = by its id
+    task: int | None = None  #: only this task is waited for, and only its files are taken
+    job_name: str = ""  #: the name by which the user gave that job as an input; empty = by its id
 
     @property
     def source(self) -> str:
@@ -98,8 +95,8 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     version: int = 0
     tree: Payload | None = None
     user: str = ""  #: whose data set it is
-    path: str = ""  #: since 0.5: where tasks find it; empty = under its name
-    hub: HubPin | None = None  #: since 0.5: for a name that begins with `hf://`; the client fills in this and `tree`
+    path: str = ""  #: where tasks find it; empty = under its name
+    hub: HubPin | None = None  #: for a name that begins with `hf://`; the client fills in this and `tree`
 
     @property
     def needs_pin(self) -> bool:
@@ -124,7 +121,7 @@ class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     memory_bytes: int = 0
     gpus: int | float = 0
     resources: dict[str, int] | None = None
-    gpu_memory_bytes: int = 0  #: this and the model: since 0.4
+    gpu_memory_bytes: int = 0
     gpu_model: str = ""
 
     def __post_init__(self) -> None:
@@ -149,7 +146,7 @@ class Project(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     python: str = ""  #: the version of the environment's Python, such as `3.12`
     git_commit: str = ""
     git_dirty: bool = False  #: the directory had changes that were not committed
-    has_build_settings: bool = False  #: the environment has `builds`, which older agents would ignore
+    has_build_settings: bool = False  #: the environment has `builds`
 
 
 class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -160,7 +157,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     each task's argument carries its own. Arguments of functions are pickles that only a worker opens.
     """
 
-    # Each `Option` is a row of the table of options (ADR 0054). Add fields only at the end, and with `since`.
+    # Each `Option` is a row of the table of options (ADR 0054). Add fields only at the end.
     # fmt: off
     kind: Literal["command", "function"]
     name: Annotated[str, Option("--name NAME", "text", "common", label="Name", form="",
@@ -288,76 +285,76 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         help="Each task reads this local file on stdin. With -, it reads your stdin.")] = None
     alternatives: Annotated[tuple[Alternative, ...], Option("--or NAME=VALUE,…", "texts", "where", nested=False,
         help="Other resources that a task can also run with, such as cpus=16,memory=8G.")] = ()
-    survive_s: Annotated[float, Option("--survive TIME", "duration", "long", range=(0, MAX_SURVIVE_S), since=LEVEL_0_4,
+    survive_s: Annotated[float, Option("--survive TIME", "duration", "long", range=(0, MAX_SURVIVE_S),
         label="Outage limit", help="How long a task may go on while its host reaches no master.",
         unset="a quarter of the time it has run")] = -1.0
-    checkpoint: Annotated[str, Option("--checkpoint DIR[=job:N]", "text", "long", since=LEVEL_0_4, label="Saves in",
+    checkpoint: Annotated[str, Option("--checkpoint DIR[=job:N]", "text", "long", label="Saves in",
         not_in=("notebook",), help="A directory that follows the task: every attempt finds the last version that "
         "`depalmactl checkpoint` or an exit with 0 has committed. ckpt=job:42 goes on from that job's.")] = ""
     checkpoint_exit_code: Annotated[int, Option("--checkpoint-exit-code CODE", "whole", "long", range=EXIT_CODES,
-        since=LEVEL_0_4, label="Saves on code", not_in=("notebook",),
+        label="Saves on code", not_in=("notebook",),
         help="If a task exits with this code, commit its checkpoint and run it again.")] = 0
     checkpoint_every_s: Annotated[float, Option("--checkpoint-every TIME", "duration", "long", range=_ANY_TIME,
-        since=LEVEL_0_4, label="Saves every", not_in=("notebook",),
+        label="Saves every", not_in=("notebook",),
         help="Commit the checkpoint this often, as soon as its files have stopped changing.")] = 0.0
-    warn_signal: Annotated[str, Option("--signal NAME[@TIME]", "text", "long", keyword="signal", since=LEVEL_0_4,
+    warn_signal: Annotated[str, Option("--signal NAME[@TIME]", "text", "long", keyword="signal",
         label="Warning signal", not_in=("notebook",), help="Warn a task with this signal before it is evicted or "
         "reaches its time limit. USR1@120 warns 120 seconds before (default: 60).")] = ""
-    warn_before_s: Annotated[float, Option(range=(0, _DAY_S), since=LEVEL_0_4)] = 0.0  #: 0 = a minute
-    resume_on_timeout: Annotated[int, Option("--resume-on-timeout N", "whole", "long", range=_ATTEMPTS, since=LEVEL_0_4,
+    warn_before_s: Annotated[float, Option(range=(0, _DAY_S))] = 0.0  #: 0 = a minute
+    resume_on_timeout: Annotated[int, Option("--resume-on-timeout N", "whole", "long", range=_ATTEMPTS,
         label="Resumptions", hidden_in=("notebook",),
         help="Queue a task again at its time limit, up to N times. It goes on from its checkpoint.")] = 0
     #: a task that is killed for memory runs again with twice as much, up to this
-    memory_max_bytes: Annotated[int, Option(range=_ANY_SIZE, since=LEVEL_0_4, changeable=True)] = 0
+    memory_max_bytes: Annotated[int, Option(range=_ANY_SIZE, changeable=True)] = 0
     #: the tasks whose results its tasks get as arguments
-    sources: Annotated[tuple[SourceGroup, ...], Option(since=LEVEL_0_4, scheduled=False)] = ()
+    sources: Annotated[tuple[SourceGroup, ...], Option(scheduled=False)] = ()
     #: False: large results stay on their hosts, and are computed again if they are lost
-    durable: Annotated[bool, Option(kind="switch", since=LEVEL_0_4, label="Durable")] = True
+    durable: Annotated[bool, Option(kind="switch", label="Durable")] = True
     #: of an array with gaps: the DEPALMA_TASK_INDEX of each task, while the tasks themselves are numbered from 0
-    indices: Annotated[tuple[int, ...], Option(since=LEVEL_0_4)] = ()
+    indices: Annotated[tuple[int, ...], Option()] = ()
     #: makes gangs of so many, with each member on another host; `count` counts all members
-    hosts: Annotated[int, Option("--hosts N", "whole", "where", since=LEVEL_0_4, not_in=("map", "notebook"),
+    hosts: Annotated[int, Option("--hosts N", "whole", "where", not_in=("map", "notebook"),
         nested=False, help="Run it on N hosts at once, with one task on each. They get each other's addresses, also "
         "for torchrun.")] = 0
     #: None = the packages of the agent, and the code log. A nested job without these options gets its parent's project.
     project: Annotated[Project | None,
-        Option("--project DIR", "text", "common", since=LEVEL_0_4, nested=False, help="Run in a snapshot of this "
+        Option("--project DIR", "text", "common", nested=False, help="Run in a snapshot of this "
             "directory, with its Python and packages. With `installed`, use the packages that you have installed."),
-        Option("--with PACKAGE", "texts", "packages", keyword="packages", since=LEVEL_0_4, nested=False,
+        Option("--with PACKAGE", "texts", "packages", keyword="packages", nested=False,
             help="Install this package too."),
-        Option("--python PATH", "text", "packages", keyword="python", since=LEVEL_0_4, nested=False,
+        Option("--python PATH", "text", "packages", keyword="python", nested=False,
             help="Use this Python, which the hosts share, and install nothing. "
             "A version such as 3.12 only replaces the project's version."),
-        Option("--no-project", "switch", "packages", keyword="no_project", since=LEVEL_0_4,
+        Option("--no-project", "switch", "packages", keyword="no_project",
             help="Ignore the project of [tool.depalma], and a script's metadata.")] = None
-    data: Annotated[tuple[DataVersion, ...], Option("--data NAME[=PATH]", "texts", "files", since=LEVEL_0_4,
+    data: Annotated[tuple[DataVersion, ...], Option("--data NAME[=PATH]", "texts", "files",
         help="A data set, which tasks find as the read-only directory NAME, or at PATH. hf://ORG/NAME[@REVISION] "
         "is a model of the Hugging Face Hub, and /PATTERN after that takes only some of its files.")] = ()
     #: the command runs on a terminal: `attached` starts with its first user and ends with them, unless they detach
-    terminal: Annotated[Literal["", "attached", "detached"], Option(kind="switch", since=LEVEL_0_4)] = ""
-    idle_s: Annotated[float, Option("--idle TIME", "duration", "limits", range=_ANY_TIME, since=LEVEL_0_4,
+    terminal: Annotated[Literal["", "attached", "detached"], Option(kind="switch")] = ""
+    idle_s: Annotated[float, Option("--idle TIME", "duration", "limits", range=_ANY_TIME,
         help="Cancel a task, after a warning, that has had no input and has used no CPU or GPU for this long.")] = 0.0
-    ports: Annotated[tuple[str, ...], Option("--port NAME", "texts", "common", since=LEVEL_0_4, help="Give each task "
+    ports: Annotated[tuple[str, ...], Option("--port NAME", "texts", "common", help="Give each task "
         "a free port, as {port} in its command and in $DEPALMA_PORT_NAME. Reach it with `forward`.")] = ()
-    gpu_memory_bytes: Annotated[int, Option("--gpu-memory SIZE", "size", "gpus", range=_ANY_SIZE, since=LEVEL_0_4,
+    gpu_memory_bytes: Annotated[int, Option("--gpu-memory SIZE", "size", "gpus", range=_ANY_SIZE,
         label="GPU memory", form="Any", changeable=True, nested=False,
         help="Take this much of a shared GPU, such as 20G. With --gpus: whole GPUs of at least this size.")] = 0
-    gpu_model: Annotated[str, Option("--gpu-model MODEL", "text", "gpus", since=LEVEL_0_4, label="GPU model",
+    gpu_model: Annotated[str, Option("--gpu-model MODEL", "text", "gpus", label="GPU model",
         form="Any", changeable=True, nested=False, help="Use only GPUs of this model, such as a100 or a100,h100.")] = ""
-    idle_gpu_s: Annotated[float, Option("--idle-gpu TIME", "duration", "gpus", range=(0, 365 * _DAY_S), since=LEVEL_0_4,
+    idle_gpu_s: Annotated[float, Option("--idle-gpu TIME", "duration", "gpus", range=(0, 365 * _DAY_S),
         nested=False, help="Warn and end a task that leaves its GPUs unused for this long.")] = 0.0
     #: None = the host's own files. A nested job gets its parent's image together with its project.
-    image: Annotated[Image | None, Option("--image IMAGE", "text", "packages", since=Capability.IMAGES, label="Image",
+    image: Annotated[Image | None, Option("--image IMAGE", "text", "packages", label="Image",
         form="None", nested=False, help="Run in this container image: a name such as debian:12, or a file of "
         "`docker save`. With --project, the packages are the image's.")] = None
-    share: Annotated[tuple[str, ...], Option("--share USER", "texts", "other", since=Capability.SHARED_PORTS,
+    share: Annotated[tuple[str, ...], Option("--share USER", "texts", "other",
         label="Shared with", form="Nobody", changeable=True, nested=False,
         help="Let this user, or `all`, forward the ports of --port. '' means nobody.")] = ()
     #: None = that of the image; empty = none
-    entrypoint: Annotated[str | None, Option("--entrypoint PROGRAM", "text", "packages", since=Capability.ENTRY_POINTS,
+    entrypoint: Annotated[str | None, Option("--entrypoint PROGRAM", "text", "packages",
         label="Entry point", form="The image's", nested=False,
         help="Use this program instead of the image's entry point and command. '' means none.")] = None
-    keep: Annotated[bool, Option("--keep", "switch", "files", since=Capability.LASTING_RESULTS, label="Kept",
+    keep: Annotated[bool, Option("--keep", "switch", "files", label="Kept",
         changeable=True, copied=False, scheduled=False, nested=False,
         help="Keep the job with its outputs, checkpoint and code, even when the store needs room.")] = False
     mail_type: tuple[str, ...] = ()
@@ -392,57 +389,6 @@ _PLAIN_JOB = JobSpec(kind="command")
 OPTIONS = {option.keyword: option for option in options_of(_PLAIN_JOB)}
 # The class is public: `help()` and the tools that read its annotations are to find the plain types.
 JobSpec.__annotations__ |= {one.field: get_args(JobSpec.__annotations__[one.field])[0] for one in OPTIONS.values()}
-#: For each later level, the newest first, a getter of the fields that the level brought.
-_FIELDS_BY_LEVEL = {
-    level: attrgetter(*sorted({option.field for option in OPTIONS.values() if option.since == level}))
-    for level in sorted({option.since for option in OPTIONS.values()} - {LEVEL_0_1}, reverse=True)
-}
-_DEFAULTS_BY_LEVEL = {level: fields_of(_PLAIN_JOB) for level, fields_of in _FIELDS_BY_LEVEL.items()}
-
-
-def spec_level(spec: JobSpec) -> int:
-    """Returns the feature level that masters and agents need to read a specification.
-
-    A field at its default is not encoded, so only options that are used count.
-    """
-    for level, fields_of in _FIELDS_BY_LEVEL.items():
-        if fields_of(spec) != _DEFAULTS_BY_LEVEL[level]:
-            return max(level, _level_of_parts(spec))
-    return _level_of_parts(spec)
-
-
-def _level_of_parts(spec: JobSpec) -> int:
-    """Returns the feature level that nested values of a specification need, such as the fields of a `Dependency`.
-
-    The table of options knows only the level of each whole field. The newest capabilities are checked first.
-    """
-    if spec.after and any(one.takes_some_files for one in spec.after):
-        return Capability.TASK_FILES
-    if spec.data and any(data.pattern or QUOTED_SLASH in data.name for data in hub_data(spec)):
-        return Capability.HUB_PARTS
-    if spec.data and any(data.path for data in spec.data):
-        return Capability.DATA_PATHS
-    if spec.data and hub_data(spec):
-        return Capability.HUB_DATA
-    if spec.after and any(one.checkpoint or one.checkpoint_task is not None for one in spec.after):
-        return Capability.INHERITED_CHECKPOINTS
-    if spec.project is not None and spec.project.has_build_settings:
-        return Capability.BUILD_SETTINGS
-    if takes_job_outputs(spec):
-        return Capability.RESULTS_AS_INPUTS
-    if spec.alternatives and any(each.gpu_memory_bytes or each.gpu_model for each in spec.alternatives):
-        return Capability.GPU_CARDS
-    return LEVEL_0_1
-
-
-def submission_level(spec: JobSpec) -> int:
-    """Returns the feature level that masters need to agree on a submission. Agents need only `spec_level`."""
-    if spec.image is not None and any(map(has_recent_characters, spec.image.names)):
-        # Whether a master of 0.5 accepts this image depends on its Python.
-        return max(Capability.RECENT_CHARACTERS, spec_level(spec))
-    if spec.after and any(one.job_name or one.task is not None for one in spec.after):
-        return max(Capability.TASK_FILES, spec_level(spec))
-    return spec_level(spec)
 
 
 def wants_gpus(spec: JobSpec | Alternative) -> bool:

@@ -3,8 +3,6 @@
 from collections.abc import Iterator
 from typing import Any, Literal, NamedTuple
 
-from depalma.model.features import LEVEL_0_1
-
 #: How users write a value. `whole` is a whole number, and `counts` are entries such as `licence=2`.
 Kind = Literal["switch", "text", "texts", "whole", "wholes", "number", "size", "duration", "moment", "counts"]
 #: The sections of the help, in their order, with their titles.
@@ -26,7 +24,6 @@ class Option(NamedTuple):
     keyword: str = ""  #: its name in Python and in graphs; by default that of its field, without `_bytes`
     #: The lowest and the highest value, besides the default. Logs are replayed with it, so a released range is final.
     range: tuple[float, float] | None = None
-    since: int = LEVEL_0_1  #: the feature level that masters and agents need for a job that uses it
     label: str = ""  #: its heading in `show` and in the web UI
     form: str | None = None  #: the placeholder of its input in the forms of the web UI; None = they do not offer it
     not_in: tuple[str, ...] = ()  #: the commands that submit jobs but lack this option

@@ -53,10 +53,9 @@ def entry_of(command: AnyLogCommand, origin: Origin, answer: Any, version: int) 
             values["share"] = command.spec.share
     elif type(command) is AddTasks:
         action, target, values = "job.add_tasks", str(command.job), {"count": command.count}
-    elif origin.action:
-        action, target, values = origin.action, origin.target, {}
     else:
         action, target, values = _described(command, origin, answer)
+        action, target = origin.action or action, origin.target or target
     detail = _json(values).decode() if values else ""
     if len(detail) > _DETAIL_CHARACTERS:
         detail = _json({"too_long": list(values)}).decode()
@@ -88,6 +87,9 @@ def _described(command: AnyLogCommand, origin: Origin, answer: Any) -> tuple[str
     else:
         target = next((str(fields.pop(name)) for name in _TARGETS if name in fields), "")
     values = {name: value for name, value in fields.items() if name in _DETAILS and value not in (None, "", (), {})}
+    # Old rule: an entry of the kind `code.append`, which its origin names, has this detail even if it is 0.
+    if values.get("rollback_of") == 0 and not origin.action:
+        del values["rollback_of"]
     if fields.get("argv"):
         values["program"] = program_of(fields["argv"][0])
     if isinstance(command, AddSchedule):

@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.state.completions import reason_for
 from depalma.state.unmet_needs import UnmetNeed
 
@@ -34,15 +33,15 @@ class CancelledTasks:
         """Cancels a batch of queued or blocked tasks, and collects them for the events of `add_events`.
 
         `reason` may hold a placeholder for each task's index. `need` is the job or result that the tasks have waited
-        for in vain. Older feature levels store one outcome a task, or no `need`, so that their logs replay as before.
+        for in vain.
         """
         job = self._job
         self._refs += [(job.id, job.first + position, 0) for position in positions]
-        if self._state.feature_level < Capability.CANCELLATION_IN_BATCHES:
+        if self._state.replays_before(4):  # Old rule: each task has a record of its own.
             for position in positions:
                 job.cancel_waiting([position], self._at, reason_for(job.first + position, reason) if need else reason)
             return
-        is_stored = self._state.feature_level >= Capability.UNMET_NEEDS
+        is_stored = not self._state.replays_before(5)  # Old rule: only the reason names what was waited for.
         job.cancel_waiting(positions, self._at, reason, need if is_stored else None)
         if len(self._refs) >= _EVENTS_PER_RECORD:
             self.add_events()

@@ -9,10 +9,6 @@ from msgspec import Struct, field
 from depalma.model import JobSpec, MasterAddress
 from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
 from depalma.model.data_sets import DataSet
-from depalma.model.features import (
-    LEVEL_0_1,
-    Capability,
-)
 from depalma.model.progress import TaskSample
 from depalma.model.restores import Restore
 from depalma.model.storage_holds import StorageHold
@@ -57,7 +53,6 @@ class Changes(Struct, gc=False):
     forgotten: list[Job] = field(default_factory=list)  #: to be freed by whoever drains, at the pace that suits it
     audited: list[AuditEntry] = field(default_factory=list)  #: to be written to the files of the audit log
     restored: bool = False  #: the state came from a snapshot
-    feature_level: bool = False
 
 
 class ClusterState:
@@ -74,7 +69,6 @@ class ClusterState:
         "dedup",
         "dependents",
         "events",
-        "feature_level",
         "founded_at",
         "hides_gpus",
         "host_index",
@@ -83,6 +77,7 @@ class ClusterState:
         "is_in_use",
         "jobs",
         "limits",
+        "log_release",
         "masters",
         "nested",
         "next_job",
@@ -107,10 +102,10 @@ class ClusterState:
         self.version = 0  #: commands applied, refused ones included
         self.term = 0  #: highest term of a leader that assigned tasks
         self.hides_gpus = False  #: the default of the setting `hide_gpus`: whether the cluster began with 0.4 or later
-        self.feature_level = LEVEL_0_1  #: every master understands it (model/features.py)
+        self.log_release = 1  #: the release by whose rules the log is being applied; see `replays_before`
         self.next_job = 1  #: id of the next job
         self.restore: Restore | None = None
-        #: See `note_founding`; 0 if not known. Masters before 0.6 skip it, so no outcome may depend on it.
+        #: See `note_founding`; 0 if not known. Releases before 0.6 did not record it, so no outcome depends on it.
         self.founded_at = 0.0
         self.jobs: dict[int, Job] = {}  #: in order of id
         self.hosts: dict[str, Host] = {}
@@ -150,6 +145,18 @@ class ClusterState:
         """Returns the state before the first command."""
         return cls()
 
+    def replays_before(self, release: int) -> bool:
+        """Returns whether the entry that is being applied was made under the rules from before a release.
+
+        A log must give the state that it gave when it was written. So each rule that has changed asks this, with a
+        comment that begins with "Old rule".
+        """
+        return self.log_release < release
+
+    @property
+    def feature_level(self) -> int:
+        return self.log_release
+
     @property
     def code_index(self) -> int:
         """Returns the number of the newest entry of the code log, 0 when it is empty."""
@@ -168,12 +175,6 @@ class ClusterState:
         """Returns the entry of the code log that currently applies to each name."""
         return code_tree_at(self.code, self.code_index)
 
-    def lowest_level(self) -> int:
-        """Returns the feature level that all masters and hosts have, also hosts that are down and may come back."""
-        return min(
-            [self.feature_level, *(host.feature_level for host in self.hosts.values() if host.facts is not None)]
-        )
-
     def tree_digest(self, index: int) -> str:
         """Returns the digest of the code at `index`. Errors: KeyError beyond the log."""
         digest = self._trees.get(index)
@@ -188,7 +189,9 @@ class ClusterState:
     ) -> Steps[None]:
         """Cancels a job and records the event. `by` is who asked, `reason` another cause. The caller
         settles the job."""
-        waited = yield from job.cancel(at, by, reason, need if self.feature_level >= Capability.UNMET_NEEDS else None)
+        if self.replays_before(5):  # Old rule: only the reason names what was waited for.
+            need = None
+        waited = yield from job.cancel(at, by, reason, need)
         detail: Detail = {"by": by, "cancelled": waited, "running": len(job.running)}
         if reason:
             detail = {"by": by, "reason": reason, "cancelled": waited, "running": len(job.running)}

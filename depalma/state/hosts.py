@@ -9,12 +9,12 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, GpuLoad, HostFacts, HostState, Load
 from depalma.model.cards import MAX_GPUS, Card, CardFilter
-from depalma.model.features import LEVEL_0_1, Capability
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.health import failed_check
 from depalma.model.identity import HostIdentity
 from depalma.model.isolation import Isolation
 from depalma.model.owner_policy import HostPause, OwnerPolicy
+from depalma.model.releases import RELEASE, release_name, release_of
 from depalma.state.jobs import Attempt
 from depalma.state.kept_workers import KeptWorker
 from depalma.state.queue.gpus import DriverMismatch, GpuFit, Taken, fit_of, inventory
@@ -157,9 +157,14 @@ class Host:
         return self.facts.slots if self.facts else 0
 
     @property
-    def feature_level(self) -> int:
-        """The feature level of the host's last agent; that of release 0.1 if none has connected."""
-        return self.facts.feature_level if self.facts is not None else LEVEL_0_1
+    def agent_release(self) -> int:
+        """The release of the host's last agent; 0 if none has connected."""
+        return release_of(self.facts.version) if self.facts is not None else 0
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether its last agent is of an earlier release, and may therefore only finish the tasks that it has."""
+        return 0 < self.agent_release < RELEASE
 
     @property
     def takes_work(self) -> bool:
@@ -211,9 +216,16 @@ class Host:
         if self.state == "up" and self.presence is not None and not wanted:
             step = _STEP_WORDS.get(self.presence.step)
             return self.presence.reason + (f"; tasks {step}" if step else "")
+        if self.state == "up" and self.is_outdated and not wanted:
+            return self.upgrade_advice
         if self.state == "up":
             return wanted or (self.lag.reason if self.lag is not None else self.reason)
         return "; ".join(text for text in (self.reason, wanted) if text)
+
+    @property
+    def upgrade_advice(self) -> str:
+        """Says why an outdated host gets no tasks, and what to do."""
+        return f"its agent runs {release_name(self.agent_release)} and gets no new tasks; run `depalmactl cluster up`"
 
     @property
     def shown_since(self) -> float:
@@ -296,10 +308,8 @@ class Host:
 
     @property
     def runs_images(self) -> bool:
-        """Whether its agent knows container images, and may make the user namespaces that they need."""
-        if self.facts is None or self.feature_level < Capability.IMAGES:
-            return False
-        return not Isolation.of(self.facts.limits).denies_namespaces
+        """Whether its agent may make the user namespaces that container images need."""
+        return self.facts is not None and not Isolation.of(self.facts.limits).denies_namespaces
 
     def lacks(self, request: ResourceRequest) -> str:
         """Returns a message about the first resource of which even the empty host has too little; empty if there is
@@ -387,8 +397,7 @@ class Host:
             worker.end_call(ref, at)
             if not worker.calls:
                 self.used -= worker.slots
-                if self.feature_level < Capability.KEPT_WORKERS:
-                    # An older agent has taken over, and would never confirm its end.
+                if self.agent_release < 4:  # Old rule: such an agent would never confirm the worker's end.
                     self.remove_worker(worker.name)
         else:
             self.used -= request.slots

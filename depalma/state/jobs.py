@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from depalma.model import AttemptRef, Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
 from depalma.model.cards import recorded_use
 from depalma.model.environments import environment_key
-from depalma.model.features import Capability
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.jobs import Alternative, spec_as
 from depalma.model.output_tail import OutputTail
@@ -434,12 +433,7 @@ class Job:
 
     def request_at(self, memory_step: int) -> ResourceRequest:
         """Returns what a task takes at a step of the job's range of memory."""
-        request = request_of(spec_as(self.spec, memory_step), self.code_index, self.request.environment)
-        if self.revision:  # older agents would go on with the specification that they were sent first
-            level = max(request.feature_level, Capability.JOB_CHANGES)
-            alternatives = tuple(each._replace(feature_level=level) for each in request.alternatives)
-            request = request._replace(feature_level=level, alternatives=alternatives)
-        return request
+        return request_of(spec_as(self.spec, memory_step), self.code_index, self.request.environment)
 
     @property
     def memory_step(self) -> int:

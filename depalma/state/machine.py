@@ -1,13 +1,14 @@
 """The replicated state machine: command bytes in, outcome out. [pure]
 
-Masters of different releases, on different Pythons, must compute the same state from the same log, and an entry cannot
-be taken back once it is committed. So every outcome, even for garbage, follows from the bytes and the state alone. An
-exception for bad input would stop all replicas at the same entry, and a decoder's own message may change with its
-version, so neither is used. A running hash of the log commands and their outcomes shows whether replicas have diverged.
+Masters on different Pythons, and every later release, must compute the same state from the same log, and an entry
+cannot be taken back once it is committed. So every outcome, even for garbage, follows from the bytes and the state
+alone. An exception for bad input would stop all replicas at the same entry, and a decoder's own message may change with
+its version, so neither is used. A running hash of the log commands and their outcomes shows whether replicas have
+diverged.
 
 `apply` never raises for bad input; it answers `LogCommandRejected` and leaves everything but the version as it was.
-Only a log command of a kind that this version does not know stops the replica (`UnknownLogCommand`): to skip it would
-make replicas differ for ever.
+Only an entry of a later release or of an unknown kind stops the replica (`UnknownLogCommand`): to skip it would make
+replicas differ for ever.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from typing import Any, Final
 import msgspec
 
 from depalma.errors import DepalmaError
-from depalma.model.features import Capability
+from depalma.model.releases import RELEASE, release_name
 from depalma.state import commands
 from depalma.state.audit import entry_of
 from depalma.state.cluster_state import Changes, ClusterState
 from depalma.state.commands import AnyLogCommand, Applied, AssignOutcome, LogCommand, LogCommandRejected
-from depalma.state.commands.origin import Origin, split_origin
+from depalma.state.commands.origin import Origin
 from depalma.state.handlers import (
     assigning,
     attempt_leases,
@@ -66,6 +67,7 @@ from depalma.state.outbox import collect
 from depalma.state.request_dedup import ForgottenAnswer
 from depalma.state.snapshot import codec, new_cluster
 from depalma.state.steps import Steps, at_once
+from depalma.upgrades import log_entries
 
 Outcome = Applied | LogCommandRejected
 #: A handler whose work grows with the command or with the state returns steps.
@@ -79,7 +81,7 @@ _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.RemoveJobs: job_removal.remove_jobs,
     commands.CancelTasks: task_cancellation.cancel_tasks,
     commands.ForgetJobs: submissions.forget_jobs,
-    commands.AssignTasks: assigning.assign_tasks,
+    commands.AssignTasks: assigning.assign,
     commands.StartTasks: assigning.start_tasks,
     commands.FinishTasks: finishing.finish_tasks,
     commands.AddHost: host_lifecycle.add_host,
@@ -103,7 +105,6 @@ _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.RequeueTasks: requeuing.requeue_tasks,
     commands.CommitCheckpoint: checkpoints.commit_checkpoint,
     commands.AdoptCheckpoints: found_checkpoints.adopt_checkpoints,
-    commands.RaiseFeatureLevel: masters.raise_feature_level,
     commands.SetHost: host_settings.set_host,
     commands.RemoveHost: host_settings.remove_host,
     commands.DrainHost: draining.drain_host,
@@ -112,7 +113,6 @@ _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.SetGroup: groups.set_group,
     commands.AddToGroup: groups.add_to_group,
     commands.RemoveGroup: groups.remove_group,
-    commands.AppendCode: code.append_code,
     commands.FailCode: code.fail_code,
     commands.LagCode: code.lag_code,
     commands.SetOwner: owners.set_owner,
@@ -129,8 +129,7 @@ _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.PassTime: timers.pass_time,
     commands.SubmitGraph: graphs.submit_graph,
     commands.SetJobs: job_control.set_jobs,
-    commands.RetryJobs: job_control.retry_jobs,
-    commands.RetryWithDependents: dependents.retry_with_dependents,
+    commands.RetryJobs: dependents.retry_with_dependents,
     commands.QueueMail: mail.queue_mail,
     commands.ExecTask: exec.exec_task,
     commands.AddWebhook: webhooks.add_webhook,
@@ -155,10 +154,10 @@ _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.SetShare: scheduling_policy.set_share,
     commands.SetSchedulingPolicy: scheduling_policy.set_order,
     commands.SetQuota: scheduling_policy.set_quota,
-    commands.AssignGang: assigning.assign_gang,
-    commands.AssignNested: assigning.assign_nested,
+    commands.AssignGang: assigning.assign,
+    log_entries.RaiseFeatureLevel: log_entries.raise_feature_level,
 }
-_KINDS: Final = frozenset(kind.__struct_config__.tag for kind in _HANDLERS)
+_KINDS: Final = frozenset(kind.__struct_config__.tag for kind in (*_HANDLERS, *log_entries.MERGED_KINDS))
 #: These frequent commands do not change which hosts fit a job, so the index of hosts is not updated after them.
 #: A host that is removed when its last attempt ends is taken out of the index by the code that removes it.
 _OF_TASKS: Final = frozenset(
@@ -175,7 +174,6 @@ _OF_TASKS: Final = frozenset(
         commands.SubmitGraph,
         commands.PassTime,
         commands.AssignGang,
-        commands.AssignNested,
     }
 )
 _encoder = msgspec.msgpack.Encoder()
@@ -186,16 +184,14 @@ _TOO_DEEP: Final = commands.LogCommandRejected("bad_command", "not a command: ne
 
 
 class UnknownLogCommand(DepalmaError):
-    """The log holds a command of a kind that this version does not know: upgrade this master."""
+    """The log holds an entry of a release or a kind that this version does not know: upgrade this master."""
 
 
 def apply(
     state: ClusterState, command: AnyLogCommand, index: int, origin: Origin | None = None
 ) -> Applied | LogCommandRejected:
-    """Applies a command in place. `index` is its place in the log, for messages only.
-
-    The outcome never depends on `origin`, which older releases do not see.
-    """
+    """Applies a command of this release in place. `index` is its place in the log, for messages only."""
+    state.log_release = RELEASE
     return at_once(_apply_in_steps(state, command, origin))
 
 
@@ -262,20 +258,22 @@ class ClusterStateMachine:
         outcome = work if isinstance(work, Outcome) else (yield from work)
         chain = hashlib.blake2b(self._chain, digest_size=16)
         chain.update(data)
-        covers_wording = self.state.feature_level < Capability.HASH_WITHOUT_WORDING
+        covers_wording = self.state.replays_before(5)  # Old rule: the hash covers the words of a refusal.
         chain.update(_encoder.encode(outcome if covers_wording else _without_wording(outcome)))
         self._chain = chain.digest()
         return outcome
 
     def _apply(self, data: bytes, index: int) -> Outcome | Steps[Outcome]:
         """Decodes a log command and returns the steps that apply it. Bytes that do not decode are refused at once."""
-        bare, origin = split_origin(data)
+        is_of_this_release = data.startswith(commands.ENTRY_START)
         try:
-            command = commands.decode(bare)
+            entry = commands.decode(data) if is_of_this_release else log_entries.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError):
             self.state.version += 1
             return _malformed(data, index)
-        return _apply_in_steps(self.state, command, origin)
+        if is_of_this_release:
+            self.state.log_release = RELEASE
+        return _apply_in_steps(self.state, entry.command, entry.origin)
 
     def snapshot(self) -> Iterator[bytes]:
         """Yields everything replicated, in pieces; equal states give equal ones. Nothing may be applied meanwhile."""
@@ -335,6 +333,8 @@ def _malformed(data: bytes, index: int) -> LogCommandRejected:
         return LogCommandRejected("bad_command", "not a command: no valid msgpack")
     if _is_deeper(value, _DEPTH_LIMIT):
         return _TOO_DEEP
+    if isinstance(value, list) and len(value) > 1 and value[0] == release_name(RELEASE):
+        value = value[1]
     kind = value[0] if isinstance(value, list) and value else None
     if not isinstance(kind, str):
         return LogCommandRejected("bad_command", "not a command: no array that begins with a kind")

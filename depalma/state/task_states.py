@@ -57,7 +57,7 @@ _RETRIED = "RetryJobs"
 _RETRIED_HELD = "RetryJobs, in a job that is held"
 _RETRIED_GANG = "RetryJobs of a cancelled job, or as another one of its gang failed"
 _RETRIED_SUSPENDED = "RetryJobs, in a job that is suspended"
-_BROUGHT_BACK = "RetryWithDependents of what it waited for"
+_BROUGHT_BACK = "RetryJobs of what it waited for"
 _RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
 _WAITS_AGAIN = "RetryJobs of a cancelled job that waits for another one"
 _SUSPENDED = "SuspendJobs"
@@ -99,7 +99,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("cancelled", "blocked"): _BROUGHT_BACK,
     ("cancelled", "suspended"): f"{_BROUGHT_BACK}, in a job that is suspended",
     ("cancelled", "queued"): _RETRIED_GANG,
-    ("cancelled", "held"): f"{_RETRIED_GANG}, or RetryWithDependents, in a job that is held",
+    ("cancelled", "held"): f"{_RETRIED_GANG}, or of what it waited for, in a job that is held",
     ("assigned", "held"): _AGAIN_HELD,
     ("running", "held"): _AGAIN_HELD,
     ("failed", "queued"): _RETRIED,

@@ -1,22 +1,22 @@
-"""Reads the state as release 0.1 wrote it, in one piece. [pure]"""
+"""Reads the snapshots of releases before 0.7: format 1, which is one array, and format 2, which has pieces. [pure]"""
 
 from __future__ import annotations
-
-from collections import deque
 
 import msgspec
 from msgspec import Struct
 
-from depalma.model import Payload
 from depalma.model.code_tree import CodeEntry
-from depalma.state.cluster_state import ClusterState
 from depalma.state.event_log import EventRecord
 from depalma.state.request_dedup import Answer
-from depalma.state.snapshot.records import HostRecord, JobRecord, host_of, job_of
+from depalma.state.snapshot import pieces
+from depalma.state.snapshot.records import HostRecord, JobRecord
+from depalma.upgrades.agent_reports import upgraded_facts
+from depalma.upgrades.specs import upgraded_spec
+from depalma.upgrades.values import upgraded
 
 
-class StateV1(Struct, array_like=True, gc=False):
-    """A whole state of format 1."""
+class _WholeState(Struct, array_like=True, gc=False):
+    """A snapshot of format 1."""
 
     format: int
     version: int
@@ -33,17 +33,38 @@ class StateV1(Struct, array_like=True, gc=False):
     events: list[EventRecord]
 
 
-_decoder = msgspec.msgpack.Decoder(StateV1)
+def split_format_1(data: bytes) -> tuple[pieces.StatePiece, list[pieces.AnyPiece]]:
+    """Returns a snapshot of format 1 as the first piece and the further pieces of format 2.
+
+    Errors: msgspec.MsgspecError.
+    """
+    old = msgspec.msgpack.decode(data, type=_WholeState)
+    first = pieces.StatePiece(2, old.version, old.state_hash, old.term, old.next_job, old.since, old.next_event)
+    rest: list[pieces.AnyPiece] = [
+        pieces.CodePiece(old.code),
+        pieces.HostsPiece(old.hosts),
+        pieces.JobsPiece(old.jobs),
+        pieces.YoungerPiece(list(old.younger.items())),
+        pieces.OlderPiece(list(old.older.items())),
+        pieces.EventsPiece(old.events),
+    ]
+    return first, [*rest, pieces.EndPiece(1 + len(rest))]
 
 
-def decode(data: bytes) -> tuple[ClusterState, str]:
-    """Returns the state, without what is derived, and the state hash. Errors: msgspec.MsgspecError."""
-    stored = _decoder.decode(data)
-    state = ClusterState.empty()
-    state.version, state.term, state.next_job, state.code = stored.version, stored.term, stored.next_job, stored.code
-    state.dedup.younger, state.dedup.older, state.dedup.since = stored.younger, stored.older, stored.since
-    state.events.next_index, state.events.records = stored.next_event, deque(stored.events)
-    state.hosts.update({each.name: host_of(each) for each in stored.hosts})
-    seen: dict[Payload, Payload] = {}
-    state.jobs = {each.id: job_of(each, seen) for each in stored.jobs}
-    return state, stored.state_hash
+def upgraded_piece(piece: pieces.AnyPiece) -> pieces.AnyPiece:
+    """Brings a piece of format 2 into today's form, in place, and returns it."""
+    match piece:
+        case pieces.JobsPiece():
+            for job in piece.jobs:
+                upgrade_job(job)
+        case pieces.HostsPiece():
+            for host in piece.hosts:
+                host.facts = host.facts and upgraded_facts(host.facts)
+        case pieces.SchedulesPiece():
+            piece.schedules = list(map(upgraded, piece.schedules))
+    return piece
+
+
+def upgrade_job(job: JobRecord) -> None:
+    """Brings the record of a job, from a snapshot or from the archive, into today's form, in place."""
+    job.spec = upgraded_spec(job.spec)

@@ -16,6 +16,7 @@ from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS
 ARCHIVE = "cluster.tar.xz"
 #: A master's own log of commands; three conditions of it are kept. All else in its directory is the same everywhere.
 RAFT = "raft"
+CONDITIONS = ("snapshot-and-journal", "journal", "snapshot")
 AGENTS = ("h1", "h2")
 _GZIP_MAGIC = b"\x1f\x8b\x08"
 

@@ -20,14 +20,11 @@ from pathlib import Path
 import pytest
 
 import depalma
-from tests.support.turns import in_turn
 
 ROOT = Path(__file__).parents[2]
 #: The commit of each release, oldest first.
 COMMITS = json.loads(Path(__file__).with_name("releases.json").read_text())
-*OLDER_RELEASES, LAST_RELEASE = COMMITS
-#: The releases with which this run does the expensive mixed tests.
-RELEASES_IN_TURN = (*in_turn(OLDER_RELEASES), LAST_RELEASE)
+*_, PREVIOUS = COMMITS
 #: What is taken of a release: the package, the page whose blocks are a program, and the tests for their fuzzer.
 PARTS = ("depalma", "docs/python.md", "tests", ":!tests/compat")
 
@@ -87,12 +84,6 @@ def released(version: str, temporary: pytest.TempPathFactory) -> Release:
     return release
 
 
-def need_agents_of(release: Release) -> None:
-    """Skips the test if the agents of a release cannot run on this Python."""
-    if release.name == "0.1" and not hasattr(os, "pidfd_open"):
-        pytest.skip("agents of the first release need os.pidfd_open, which the Pythons of conda lack")
-
-
 def _archive(commit: str) -> bytes:
     command: Sequence[str] = ("git", "-C", str(ROOT), "archive", commit, *PARTS)
     try:
@@ -121,3 +112,8 @@ def _unpack(archive: bytes, source: Path) -> None:
         if not source.exists():
             raise
         shutil.rmtree(unpacked)
+
+
+def stored_by(version: str) -> Path:
+    """Returns the directory with what a release has stored."""
+    return Path(__file__).with_name("stored") / COMMITS[version][:7]

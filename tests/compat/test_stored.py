@@ -28,17 +28,13 @@ from depalma.local.forked_daemons import DaemonForkServer
 from depalma.model.isolation import Isolation
 from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences, settled
 from tests.compat.command_surface import run
-from tests.compat.packing import AGENTS, unpack
+from tests.compat.packing import AGENTS, CONDITIONS, unpack
 from tests.compat.stored_cluster import CARD, CLUSTER_FILE, DRIVER, MASTERS, SMTP, StoredCluster, alone, wait_until
 from tests.mail_server import running_mail_server
 from tests.support.gpus import Nvml
-from tests.support.turns import in_turn
 from tests.support.user_projects import write
 
 STORED = sorted(folder for folder in Path(__file__).with_name("stored").iterdir() if folder.is_dir())
-#: These releases showed their agents as 0.1.0, which masters now correct.
-MISNUMBERED = ("07f7d26", "e3db430")
-CONDITIONS = ("snapshot-and-journal", "journal", "snapshot")
 #: While the reads are compared, no leader is replaced, and no host becomes suspect before its stored lease has ended.
 CALM = {"lease_s": 600.0, "election_s": [2.0, 3.0]}
 #: What a task prints about a sparse file, a hard link and a file with an odd name.
@@ -63,11 +59,7 @@ def opened(
     assert code == 0, said
     with alone(), StoredCluster(tmp_path, fork_server) as cluster:
         cluster.start(*MASTERS)
-        expected = json.loads((stored / "expected.json").read_text())
-        for host in expected["reads"]["/v1/hosts"]["body"]["hosts"]:
-            if host["version"] and stored.name in MISNUMBERED:
-                host["version"] = "0.2/0.3"
-        yield cluster, expected
+        yield cluster, json.loads((stored / "expected.json").read_text())
 
 
 @pytest.mark.timeout(240)
@@ -86,7 +78,7 @@ def test_all_that_was_stored_is_there_and_work_goes_on(
     if "tokens" in secrets:
         tokens_are_known(cluster, **secrets["tokens"])
     # The agents' directories are the same whatever the condition of the masters' log.
-    if condition in in_turn(CONDITIONS, offset=STORED.index(stored)):
+    if condition == "journal":
         work_goes_on(cluster, expected, ids)
     the_outbox_is_delivered(cluster, secrets["webhook"])
     schedules_can_be_changed(cluster)

@@ -1,4 +1,4 @@
-"""The part of test_pythons.py that runs in each Python, with today's code or that of a release.
+"""The part of test_pythons.py that runs in each Python.
 
 The argument names a function. Its arguments come on standard input, and its result goes to standard output, as msgpack.
 """

@@ -94,11 +94,10 @@ def _with_character(text: str, character: str, rng: random.Random) -> str:
     return text[:at] + character + text[at + 1 :]
 
 
-def stage_at(level: int) -> Bench:
-    """Returns the cluster in which all examples are accepted, at a feature level."""
+def new_stage() -> Bench:
+    """Returns the cluster in which all examples are accepted."""
     stage = Bench()
     set_stage(stage)
-    stage.ok(c.RaiseFeatureLevel(level, ("m1",), stage.tick()))
     return stage
 
 

@@ -13,18 +13,15 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from depalma.model.characters import has_recent_characters, is_printable
-from depalma.model.features import CURRENT_LEVEL, LEVEL_0_4, LEVEL_0_5
+from depalma.model.characters import is_printable
 from depalma.state import commands as c
-from depalma.state.commands.origin import Origin, with_origin
-from tests.compat.releases import released
+from depalma.state.commands.origin import Origin
 from tests.determinism.other_python import unicode_tables
-from tests.determinism.planted_commands import planted_examples, planted_history, stage_at
+from tests.determinism.planted_commands import new_stage, planted_examples, planted_history
 from tests.support.seeds import SEED
 from tests.unit.state.conftest import Bench
 
 ROOT = Path(__file__).parents[2]
-RELEASE_0_5 = "2951f67e"
 OLDEST, NEWEST = sys.executable, os.environ.get("DEPALMA_TEST_NEWEST_PYTHON", "")
 #: Letters of both cases, a digit, a mark, a symbol, a format character, and a character that no Python knows.
 CATEGORIES = ("Lu", "Ll", "Nd", "Mn", "So", "Cf", "Cn")
@@ -35,22 +32,22 @@ pytestmark = [
 ]
 
 
-def call(python: str, function: str, *arguments: object, source: Path = ROOT) -> Any:
+def call(python: str, function: str, *arguments: object) -> Any:
     hash_seed = (2 * SEED + (python == NEWEST)) % 2**32
     done = subprocess.run(
         [python, Path(__file__).with_name("other_python.py"), function],
         input=msgpack.encode(arguments),
         stdout=subprocess.PIPE,
-        env=os.environ | {"PYTHONHASHSEED": str(hash_seed), "PYTHONPATH": str(source)},
+        env=os.environ | {"PYTHONHASHSEED": str(hash_seed), "PYTHONPATH": str(ROOT)},
         check=True,
     )
     return msgpack.decode(done.stdout)
 
 
-def apply(python: str, stage: Bench, logs: list[list[c.AnyLogCommand]], source: Path = ROOT) -> list[dict[str, Any]]:
+def apply(python: str, stage: Bench, logs: list[list[c.AnyLogCommand]]) -> list[dict[str, Any]]:
     origin = Origin("ann\U0001fae8", True, "", "10.0.0.1", login="bob\U0001fae8")  # makes entries in the audit log
-    encoded = [[with_origin(c.encode(command), origin) for command in log] for log in logs]
-    return call(python, "apply", stage.log, encoded, source=source)
+    encoded = [[c.encode(command, origin) for command in log] for log in logs]
+    return call(python, "apply", stage.log, encoded)
 
 
 @pytest.fixture(scope="module")
@@ -73,16 +70,15 @@ def test_spaces_and_line_breaks_are_the_same(newest_tables: dict[str, Any]) -> N
     assert newest_tables["separators"] == unicode_tables()["separators"]
 
 
-def test_the_frozen_tables_are_those_of_both_pythons(newest_tables: dict[str, Any]) -> None:
+def test_the_frozen_table_is_that_of_the_newest_python(newest_tables: dict[str, Any]) -> None:
     if newest_tables["version"] != "17.0.0":
         pytest.skip("this needs Python 3.15")
     printable = set(filter(is_printable, map(chr, range(sys.maxunicode + 1))))
     assert not printable ^ set(newest_tables["printable"])
-    assert not [each for each in printable if has_recent_characters(each) == each.isprintable()]
 
 
 def test_new_characters_in_every_text_field(characters: list[str]) -> None:
-    stage = stage_at(CURRENT_LEVEL)
+    stage = new_stage()
     paths, commands = zip(*planted_examples(stage, characters, random.Random(SEED)), strict=True)
 
     oldest, newest = (apply(python, stage, [[command] for command in commands]) for python in (OLDEST, NEWEST))
@@ -93,9 +89,8 @@ def test_new_characters_in_every_text_field(characters: list[str]) -> None:
     assert {"SubmitGraph.specs.image.platforms.env.key", "NoteCards.cards.model"} <= accepted
 
 
-@pytest.mark.parametrize("level", [LEVEL_0_4, CURRENT_LEVEL])
-def test_random_histories_with_new_characters(characters: list[str], level: int) -> None:
-    stage, rng = stage_at(level), random.Random(SEED + level)
+def test_random_histories_with_new_characters(characters: list[str]) -> None:
+    stage, rng = new_stage(), random.Random(SEED)
     logs = [planted_history(stage, characters, rng, length=400) for _ in range(4)]
 
     oldest, newest = (apply(python, stage, logs) for python in (OLDEST, NEWEST))
@@ -104,25 +99,3 @@ def test_random_histories_with_new_characters(characters: list[str], level: int)
         for command, old_outcome, new_outcome in zip(log, old["outcomes"], new["outcomes"], strict=True):
             assert old_outcome == new_outcome, ascii(command)
         assert old["state"] == new["state"]
-
-
-def test_logs_and_masters_of_0_5(characters: list[str], tmp_path_factory: pytest.TempPathFactory) -> None:
-    """What any master of 0.5 has accepted stays accepted, and what they disagree on is not proposed beside them."""
-    stage, release = stage_at(LEVEL_0_5), released(RELEASE_0_5, tmp_path_factory).source
-    examples = planted_examples(stage, [*characters, "ü"], random.Random(SEED))
-    logs = []
-    for path, command in examples:
-        if ".cards." in path and ".driver" in path:
-            assert command.needed_level() > LEVEL_0_5  # Masters of 0.5 know no drivers, whatever their characters.
-        elif ".image." in path or ".cards." in path:
-            logs.append([command])
-
-    def accepted(python: str, source: Path) -> list[bool]:
-        return [result["state"] is not None for result in apply(python, stage, logs, source)]
-
-    by_oldest, by_newest, today = accepted(OLDEST, release), accepted(NEWEST, release), accepted(OLDEST, ROOT)
-
-    assert by_oldest != by_newest
-    for (command,), old, new, now in zip(logs, by_oldest, by_newest, today, strict=True):
-        assert now == (old or new), ascii(command)
-        assert (command.needed_level() > LEVEL_0_5) == (old != new), ascii(command)

@@ -10,10 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from depalma.model.features import CURRENT_LEVEL
 from depalma.state.commands import encode
 from tests.determinism.expression_types import ExpressionTypes
-from tests.determinism.planted_commands import planted_history, stage_at
+from tests.determinism.planted_commands import new_stage, planted_history
 from tests.determinism.reachable_code import Definition, reachable_from
 from tests.determinism.rules import Checker
 from tests.support.seeds import SEED
@@ -104,7 +103,7 @@ def test_the_rules_find_each_kind_of_violation(
 
 
 def test_all_code_that_runs_was_found_to_be_reachable(reachable: list[Definition]) -> None:
-    stage = stage_at(CURRENT_LEVEL)
+    stage = new_stage()
     log = list(map(encode, planted_history(stage, ["ü"], random.Random(SEED), length=1000)))
     called = set()
 

@@ -20,7 +20,6 @@ from depalma.audit.log import AuditQuery
 from depalma.config import ClusterConfig, MasterConfig, load_secrets
 from depalma.local.directory import free_ports
 from depalma.master import Master
-from depalma.model.features import CURRENT_LEVEL
 from depalma.model.wire import FrameReader
 from tests.support.certificates import throwaway_secrets
 
@@ -39,7 +38,7 @@ class Cluster:
 
     def formed(self) -> bool:
         """Whether all have applied what the leader began with, and can help to elect another."""
-        return all(one.replica.has_joined and one.state.feature_level == CURRENT_LEVEL for one in self.masters.values())
+        return all(one.replica.has_joined and one.state.masters for one in self.masters.values())
 
     async def elected(self) -> Master:
         await eventually(lambda: self.leader() and all(master.replica.leader_id for master in self.masters.values()))

@@ -98,7 +98,7 @@ def lost_chain(scale: float) -> Commands:
     yield from run_tasks(jobs[0], 1, None)
     yield from run_tasks(array, int(100_000 * scale), None)
     yield "lose the host", c.HostLost("played", "one", "silent", AT)
-    yield "retry", c.RetryWithDependents("", jobs[:1], AT)
+    yield "retry", c.RetryJobs("", jobs[:1], AT)
 
 
 def dense_graph(scale: float) -> Commands:
@@ -152,7 +152,7 @@ def failed_array(scale: float) -> Commands:
     waiters = spec(Dependency(-1, each=True), count=count), spec(Dependency(-1), count=int(MAX_TASKS * scale))
     jobs = yield "", graph([spec(count=count), *waiters])
     yield from run_tasks(jobs[0], count, "failed", "fail")
-    yield "retry", c.RetryWithDependents("", jobs[:1], AT)
+    yield "retry", c.RetryJobs("", jobs[:1], AT)
     yield "cancel", c.CancelJobs("", jobs[:1], AT)
     yield "retry the cancelled", c.RetryJobs("", jobs[:1], AT, cancelled=True)
 

@@ -11,10 +11,9 @@ from msgspec.structs import replace
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model import AttemptRef, JobSpec
-from depalma.model.features import CURRENT_LEVEL
 from depalma.model.kept_state import KEEP_STATE
 from depalma.model.lease import CONFIRM_WITHIN_S
-from depalma.state.commands import RaiseFeatureLevel, SubmitJob
+from depalma.state.commands import SubmitJob
 from depalma.state.machine import ClusterStateMachine
 from depalma.testing.cluster import SimCluster, Violation
 from tests.support.sim_agents import SimAgent
@@ -96,9 +95,7 @@ class SimHosts:
         choice = self.random.choice
         for master in self.masters.leaders():
             state = master.state
-            if state.feature_level < CURRENT_LEVEL:
-                master.propose(RaiseFeatureLevel(CURRENT_LEVEL, tuple(self.masters.cluster.names), master.wall()))
-            elif sum(job.spec.tags == _GPU_CALLS.tags and not job.is_final for job in state.jobs.values()) < _GPU_JOBS:
+            if sum(job.spec.tags == _GPU_CALLS.tags and not job.is_final for job in state.jobs.values()) < _GPU_JOBS:
                 variables = {KEEP_STATE: choice(["1", "1", "2", ""])}
                 spec = replace(_GPU_CALLS, count=choice([1, 3, 6]), gpus=choice([0.5, 1]), env=variables)
                 master.propose(SubmitJob("", spec, master.wall()))
@@ -110,9 +107,7 @@ class SimHosts:
         self.timeline.after(0.3, self._submit_long_task)
         for master in self.masters.leaders():
             state = master.state
-            if state.feature_level < CURRENT_LEVEL:
-                master.propose(RaiseFeatureLevel(CURRENT_LEVEL, tuple(self.masters.cluster.names), master.wall()))
-            elif sum(LONG in job.spec.tags and not job.is_final for job in state.jobs.values()) < len(state.hosts):
+            if sum(LONG in job.spec.tags and not job.is_final for job in state.jobs.values()) < len(state.hosts):
                 spec = self.random.choice(_LONG_SPECS)
                 spec = replace(spec, tags=(LONG,), survive_s=self.random.choice([-1.0, 0.0, 1.5, 3.0]))
                 master.propose(SubmitJob("", spec, master.wall()))

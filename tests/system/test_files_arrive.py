@@ -16,7 +16,6 @@ import pytest
 from depalma import Client, LocalCluster
 from depalma.client.http.transport import Request
 from depalma.errors import JobFailed
-from depalma.model.features import CURRENT_LEVEL
 from tests.support import random_directories
 from tests.support.directories import contents_of, write_files
 from tests.support.random_directories import MIB, describe
@@ -28,10 +27,9 @@ DESCRIBE = f'{sys.executable} -I -S -c "$PROGRAM"'
 
 
 @pytest.fixture(scope="module")
-def cluster(start_cluster: Callable[..., LocalCluster], wait_until: Call) -> Iterator[LocalCluster]:
+def cluster(start_cluster: Callable[..., LocalCluster]) -> Iterator[LocalCluster]:
     made = start_cluster(masters=1, agents=1, slots=3, settings=STEADY, start_s=START_S)
-    with made, made.client() as client:
-        wait_until(lambda: client.get("/v1/masters")["feature_level"] == CURRENT_LEVEL)
+    with made:
         yield made
 
 

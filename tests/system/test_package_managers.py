@@ -10,16 +10,12 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-import msgspec
 import pytest
 import tomli_w
 
 from depalma import Client, LocalCluster
 from depalma.client.project.request import ProjectError
 from depalma.files.package_files import run_tool, this_platform
-from depalma.model.features import Capability
-from depalma.model.jobs import JobSpec, Project, spec_level
-from depalma.model.nesting import JOB_PROJECT
 from tests.support.user_projects import (
     PASSWORD,
     PYTHON,
@@ -328,7 +324,3 @@ def test_the_subdirectory_of_an_archive_is_built_with_its_extra_requirements(kin
     requirement = f"inner @ {index}/{archive.name}#subdirectory=inner"
     write(root, {"requirements.txt": requirement, "uv.toml": "extra-build-dependencies.inner = ['apple<2']"})
     assert in_job("import inner; print(inner.VERSION)") == "1.0"
-
-    # Agents of 0.4 would build the top of the archive, so they must not get such a job.
-    project = msgspec.json.decode(in_job(f"import os; print(os.environ[{JOB_PROJECT!r}])"), type=Project)
-    assert spec_level(JobSpec(kind="command", project=project)) == Capability.BUILD_SETTINGS

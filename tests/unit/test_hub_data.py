@@ -15,9 +15,8 @@ from depalma.agent.hub import cache as hub_cache
 from depalma.client.hub.library import NotOnHub, Revision, part_of
 from depalma.files import hub_listing
 from depalma.files.hub_listing import ListedFile
-from depalma.model.features import Capability
 from depalma.model.hub import HubPin, readings_of, repository_of
-from depalma.model.jobs import DataVersion, JobSpec, Payload, spec_level
+from depalma.model.jobs import DataVersion, JobSpec, Payload
 from depalma.model.path_claims import HUB_CACHE
 from depalma.state.handlers.validation import name_problem, spec_problem
 
@@ -110,12 +109,10 @@ def part(pattern: str, commit: str = PIN.commit) -> DataVersion:
     return replace(PINNED, name=f"{PINNED.name}/{pattern}", hub=replace(PIN, pattern=pattern, commit=commit))
 
 
-def test_parts_need_newer_masters_and_hosts_but_a_stored_branch_with_a_slash_stays_whole():
+def test_parts_are_accepted_and_a_stored_branch_with_a_slash_stays_whole():
     assert spec_problem(job_with(PINNED, part("onnx"), part("onnx/*"))) is None
-    for data in (replace(part("*"), path="model"), replace(PINNED, name="hf://a/b@c%2Fd")):
-        assert spec_level(job_with(data)) == Capability.HUB_PARTS
     stored = replace(PINNED, name="hf://a/b@release/v1")
-    assert (stored.repository.revision, spec_level(job_with(stored))) == ("release/v1", Capability.HUB_DATA)
+    assert stored.repository.revision == "release/v1"
 
 
 @pytest.mark.parametrize(
@@ -148,7 +145,6 @@ def test_accepted_addresses_give_safe_paths_and_valid_names():
 
 def test_a_pinned_job_needs_new_masters_and_hosts():
     assert spec_problem(job_with(PINNED)) is None
-    assert spec_level(job_with(PINNED)) == Capability.HUB_DATA
 
 
 @pytest.mark.parametrize(

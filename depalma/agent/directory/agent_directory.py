@@ -37,6 +37,7 @@ from depalma.agent.monitor import mounts, output_limit, output_order
 from depalma.errors import DepalmaError
 from depalma.model import AttemptRef, Report
 from depalma.model.output_tail import INLINE_TAIL_BYTES, TAIL_BYTES, AttemptTail, OutputTail, pack
+from depalma.upgrades.agent_reports import upgraded_report
 
 log = logging.getLogger(__name__)
 
@@ -99,7 +100,7 @@ class ReportJournal:
         with contextlib.suppress(struct.error, msgspec.DecodeError):
             while at < len(data):
                 (size,) = _HEAD.unpack_from(data, at)
-                reports.extend(decoder.decode(data[at + _HEAD.size : at + _HEAD.size + size]))
+                reports.extend(map(upgraded_report, decoder.decode(data[at + _HEAD.size : at + _HEAD.size + size])))
                 at += _HEAD.size + size
         self._cut(at)
         return reports

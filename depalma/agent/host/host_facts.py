@@ -39,7 +39,6 @@ def facts(slots: int, gpus: int, address: str) -> HostFacts:
         version=depalma.__version__,
         python=python_version(),
         address=address,
-        attachments=True,
     )
 
 

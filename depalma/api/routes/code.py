@@ -28,7 +28,7 @@ from depalma.model import CodeView
 from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_digest
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddCode, AppendCode
+from depalma.state.commands import AddCode
 from depalma.state.handlers.validation import name_problem
 from depalma.state.hosts import Host
 from depalma.state.queries.views import code_view
@@ -69,9 +69,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         await api.services.blobs.ensure_majority(wanted.digest)
         sha256, chunked = await api.services.blobs.plain_names.name_of(wanted.digest), wanted.digest
     key, values = idempotency_key(request), (wanted.name, wanted.kind, sha256, size, wanted.by, now())
-    if chunked or wanted.requirements or wanted.kind == "wheel":
-        return await _append(api, request, AppendCode(key, *values, wanted.requirements, chunked=chunked))
-    return await _append(api, request, AddCode(key, *values))
+    return await _append(api, request, AddCode(key, *values, wanted.requirements, chunked=chunked))
 
 
 async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
@@ -80,7 +78,7 @@ async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
     _check_by(wanted.by)
     if wanted.index < 1:
         raise bad_field("index", wanted.index, "1 to the newest code index")
-    command = AppendCode(idempotency_key(request), "", "", "", 0, wanted.by, now(), rollback_of=wanted.index)
+    command = AddCode(idempotency_key(request), "", "", "", 0, wanted.by, now(), rollback_of=wanted.index)
     return await _append(api, request, command)
 
 
@@ -89,13 +87,13 @@ async def run(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: CommandToRun = await api.parsed(request, _RUN)
     _check_by(wanted.by)
     digest = command_digest(wanted.argv, wanted.timeout_s)
-    command = AppendCode(
+    command = AddCode(
         idempotency_key(request), "command", COMMAND, digest, 0, wanted.by, now(), "", wanted.argv, wanted.timeout_s
     )
     return await _append(api, request, command)
 
 
-async def _append(api: Api, request: web.Request, command: AddCode | AppendCode) -> web.StreamResponse:
+async def _append(api: Api, request: web.Request, command: AddCode) -> web.StreamResponse:
     """Commits a log command that adds an entry to the code log, and replies with the entry's index."""
     applied = await api.execute(command)
     assert isinstance(applied.value, int)

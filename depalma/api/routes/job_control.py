@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TypeVar
 
 from aiohttp import web
@@ -26,11 +25,9 @@ from depalma.state.commands import (
     ReleaseJobs,
     ResumeJobs,
     RetryJobs,
-    RetryWithDependents,
     SetJobs,
     SuspendJobs,
 )
-from depalma.state.handlers.dependents import cancelled_waiters
 from depalma.state.handlers.job_changes import was_cancelled
 from depalma.state.queries.never_starts import never_warnings
 
@@ -118,22 +115,9 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     await api.wait_until(
         lambda: all(job.is_final for job in stopping), [("job", job.id) for job in stopping], _STOPPING_S
     )
-    kind = await retry_kind(api, wanted.jobs)
     changes = _as_stored(api, wanted.changes)
-    command = kind(idempotency_key(request), wanted.jobs, now(), wanted.by, changes, cancelled=bool(cancelled))
+    command = RetryJobs(idempotency_key(request), wanted.jobs, now(), wanted.by, changes, cancelled=bool(cancelled))
     return await _done(api, request, command)
-
-
-async def retry_kind(api: Api, jobs: Sequence[int]) -> type[RetryJobs]:
-    """Returns the class of log command with which to retry these jobs.
-
-    RetryWithDependents is used only if other jobs depend on them.
-    """
-    if not any(job in api.state.dependents for job in jobs):
-        waiters = await in_slices(cancelled_waiters(api.state))
-        if waiters.keys().isdisjoint(jobs):
-            return RetryJobs
-    return RetryWithDependents
 
 
 async def change(api: Api, request: web.Request) -> web.StreamResponse:

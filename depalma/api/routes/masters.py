@@ -19,7 +19,6 @@ from depalma.leader.known_masters import known_masters
 from depalma.model import MasterAddress
 from depalma.model.hosts import host_and_port
 from depalma.state.commands import ChangeMasters, encode
-from depalma.state.commands.origin import with_origin
 from depalma.state.handlers.validation import name_problem
 from depalma.upgrades.previous_client import IN_LIST_OF_MASTERS, for_client
 
@@ -108,7 +107,7 @@ async def _change(api: Api, request: web.Request, masters: dict[str, MasterAddre
     """Makes `masters` the members of the Raft group. Retries for up to `wait_s` while another change is under way."""
     members = tuple(Member(id=m.id, host=m.host, raft_port=m.raft_port, port=m.port) for m in masters.values())
     change = ChangeMasters(idempotency_key(request), tuple(masters.values()), now())
-    command = with_origin(encode(api.permitted(change)), api.origin())
+    command = encode(api.permitted(change), api.origin())
     deadline = time.monotonic() + wait_s
     while True:
         left_s = max(0.0, deadline - time.monotonic())

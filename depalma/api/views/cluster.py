@@ -61,7 +61,7 @@ def _row(api: Api, host: Host) -> HostRow:
         cpu_percent=round(load.cpu_percent),
         memory_percent=round(load.memory_percent),
         code_index=host.code_index,
-        version=host.facts.release if host.facts else "",
+        version=host.facts.version if host.facts else "",
     )
 
 

@@ -14,7 +14,6 @@ from depalma.api.context import Api, now
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, plain_key, query_flag
 from depalma.api.route import Mode, Permission, Route
-from depalma.api.routes.job_control import retry_kind
 from depalma.api.routes.job_listing import STATES
 from depalma.api.views.caches import CACHES
 from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, sort_of, states_of, text_of
@@ -31,7 +30,7 @@ from depalma.state.commands import (
     HoldJobs,
     ReleaseJobs,
     ResumeJobs,
-    RetryWithDependents,
+    RetryJobs,
     SuspendJobs,
 )
 from depalma.state.handlers.job_changes import rerun_problem, was_cancelled
@@ -48,6 +47,7 @@ _FIELDS = frozenset(
 _BULK = BodyDecoder(BulkAction)
 _COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyLogCommand]] = {
     "cancel": CancelJobs, "hold": HoldJobs, "release": ReleaseJobs, "suspend": SuspendJobs, "resume": ResumeJobs,
+    "retry": RetryJobs,
 }  # fmt: skip
 
 
@@ -171,9 +171,9 @@ async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -
     One unsuitable job makes the state refuse the whole log command. If a job has become unsuitable meanwhile, the log
     command is proposed again without it.
     """
-    kind = await retry_kind(api, jobs) if wanted.action == "retry" else _COMMANDS[wanted.action]
+    kind = _COMMANDS[wanted.action]
     if _reruns_cancelled(wanted):
-        kind = partial(RetryWithDependents, cancelled=True)
+        kind = partial(RetryJobs, cancelled=True)
     while possible := _possible(api, wanted, jobs):
         try:
             applied = await api.execute(kind(request_id, possible, now(), wanted.by))

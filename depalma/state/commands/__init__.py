@@ -1,8 +1,8 @@
 """The replicated commands and what applying one answers. [pure]
 
-A command is a frozen value made by the proposer: time, ids and chance are in it. A kind (the tag) is never reused nor
-changed in meaning; fields are only added, at the end, with a default. Batches (`AssignTasks`, …) are many guarded
-writes: each is accepted or refused on its own. One about an attempt names it; a stale one changes nothing.
+A command is a frozen value made by the proposer: time, ids and chance are in it. Batches (`AssignTasks`, …) are many
+guarded writes: each is accepted or refused on its own. One about an attempt names it; a stale one changes nothing.
+Fields are added at the end, with a default. Any other change of a released kind needs a step in `upgrades/`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 import msgspec
 
 from depalma import errors
+from depalma.model.releases import RELEASE, release_name
 from depalma.state.commands.base import LogCommand
-from depalma.state.commands.code import AckCode, AddCode, AppendCode, FailCode, LagCode
+from depalma.state.commands.code import AckCode, AddCode, FailCode, LagCode
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.commands.environments import FailQueuedTasks, NoteEnvironments
 from depalma.state.commands.hosts import (
@@ -49,13 +50,13 @@ from depalma.state.commands.jobs import (
     RemoveJobs,
     ResumeJobs,
     RetryJobs,
-    RetryWithDependents,
     SetJobs,
     SubmitGraph,
     SubmitJob,
     SuspendJobs,
 )
-from depalma.state.commands.masters import ChangeMasters, RaiseFeatureLevel
+from depalma.state.commands.masters import ChangeMasters
+from depalma.state.commands.origin import Origin
 from depalma.state.commands.outcomes import Applied, AssignOutcome, FinishOutcome, LogCommandRejected
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
 from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
@@ -63,7 +64,6 @@ from depalma.state.commands.storage import AwaitRoom, SetStorageHolds
 from depalma.state.commands.tasks import (
     AdoptCheckpoints,
     AssignGang,
-    AssignNested,
     AssignTasks,
     CommitCheckpoint,
     ExecTask,
@@ -97,6 +97,7 @@ from depalma.state.commands.webhooks import (
 from depalma.state.printable_text import shown
 
 __all__ = [
+    "ENTRY_START",
     "AckCode",
     "AddCode",
     "AddDataSet",
@@ -109,10 +110,8 @@ __all__ = [
     "AddWebhook",
     "AdoptCheckpoints",
     "AnyLogCommand",
-    "AppendCode",
     "Applied",
     "AssignGang",
-    "AssignNested",
     "AssignOutcome",
     "AssignTasks",
     "AwaitRoom",
@@ -140,6 +139,7 @@ __all__ = [
     "LagCode",
     "LogCommand",
     "LogCommandRejected",
+    "LogEntry",
     "LoseAttempts",
     "NoteCards",
     "NoteCopies",
@@ -149,7 +149,6 @@ __all__ = [
     "PassTime",
     "PauseHost",
     "QueueMail",
-    "RaiseFeatureLevel",
     "RecomputeResult",
     "ReleaseJobs",
     "ReleaseWorkers",
@@ -165,7 +164,6 @@ __all__ = [
     "ResumeJobs",
     "RetireWorkers",
     "RetryJobs",
-    "RetryWithDependents",
     "RevokeHost",
     "RevokeTokens",
     "SetGroup",
@@ -202,7 +200,6 @@ AnyLogCommand = (
     | SuspendJobs
     | ResumeJobs
     | RetryJobs
-    | RetryWithDependents
     | QueueMail
     | SetJobs
     | CancelJobs
@@ -212,7 +209,6 @@ AnyLogCommand = (
     | PassTime
     | AssignTasks
     | AssignGang
-    | AssignNested
     | StartTasks
     | FinishTasks
     | ExecTask
@@ -248,7 +244,6 @@ AnyLogCommand = (
     | RequeueTasks
     | CommitCheckpoint
     | AdoptCheckpoints
-    | RaiseFeatureLevel
     | AddUser
     | SetUser
     | RemoveUser
@@ -259,7 +254,6 @@ AnyLogCommand = (
     | PauseHost
     | UnpauseHost
     | AddCode
-    | AppendCode
     | AckCode
     | FailCode
     | LagCode
@@ -280,14 +274,28 @@ AnyLogCommand = (
     | DeliverWebhooks
 )
 
+
+class LogEntry(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=release_name(RELEASE)):
+    """A command as the log holds it.
+
+    The tag names the release that has proposed it. A later release therefore knows the entry's form and rules, and an
+    earlier one stops at it.
+    """
+
+    command: AnyLogCommand
+    origin: Origin | None = None
+
+
 _encoder = msgspec.msgpack.Encoder()
-_decoder: msgspec.msgpack.Decoder[AnyLogCommand] = msgspec.msgpack.Decoder(AnyLogCommand)
+_decoder = msgspec.msgpack.Decoder(LogEntry)
+#: The first bytes of every entry of this release: the header of an array of three items, and the tag.
+ENTRY_START = b"\x93" + _encoder.encode(release_name(RELEASE))
 
 
-def encode(command: AnyLogCommand) -> bytes:
-    """Returns a log command's bytes. Errors: errors.Rejected, naming the field, for an integer beyond 64 bits."""
+def encode(command: AnyLogCommand, origin: Origin | None = None) -> bytes:
+    """Returns a command's log entry. Errors: errors.Rejected, naming the field, for an integer beyond 64 bits."""
     try:
-        return _encoder.encode(command)
+        return _encoder.encode(LogEntry(command, origin))
     except OverflowError:
         field = next(filter(lambda name: _is_too_large(getattr(command, name)), command.__struct_fields__))
         message = f"{field}: {shown(getattr(command, field))[:80]} given; allowed: whole numbers of at most 64 bits"
@@ -303,6 +311,6 @@ def _is_too_large(value: object) -> bool:
     return False
 
 
-def decode(data: bytes) -> AnyLogCommand:
-    """Returns the command. Errors: msgspec.ValidationError for an unknown kind or a malformed value."""
+def decode(data: bytes) -> LogEntry:
+    """Reads an entry of this release. Errors: msgspec.ValidationError for an unknown kind or a malformed value."""
     return _decoder.decode(data)

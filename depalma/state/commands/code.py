@@ -2,25 +2,12 @@
 
 from __future__ import annotations
 
-from depalma.model.features import Capability
 from depalma.state.commands.base import LogCommand
 
 
 class AddCode(LogCommand, frozen=True, tag="code.add"):
-    """Appends to the code log; the blob is on a majority of masters already. Answers Applied(code index)."""
-
-    request: str
-    name: str
-    kind: str
-    digest: str
-    size_bytes: int
-    by: str
-    at: float
-
-
-class AppendCode(LogCommand, frozen=True, tag="code.append"):
     """Appends an entry of any kind (see `code_tree.CodeEntry`), or, with `rollback_of`, one that repeats an earlier
-    tree. Plain modules and directories go as AddCode, which older masters know. Answers Applied(code index)."""
+    tree. Its blobs are on a majority of masters already. Answers Applied(code index)."""
 
     request: str
     name: str
@@ -34,10 +21,6 @@ class AppendCode(LogCommand, frozen=True, tag="code.append"):
     timeout_s: float = 0.0
     rollback_of: int = 0
     chunked: str = ""
-
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need: a higher one if the archive is stored in chunks."""
-        return Capability.CHUNKED_BLOBS if self.chunked else self.since
 
 
 class AckCode(LogCommand, frozen=True, tag="code.ack"):

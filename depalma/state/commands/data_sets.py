@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from depalma.model import Payload
-from depalma.model.features import Capability
 from depalma.state.commands.base import LogCommand
 
 
 class AddDataSet(LogCommand, frozen=True, tag="data.add"):
     """Makes a stored tree the next version of a data set, unless it is the newest already. Answers Applied(version)."""
-
-    since = Capability.DATA_SETS
 
     request: str
     name: str
@@ -25,8 +22,6 @@ class AddDataSet(LogCommand, frozen=True, tag="data.add"):
 
 class RemoveDataSet(LogCommand, frozen=True, tag="data.remove"):
     """Removes a data set. Jobs and schedules keep the versions that they have."""
-
-    since = Capability.DATA_SETS
 
     request: str
     name: str

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from depalma.model.features import Capability
 from depalma.state.commands.base import LogCommand
 
 
 class NoteEnvironments(LogCommand, frozen=True, tag="host.note_environments"):
     """All environments that a host has, and that it is installing, by their keys (model/environments.py)."""
-
-    since = Capability.PROJECTS
 
     host: str
     incarnation: str
@@ -20,8 +17,6 @@ class NoteEnvironments(LogCommand, frozen=True, tag="host.note_environments"):
 
 class FailQueuedTasks(LogCommand, frozen=True, tag="task.fail_queued"):
     """Fails the tasks that these jobs have in the queue, without an attempt or a retry: no host can run them."""
-
-    since = Capability.PROJECTS
 
     jobs: tuple[int, ...]
     error: str

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
-
 import msgspec
 
 from depalma.model import AttemptRef, HostFacts
 from depalma.model.cards import Card
-from depalma.model.characters import has_recent_characters
-from depalma.model.features import Capability
 from depalma.state.commands.base import LogCommand
 
 
@@ -72,8 +68,6 @@ class HostLost(LogCommand, frozen=True, tag="host.lost"):
 class ExtendLeases(LogCommand, frozen=True, tag="task.extend_leases"):
     """These attempts may go on for so many seconds after their host's last heartbeat."""
 
-    since = Capability.ATTEMPT_LEASES
-
     host: str
     incarnation: str
     leases: tuple[tuple[AttemptRef, float], ...]
@@ -82,8 +76,6 @@ class ExtendLeases(LogCommand, frozen=True, tag="task.extend_leases"):
 
 class LoseAttempts(LogCommand, frozen=True, tag="task.lose"):
     """These attempts are dead and run elsewhere, while others of their host may still live."""
-
-    since = Capability.ATTEMPT_LEASES
 
     host: str
     incarnation: str
@@ -132,15 +124,9 @@ class DrainHost(LogCommand, frozen=True, tag="host.drain"):
     by: str = ""
     awaits_copies: bool = False  #: it keeps data that has too few copies elsewhere: the drain lasts until NoteCopies
 
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need: a higher one if the drain waits for copies of data."""
-        return Capability.COPIES_ON_HOSTS if self.awaits_copies else self.since
-
 
 class NoteCopies(LogCommand, frozen=True, tag="host.note_copies"):
     """No data depends any more on a host whose drain began at `drain_at`."""
-
-    since: ClassVar[int] = Capability.COPIES_ON_HOSTS
 
     host: str
     drain_at: float
@@ -166,10 +152,6 @@ class SetOwner(LogCommand, frozen=True, tag="host.set_owner"):
     anew: bool = False
     from_file: bool = False
 
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need: a higher one if the owner withholds GPUs (`keep_gpus`)."""
-        return Capability.GPU_CARDS if "keep_gpus" in self.changes else self.since
-
 
 class NoteOwner(LogCommand, frozen=True, tag="host.note_owner"):
     """The owner of a host uses it (`reason`), or does not any more (empty); how far its tasks were evicted."""
@@ -185,23 +167,10 @@ class NoteOwner(LogCommand, frozen=True, tag="host.note_owner"):
 class NoteCards(LogCommand, frozen=True, tag="host.note_cards"):
     """All GPUs that the agent of a host has found."""
 
-    since = Capability.GPU_CARDS
-
     host: str
     incarnation: str
     cards: tuple[Card, ...]
     at: float
-
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need: a higher one for driver facts or recent Unicode in names.
-
-        Whether a master before 0.6 accepts recent characters depends on its Python, so replicas could disagree.
-        """
-        if any(card.driver is not None for card in self.cards):
-            return Capability.DRIVER_FACTS
-        if any(has_recent_characters(card.uuid + card.model) for card in self.cards):
-            return Capability.RECENT_CHARACTERS
-        return self.since
 
 
 class InviteHost(LogCommand, frozen=True, tag="host.invite"):
@@ -227,8 +196,6 @@ class JoinHost(LogCommand, frozen=True, tag="host.join"):
 class RevokeHost(LogCommand, frozen=True, tag="host.revoke"):
     """Ends the credentials of a host for good, and removes it by force if it is there. `token_hash`: of the agents'
     common token, if that ends too. Answers Applied(1 if it did)."""
-
-    since = Capability.HOST_REVOCATION
 
     request: str
     host: str

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from depalma.model import JobSpec, Payload
-from depalma.model.features import Capability
 from depalma.model.job_changes import JobChanges
-from depalma.model.jobs import submission_level
 from depalma.model.sources import SourceGroup
 from depalma.state.commands.base import LogCommand
 
@@ -17,10 +15,6 @@ class SubmitJob(LogCommand, frozen=True, tag="job.submit"):
     spec: JobSpec
     at: float
 
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need to understand the options of this spec."""
-        return submission_level(self.spec)
-
 
 class SubmitGraph(LogCommand, frozen=True, tag="job.submit_graph"):
     """Creates jobs that wait for each other (`after` with a negative number names one of them), all or none.
@@ -29,10 +23,6 @@ class SubmitGraph(LogCommand, frozen=True, tag="job.submit_graph"):
     request: str
     specs: tuple[JobSpec, ...]
     at: float
-
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need to understand the options of all these specs."""
-        return max(map(submission_level, self.specs), default=self.since)
 
 
 class AddTasks(LogCommand, frozen=True, tag="job.add_tasks"):
@@ -44,10 +34,6 @@ class AddTasks(LogCommand, frozen=True, tag="job.add_tasks"):
     count: int
     at: float
     sources: tuple[SourceGroup, ...] = ()
-
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need: a higher one if the tasks take other tasks' results."""
-        return Capability.RESULTS_AS_INPUTS if self.sources else self.since
 
 
 class CloseJob(LogCommand, frozen=True, tag="job.close"):
@@ -106,19 +92,8 @@ class RetryJobs(LogCommand, frozen=True, tag="job.retry"):
     by: str = ""
     changes: JobChanges | None = None  #: for the jobs that have tasks to run afterwards
     cancelled: bool = False  #: a cancelled job runs again too, instead of being refused
-
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need: a higher one to change jobs or to rerun cancelled ones."""
-        if self.changes:
-            return self.changes.needed_level()
-        return Capability.JOB_CHANGES if self.cancelled else self.since
-
-
-class RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents"):
-    """Also lets the jobs and tasks wait again that were cancelled because these had failed. It is a kind of its own, so
-    that logs of earlier releases give the state that they gave."""
-
-    since = Capability.RETRY_OF_DEPENDENTS
+    #: What was cancelled because these jobs had failed waits again. Old rule: it stays cancelled.
+    revives_dependents: bool = True
 
 
 class SetJobs(LogCommand, frozen=True, tag="job.set"):
@@ -135,10 +110,6 @@ class SetJobs(LogCommand, frozen=True, tag="job.set"):
     tags: tuple[str, ...] | None = None
     changes: JobChanges | None = None
 
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need, which depends on the fields in `changes`."""
-        return self.changes.needed_level() if self.changes else self.since
-
 
 class CancelJobs(LogCommand, frozen=True, tag="job.cancel"):
     """Queued tasks are cancelled now, those on a host are to be killed there. Answers Applied(jobs that were live)."""
@@ -154,8 +125,6 @@ class CancelTasks(LogCommand, frozen=True, tag="task.cancel"):
     These are usually the fewer, which matters because the answer is cached for an hour.
     """
 
-    since = Capability.TASK_CANCELLATION
-
     request: str
     tasks: tuple[tuple[int, int], ...]  #: job and index
     at: float
@@ -164,8 +133,6 @@ class CancelTasks(LogCommand, frozen=True, tag="task.cancel"):
 
 class RemoveJobs(LogCommand, frozen=True, tag="job.remove"):
     """Frees the files, results and checkpoints of ended jobs. Answers Applied(those that were not removed before)."""
-
-    since = Capability.JOB_REMOVAL
 
     request: str
     jobs: tuple[int, ...]
@@ -179,10 +146,6 @@ class ForgetJobs(LogCommand, frozen=True, tag="job.forget"):
     jobs: tuple[int, ...]
     at: float
     reason: str = ""  #: why results go that would have lasted; each job then gets an event
-
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need: a higher one if a `reason` is to be recorded in events."""
-        return Capability.LASTING_RESULTS if self.reason else self.since
 
 
 class PassTime(LogCommand, frozen=True, tag="time.pass"):

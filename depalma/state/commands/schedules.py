@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from depalma.model import JobSpec
-from depalma.model.jobs import submission_level
 from depalma.state.commands.base import LogCommand
 
 
@@ -21,10 +20,6 @@ class AddSchedule(LogCommand, frozen=True, tag="schedule.add"):
     catch_up: str = "one"
     overlap: str = "run"
     by: str = ""
-
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need to understand the options of the scheduled spec."""
-        return submission_level(self.spec)
 
 
 class RemoveSchedule(LogCommand, frozen=True, tag="schedule.remove"):

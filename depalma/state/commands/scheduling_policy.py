@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from depalma.model.features import Capability
-from depalma.model.storage import STORAGE
 from depalma.state.commands.base import LogCommand
 
 
@@ -27,13 +25,6 @@ class SetQuota(LogCommand, frozen=True, tag="order.quota"):
     name: str
     most: dict[str, float] | None  #: `storage_bytes` among them is enforced by the leader (blobs/admission.py)
     at: float
-
-    def needed_level(self) -> int:
-        """Returns the feature level that all masters need: a higher one for a quota of storage.
-
-        An older leader would take `storage_bytes` for a resource of hosts, and not enforce it.
-        """
-        return Capability.STORAGE_QUOTAS if STORAGE in (self.most or ()) else self.since
 
 
 class SetShare(LogCommand, frozen=True, tag="order.share"):

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.state.commands.base import LogCommand
 
 
 class AwaitRoom(LogCommand, frozen=True, tag="task.await_room"):
     """These attempts have ended, and wait on their host for room in the store. They take nothing else any more."""
-
-    since = Capability.STORAGE_HOLDS
 
     host: str
     incarnation: str
@@ -21,8 +18,6 @@ class AwaitRoom(LogCommand, frozen=True, tag="task.await_room"):
 
 class SetStorageHolds(LogCommand, frozen=True, tag="order.hold_for_storage"):
     """Replaces all holds. Each has the fields of a `StorageHold`."""
-
-    since = Capability.STORAGE_HOLDS
 
     holds: tuple[tuple[str, str, str], ...]
     at: float

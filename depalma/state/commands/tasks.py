@@ -6,7 +6,6 @@ import msgspec
 
 from depalma.model import AttemptRef, Report
 from depalma.model.checkpoints import Checkpoint, CommitWarning
-from depalma.model.features import Capability
 from depalma.model.restores import CommitNote
 from depalma.state.commands.base import LogCommand
 
@@ -23,7 +22,8 @@ class AssignTasks(LogCommand, frozen=True, tag="task.assign"):
     avoid: tuple[int, ...] = ()  #: GPUs there that something else uses
     gpus: tuple[tuple[int, ...], ...] = ()  #: those of each task, where parts of some are given; else the state chooses
     alternative: int = 0  #: as which of their alternatives the tasks are to run
-    worker: AttemptRef | None = None  #: the kept worker that is to run them; since 0.4
+    worker: AttemptRef | None = None  #: the kept worker that is to run them
+    nested: bool = False  #: limits and quotas of slots do not count the tasks that wait for their own tasks
 
 
 class AssignGang(LogCommand, frozen=True, tag="task.assign_gang"):
@@ -37,16 +37,7 @@ class AssignGang(LogCommand, frozen=True, tag="task.assign_gang"):
     avoid: dict[str, tuple[int, ...]] = msgspec.field(default_factory=dict)  #: GPUs that something else uses, by host
     #: by host, those of each member there, where parts of some are given; else the state chooses
     gpus: dict[str, tuple[tuple[int, ...], ...]] = msgspec.field(default_factory=dict)
-
-
-class AssignNested(LogCommand, frozen=True, tag="task.assign_nested"):
-    """An assignment for which limits and quotas of slots do not count the tasks that wait for their own tasks.
-    Proposed only while one of these is under a limit or a quota, and all masters know it."""
-
-    since = Capability.NESTED_TASKS
-
-    assignment: AssignTasks | AssignGang
-    at: float
+    nested: bool = False  #: as in `AssignTasks`
 
 
 class StartTasks(LogCommand, frozen=True, tag="task.start"):
@@ -85,20 +76,16 @@ class CommitCheckpoint(LogCommand, frozen=True, tag="task.checkpoint"):
     """Records a checkpoint whose archive a majority has. Refused unless the attempt with this fence lives on the host.
     Repeating it changes only the warnings."""
 
-    since = Capability.CHECKPOINTS
-
     host: str
     attempt: AttemptRef
     fence: int
     checkpoint: Checkpoint
     at: float
-    warnings: tuple[CommitWarning, ...] = ()  #: about its files; they count from `Capability.CHECKPOINT_WARNINGS` on
+    warnings: tuple[CommitWarning, ...] = ()  #: about its files
 
 
 class AdoptCheckpoints(LogCommand, frozen=True, tag="task.adopt_checkpoints"):
     """Gives a task and its gang the versions that were found after a restore."""
-
-    since = Capability.COMMIT_NOTES
 
     job: int
     task: int
@@ -111,8 +98,6 @@ class RecomputeResult(LogCommand, frozen=True, tag="task.recompute"):
     """The result of this attempt was only on its host, and is lost: the task runs again. Repeating it changes
     nothing."""
 
-    since = Capability.RESULTS_AS_INPUTS
-
     attempt: AttemptRef
     at: float
 
@@ -120,8 +105,6 @@ class RecomputeResult(LogCommand, frozen=True, tag="task.recompute"):
 class RequeueTasks(LogCommand, frozen=True, tag="task.requeue"):
     """These tasks of a job (None: all) are to be ended and queued again if they are on a host, at no cost in retries.
     Answers Applied(how many are)."""
-
-    since = Capability.CHECKPOINTS
 
     request: str
     job: int
@@ -133,8 +116,6 @@ class RequeueTasks(LogCommand, frozen=True, tag="task.requeue"):
 class RetireWorkers(LogCommand, frozen=True, tag="worker.retire"):
     """Those of these kept workers that are idle get no more calls. They keep what they hold until they are released."""
 
-    since = Capability.KEPT_WORKERS
-
     host: str
     workers: tuple[AttemptRef, ...]
     at: float
@@ -142,8 +123,6 @@ class RetireWorkers(LogCommand, frozen=True, tag="worker.retire"):
 
 class ReleaseWorkers(LogCommand, frozen=True, tag="worker.release"):
     """The agent has confirmed that no process of these retired workers is left."""
-
-    since = Capability.KEPT_WORKERS
 
     host: str
     workers: tuple[AttemptRef, ...]

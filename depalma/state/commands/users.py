@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from depalma.model.features import Capability
 from depalma.state.commands.base import LogCommand
 
 
 class AddUser(LogCommand, frozen=True, tag="user.add"):
     """Adds a user with a first token. Answers Applied(the token's id, as a number)."""
-
-    since = Capability.USERS
 
     request: str
     name: str
@@ -24,8 +21,6 @@ class AddUser(LogCommand, frozen=True, tag="user.add"):
 class SetUser(LogCommand, frozen=True, tag="user.set"):
     """Changes a user's role, or for whom they may submit; None leaves a field alone."""
 
-    since = Capability.USERS
-
     request: str
     name: str
     at: float
@@ -36,8 +31,6 @@ class SetUser(LogCommand, frozen=True, tag="user.set"):
 class RemoveUser(LogCommand, frozen=True, tag="user.remove"):
     """Removes a user with all tokens. Jobs and schedules stay."""
 
-    since = Capability.USERS
-
     request: str
     name: str
     at: float
@@ -45,8 +38,6 @@ class RemoveUser(LogCommand, frozen=True, tag="user.remove"):
 
 class AddToken(LogCommand, frozen=True, tag="user.token"):
     """Gives a user a further token. Answers Applied(its id, as a number)."""
-
-    since = Capability.USERS
 
     request: str
     name: str
@@ -59,8 +50,6 @@ class AddToken(LogCommand, frozen=True, tag="user.token"):
 class RevokeTokens(LogCommand, frozen=True, tag="user.revoke"):
     """Ends one token of a user, or all. Answers Applied(their ids, as numbers)."""
 
-    since = Capability.USERS
-
     request: str
     name: str
     token_id: str | None
@@ -70,16 +59,12 @@ class RevokeTokens(LogCommand, frozen=True, tag="user.revoke"):
 class NoteTokenUses(LogCommand, frozen=True, tag="user.note_uses"):
     """When tokens were last used, by id. Unknown ones are skipped."""
 
-    since = Capability.USERS
-
     uses: dict[str, float]
     at: float
 
 
 class SetHostUser(LogCommand, frozen=True, tag="host.set_person"):
     """Says whose workstation a host is; empty = nobody's."""
-
-    since = Capability.USERS
 
     request: str
     host: str
@@ -90,8 +75,6 @@ class SetHostUser(LogCommand, frozen=True, tag="host.set_person"):
 class PauseHost(LogCommand, frozen=True, tag="host.pause"):
     """The host evicts its tasks as if its owner were there, until a time or until UnpauseHost."""
 
-    since = Capability.USERS
-
     request: str
     host: str
     until: float | None
@@ -101,8 +84,6 @@ class PauseHost(LogCommand, frozen=True, tag="host.pause"):
 
 class UnpauseHost(LogCommand, frozen=True, tag="host.unpause"):
     """Ends PauseHost."""
-
-    since = Capability.USERS
 
     request: str
     host: str

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from depalma.model.features import Capability
 from depalma.state.commands.base import LogCommand
 
 
@@ -81,7 +80,5 @@ class DeliverWebhooks(LogCommand, frozen=True, tag="webhook.deliver"):
 
 class QueueMail(LogCommand, frozen=True, tag="mail.queue"):
     """From now on, the mail that jobs ask for is collected; warnings of time limits that are due by `at` are queued."""
-
-    since = Capability.MAIL
 
     at: float

@@ -7,14 +7,11 @@ and a job is settled once a command. `AssignGang` gives a whole gang to hosts, o
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from depalma.model import MAX_TASKS, AttemptRef
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     Applied,
     AssignGang,
-    AssignNested,
     AssignOutcome,
     AssignTasks,
     FinishOutcome,
@@ -32,13 +29,14 @@ from depalma.state.queue.gpus import without
 from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.task_states import ASSIGNED, QUEUED
+from depalma.upgrades.old_agents import was_too_old_to_run
 
 #: Longest reason that is kept of a placement.
 _MAX_REASON = 300
 _NO_REQUEST = ResourceRequest("", "", 0, 0)
 
 
-def assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | LogCommandRejected:
+def _assign_tasks(state: ClusterState, command: AssignTasks) -> Applied | LogCommandRejected:
     """Gives the tasks to the host, each if it is still queued, next in attempts, and allowed there."""
     if command.term < state.term:
         return _stale_term(state, command.term)
@@ -155,7 +153,10 @@ def _job_terms(state: ClusterState, job: Job | None, host: Host, request: Resour
         return "code_lag", 0
     # Free slots are not checked, since the leader may queue tasks ahead; only a task too large for the whole host is
     # refused. Nor is the Python version: logs contain assignments to hosts with another one.
-    if misfit(request, host, host.slots or request.slots, any_python=True):
+    is_too_old = host.is_outdated
+    if state.replays_before(7):  # Old rule: any agent gets the jobs that it can read.
+        is_too_old = was_too_old_to_run(host.agent_release, job.spec, is_changed=job.revision > 0)
+    if is_too_old or misfit(request, host, host.slots or request.slots, any_software=True):
         return "constraint", 0
     limit = job.spec.max_running
     room = limit - len(job.running) if limit else MAX_TASKS
@@ -179,7 +180,7 @@ def _task_problem(job: Job, index: int, number: int) -> str:
     return "" if number == (history.last + 1 if history else 1) else "stale_attempt"
 
 
-def assign_gang(state: ClusterState, command: AssignGang) -> Applied | LogCommandRejected:
+def _assign_gang(state: ClusterState, command: AssignGang) -> Applied | LogCommandRejected:
     """Assigns every member of a gang to its host, or none if any member is refused."""
     if command.term < state.term:
         return _stale_term(state, command.term)
@@ -264,12 +265,12 @@ def _gpus_of_members(job: Job, host: Host, command: AssignGang, members: int) ->
     return chosen
 
 
-def assign_nested(state: ClusterState, command: AssignNested) -> Applied | LogCommandRejected:
-    """Applies an assignment without counting the tasks that wait for their own children against limits and quotas.
+def assign(state: ClusterState, command: AssignTasks | AssignGang) -> Applied | LogCommandRejected:
+    """Applies an assignment. A `nested` one does not count the tasks that wait for their own children.
 
-    Otherwise parents could use up a limit, and wait for ever for children that it keeps from starting.
+    Otherwise parents could use up a limit or a quota, and wait for ever for children that it keeps from starting.
     """
-    waiting, inner = state.nested.waiting(state.jobs, state.hosts), replace(command.assignment, at=command.at)
+    waiting = state.nested.waiting(state.jobs, state.hosts) if command.nested else ()
 
     def count(sign: int) -> None:
         """Takes the waiting parents out of the counts of limits and quotas (`sign` -1), or puts them back (1)."""
@@ -279,7 +280,7 @@ def assign_nested(state: ClusterState, command: AssignNested) -> Applied | LogCo
             state.quotas.count(task.job, _NO_REQUEST._replace(slots=task.slots), sign)
 
     count(-1)
-    outcome = assign_tasks(state, inner) if isinstance(inner, AssignTasks) else assign_gang(state, inner)
+    outcome = _assign_tasks(state, command) if isinstance(command, AssignTasks) else _assign_gang(state, command)
     count(1)
     return outcome
 

@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from depalma.model import Report
 from depalma.model.checkpoints import MAX_PENDING, NOT_COMMITTED, CommitWarning
-from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommitCheckpoint, LogCommandRejected
 from depalma.state.handlers.validation import bad_digest, range_problem
@@ -42,10 +41,10 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
         )
     if own.fence != command.fence:
         own.earlier_warnings = own.warnings_before(command.fence)
-        if own.has_unpaired_exit and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
+        if own.has_unpaired_exit and not state.replays_before(6):  # Old rule: no warning outlasts its attempt.
             own.earlier_warnings += (_UNPAIRED_EXIT,)
         own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
-    if checkpoint.taken_ns >= own.last_taken_ns and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
+    if checkpoint.taken_ns >= own.last_taken_ns and not state.replays_before(6):  # Old rule: no warning is kept.
         own.warnings = tuple(
             replace(one, text=one.text[:_WARNING_CHARACTERS]) for one in command.warnings[:MOST_WARNINGS]
         )
@@ -60,7 +59,8 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
     gang = [of_job.get(member) for member in committing_members(job, index)]
     committed = [each for each in gang if each is not None and each.fence == command.fence and each.pending]
     if len(committed) == len(gang):
-        _make_version(committed, command.at, number if state.feature_level >= Capability.CHECKPOINT_ORIGINS else None)
+        # Old rule: a version does not name its attempt.
+        _make_version(committed, command.at, None if state.replays_before(5) else number)
     state.changes.jobs.add(job_id)
     return Applied(None, state.version)
 

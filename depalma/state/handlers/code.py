@@ -7,16 +7,13 @@ themselves once the host has what was newest when it was marked.
 
 from __future__ import annotations
 
-from typing import Final
-
 from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_digest
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AckCode, AddCode, AppendCode, Applied, FailCode, LagCode, LogCommandRejected
+from depalma.state.commands import AckCode, AddCode, Applied, FailCode, LagCode, LogCommandRejected
 from depalma.state.event_log import Detail
 from depalma.state.handlers.validation import bad_digest, bad_field, code_name_problem, range_problem
 from depalma.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag, CodeRun, Host
 
-_PLAIN_KINDS: Final = ("module", "folder")
 _MAX_WORDS_BYTES = 65_536
 _MAX_TIMEOUT_S = 7 * 86_400.0
 #: What is kept of a message or of a command's output.
@@ -24,23 +21,6 @@ MAX_TEXT = 4096
 
 
 def add_code(state: ClusterState, command: AddCode) -> Applied | LogCommandRejected:
-    """Appends a module or directory to the code log. If the same content is in force, answers that entry instead."""
-    known = state.dedup.find("add_code", command.request)
-    if known:
-        return Applied(known.value, state.version)
-    wrong = code_name_problem("name", command.name)
-    if not wrong and command.kind not in _PLAIN_KINDS:
-        wrong = bad_field("kind", command.kind, " or ".join(_PLAIN_KINDS))
-    wrong = wrong or bad_digest("digest", command.digest) or range_problem("size_bytes", command.size_bytes, 0, 1 << 50)
-    return wrong or _append(
-        state,
-        AppendCode(
-            command.request, command.name, command.kind, command.digest, command.size_bytes, command.by, command.at
-        ),
-    )
-
-
-def append_code(state: ClusterState, command: AppendCode) -> Applied | LogCommandRejected:
     """Appends an entry of any kind to the code log. Host-wide commands and rollbacks are never deduplicated
     by content."""
     known = state.dedup.find("add_code", command.request)
@@ -52,7 +32,7 @@ def append_code(state: ClusterState, command: AppendCode) -> Applied | LogComman
     return wrong or _append(state, command)
 
 
-def _archive_problem(command: AppendCode) -> LogCommandRejected | None:
+def _archive_problem(command: AddCode) -> LogCommandRejected | None:
     """Refuses an entry of the code log with files if its name, kind or digests are invalid, or if it has a command."""
     wrong = code_name_problem("name", command.name)
     if not wrong and command.kind not in ARCHIVE_KINDS:
@@ -64,7 +44,7 @@ def _archive_problem(command: AppendCode) -> LogCommandRejected | None:
     return wrong or (bad_digest("requirements", command.requirements) if command.requirements else None)
 
 
-def _command_problem(command: AppendCode) -> LogCommandRejected | None:
+def _command_problem(command: AddCode) -> LogCommandRejected | None:
     """Refuses an entry of the code log that runs a command on every host, if that command or its digest is invalid."""
     words = command.argv
     if not words or not words[0] or any("\0" in word for word in words):
@@ -78,7 +58,7 @@ def _command_problem(command: AppendCode) -> LogCommandRejected | None:
     return code_name_problem("name", command.name) or range_problem("timeout_s", command.timeout_s, 0, _MAX_TIMEOUT_S)
 
 
-def _roll_back(state: ClusterState, command: AppendCode) -> Applied | LogCommandRejected:
+def _roll_back(state: ClusterState, command: AddCode) -> Applied | LogCommandRejected:
     """Appends an entry to the code log that restores the code of an earlier index. The log itself only grows."""
     target = command.rollback_of
     if not 1 <= target <= state.code_index:
@@ -91,14 +71,14 @@ def _roll_back(state: ClusterState, command: AppendCode) -> Applied | LogCommand
     old = state.code[target - 1]
     return _append(
         state,
-        AppendCode(
+        AddCode(
             command.request, old.name, old.kind, old.digest, old.size_bytes, command.by, command.at,
             old.requirements, rollback_of=command.rollback_of, chunked=old.chunked,
         ),
     )  # fmt: skip
 
 
-def _append(state: ClusterState, command: AppendCode) -> Applied:
+def _append(state: ClusterState, command: AddCode) -> Applied:
     """Appends a validated entry to the code log, unless the same content is in force under its name.
     Answers the index."""
     entry = None

@@ -10,7 +10,7 @@ from array import array
 from collections.abc import Iterable
 
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, LogCommandRejected, RetryWithDependents
+from depalma.state.commands import Applied, LogCommandRejected, RetryJobs
 from depalma.state.handlers.job_control import retry_jobs
 from depalma.state.jobs import Job
 from depalma.state.queue import sources as task_sources
@@ -20,12 +20,14 @@ from depalma.state.task_states import CANCELLED
 from depalma.state.unmet_needs import UnmetNeed
 
 
-def retry_with_dependents(state: ClusterState, command: RetryWithDependents) -> Steps[Applied | LogCommandRejected]:
+def retry_with_dependents(state: ClusterState, command: RetryJobs) -> Steps[Applied | LogCommandRejected]:
     """Retries jobs, and revives what their failure had cancelled. Answers the retried jobs, then the revived ones."""
+    if not command.revives_dependents:
+        return retry_jobs(state, command)
     return retry_jobs(state, command, lambda retried: _bring_back(state, retried, command))
 
 
-def cancelled_waiters(state: ClusterState) -> Steps[dict[int, list[Job]]]:
+def _cancelled_waiters(state: ClusterState) -> Steps[dict[int, list[Job]]]:
     """Returns, for each job, its dependents that are cancelled or have cancelled tasks. Scans all jobs."""
     found: dict[int, list[Job]] = {}
     for job in list(state.jobs.values()):
@@ -55,14 +57,14 @@ def _first_causes(job: Job) -> Steps[dict[int, task_sources.TaskId]]:
     return causes
 
 
-def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryWithDependents) -> Steps[list[int]]:
+def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryJobs) -> Steps[list[int]]:
     """Reopens all work that was cancelled because the retried jobs had failed, and returns the jobs that wait again.
 
     Dependencies are evaluated only after the whole graph is reopened. Otherwise a job could be cancelled anew by a
     dependency whose turn has not come.
     """
     at = command.at
-    waiters = yield from cancelled_waiters(state)
+    waiters = yield from _cancelled_waiters(state)
     sources = list(retried)
     tasks: dict[int, int] = {}
     for source in sources:

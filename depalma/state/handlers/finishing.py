@@ -19,7 +19,6 @@ from msgspec.structs import replace
 
 from depalma.model import AttemptRef, Report
 from depalma.model.checkpoints import NOT_COMMITTED
-from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, FinishOutcome, FinishTasks, LogCommandRejected
 from depalma.state.event_log import MOVED, RETURNED
@@ -117,25 +116,25 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             job = touched[job_id] = state.jobs[job_id]
         host.release(ref, attempt, job.request_of(attempt), at)
         recorded.append(ref)
-        if report.fault is not None and state.feature_level < Capability.FAULTS:
-            report = replace(report, fault=None)  # Older masters do not see the field, and all must decide alike.
+        if report.fault is not None and state.replays_before(5):  # Old rule: faults do not count.
+            report = replace(report, fault=None)
         if job.resumption is not None and report.task in job.resumption.requeuing:
             # A program that asks to be queued again often exits at once, before its agent has heard of that.
             reason = job.resumption.requeuing[report.task]
             _, _, problem = report.error.partition(NOT_COMMITTED)
-            if problem and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
+            if problem and not state.replays_before(6):  # Old rule: the problem is dropped.
                 reason = f"{reason}; {NOT_COMMITTED}{problem}"
             report = replace(report, outcome="moved", error=reason, error_code="", result=None, outputs=None)
         if job.resumption is not None:
             report = checkpoints.with_earlier_warnings(job, attempt, report)
-        if job.spec.checkpoint and state.feature_level >= Capability.CHECKPOINT_WARNINGS:
+        if job.spec.checkpoint and not state.replays_before(6):  # Old rule: an earlier refusal is forgotten.
             report = checkpoints.with_earlier_refusal(job, attempt, report)
         if report.outcome == "succeeded" and not job.gangs:  # by far the most
             job.finish_task(report.task, SUCCEEDED, attempt, report, at)
             ended.append(ref)
             words.append(SUCCEEDED)
         else:
-            if job.gangs and state.feature_level >= Capability.GANG_FILES:
+            if job.gangs and not state.replays_before(6):  # Old rule: each member checks its own outputs.
                 report = gang_files.with_earlier_loss(job, gang_files.check_outputs(job, report))
             _end_attempt(state, job, attempt, report, _decide(state, job, attempt, report), at, endings)
             if job.sources is not None and report.outcome == "returned":
@@ -180,7 +179,7 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
     if outcome == "moved":
         again = job.spec.restartable and not cancelled
         return _Decision(CANCELLED if cancelled else LOST, again, False, outcome)
-    if outcome == "lost" and state.feature_level >= Capability.ATTEMPT_LEASES:
+    if outcome == "lost" and not state.replays_before(4):  # Old rule: this outcome is a failure like any other.
         # The lease of this attempt ended, while other attempts on its host went on.
         again = job.spec.restartable and not cancelled and _may_retry(job, report.task, LOST, None)
         return _Decision(CANCELLED if cancelled else LOST, again, True, outcome)
@@ -252,7 +251,7 @@ def _quick_losses(
 
     This detects a task that brings hosts down. It is 0 if the job sets its own `lost_retries`.
     """
-    is_counted = state.feature_level >= Capability.FAULTS and job.spec.lost_retries < 0
+    is_counted = job.spec.lost_retries < 0 and not state.replays_before(5)  # Old rule: no loss is counted.
     # The masters have waited for the lease of the attempt before they called it lost.
     if not is_counted or decision.word != "lost" or at - attempt.assigned_at > QUICK_LOSS_S + 2 * attempt.lease_s:
         return 0
@@ -300,7 +299,7 @@ def _end_member(
     _note_first_bad_end(job, attempt, report, decision)
     if back:
         job.requeue(report.task, attempt, report, decision.word, at, run.ending, wait=True)
-        if report.has_unkept_checkpoint and state.feature_level >= Capability.GANG_FILES:
+        if report.has_unkept_checkpoint and not state.replays_before(6):  # Old rule: that is not remembered.
             job.histories[report.task - job.first].has_unkept_checkpoint = True
     else:
         job.finish_task(report.task, decision.code, attempt, report, at)

@@ -7,7 +7,7 @@ or replaced it is over for good, and nothing that it still says counts.
 from __future__ import annotations
 
 from depalma.model.cards import MAX_GPUS
-from depalma.model.features import Capability
+from depalma.model.releases import release_of
 from depalma.model.restores import Restore
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddHost, Applied, HostLost, HostRecovered, HostSuspect, HostUp, LogCommandRejected
@@ -106,16 +106,15 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | LogCommandR
         )
         host.retire()
         host.incarnation = command.incarnation
-        if state.feature_level >= Capability.FRESH_ENVIRONMENTS:
+        if not state.replays_before(5):  # Old rule: a new agent keeps the environments of the last one.
             # A reboot may have cost the host some of them. The new agent lists what it has as soon as it is welcomed.
             host.environments = host.installing = frozenset()
         for attempt in host.attempts.values():
             attempt.incarnation = command.incarnation
     if host.state != "up":
         host.set_state("up", "", command.at)
-    if awaits_first_agent(state) and command.facts.feature_level >= Capability.GPU_CARDS:
-        # Release 0.4 did this at any feature level, and its logs must replay as they were applied. A master that was
-        # older at the time lacks the value, so RaiseFeatureLevel later gives all masters that of the leader.
+    # Old rule: a cluster whose first agent is from before 0.4 hides no GPUs.
+    if awaits_first_agent(state) and release_of(command.facts.version) >= 4:
         state.hides_gpus = True
     if state.restore is not None and state.restore.at is None:
         state.restore = Restore(state.restore.first_job, command.at)

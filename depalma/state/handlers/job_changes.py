@@ -6,9 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from depalma.model import JobSpec
-from depalma.model.features import Capability, release_of_level
 from depalma.model.job_changes import MAX_EARLIER_REQUESTS, changed_spec, requests_of
-from depalma.model.jobs import spec_level
+from depalma.model.releases import RELEASE
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import LogCommandRejected
 from depalma.state.handlers.validation import spec_problem
@@ -16,6 +15,7 @@ from depalma.state.jobs import NOTHING_ADDED, Job
 from depalma.state.queue.gangs import failed_members, members
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import CANCELLED, FAILED, FAILURES, FINAL_CODES, QUEUED, SUCCEEDED
+from depalma.upgrades.old_agents import release_needed_to_change
 
 _IS_UNSUCCESSFUL = bytes(code != SUCCEEDED for code in range(256))
 
@@ -33,17 +33,15 @@ def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: f
         why = "has alternatives and has started" if spec.alternatives else "was changed too often"
         advice = f"use `submit --like {job.id}`"
         return LogCommandRejected("bad_field", f"job {job.id} {why}, so its resources cannot be changed; {advice}")
-    if _concerns_agents(job, spec):
-        for name in sorted({attempt.host for attempt in job.running.values()}):
-            if state.hosts[name].feature_level < Capability.JOB_CHANGES:
-                message = f"job {job.id} runs on {name}, whose agent cannot change jobs; upgrade it to 0.4 or newer"
-                return LogCommandRejected("host_too_old", message)
-    level = spec_level(spec)
-    if level > max(Capability.JOB_CHANGES, spec_level(job.spec)):
-        for name in sorted({attempt.host for attempt in job.running.values()}):
-            if state.hosts[name].feature_level < level:
-                message = f"job {job.id} runs on {name}, whose agent needs Depalma {release_of_level(level)} for this"
-                return LogCommandRejected("host_too_old", message)
+    concerns_agents = _concerns_agents(job, spec)
+    needed = RELEASE if concerns_agents else 0  # An agent of another release cannot be sent the changed job.
+    if state.replays_before(7):  # Old rule: an agent takes the changes that its release knows.
+        needed = release_needed_to_change(job.spec, spec, concerns_agents=concerns_agents)
+    for name in sorted({attempt.host for attempt in job.running.values()}):
+        if state.hosts[name].agent_release < needed:
+            advice = "upgrade it first, with `depalmactl cluster up`"
+            message = f"job {job.id} runs on {name}, whose agent is too old to take this change; {advice}"
+            return LogCommandRejected("host_too_old", message)
     return None
 
 

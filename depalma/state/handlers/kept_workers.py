@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from depalma.model import AttemptRef
-from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, ReleaseWorkers, RetireWorkers
 from depalma.state.handlers.host_lifecycle import unknown_host
@@ -13,11 +12,8 @@ from depalma.state.kept_workers import KeptWorker
 
 
 def open_worker(state: ClusterState, host: Host, job: Job, ref: AttemptRef, attempt: Attempt) -> None:
-    """Opens a kept worker that takes over a new attempt's resources, and makes the attempt its first call.
-
-    Does nothing if the masters or the host's agent are too old; the attempt then runs in a process of its own.
-    """
-    if min(state.feature_level, host.feature_level) < Capability.KEPT_WORKERS:
+    """Opens a kept worker that takes over a new attempt's resources, and makes the attempt its first call."""
+    if state.replays_before(4) or host.agent_release < 4:  # Old rule: each call has a process of its own.
         return
     request, at = job.request.sized(attempt.gpu_parts), attempt.assigned_at
     claim = request.slots, request.needs, attempt.gpus, attempt.gpu_parts
@@ -28,12 +24,8 @@ def open_worker(state: ClusterState, host: Host, job: Job, ref: AttemptRef, atte
 def join_worker(host: Host, name: AttemptRef, job: Job, attempt: Attempt) -> bool:
     """Makes a new attempt a call of a kept worker. Returns False if the worker is gone or cannot take this job."""
     worker = host.workers.get(name)
-    if (
-        worker is None
-        or worker.retiring
-        or worker.pool != job.request.pool
-        or host.feature_level < Capability.KEPT_WORKERS
-    ):
+    # Old rule: an agent from before 0.4 that has taken over the host knows no kept workers.
+    if worker is None or worker.retiring or worker.pool != job.request.pool or host.agent_release < 4:
         return False
     attempt.worker, attempt.gpus, attempt.gpu_parts = name, worker.gpus, worker.gpu_parts
     worker.job = job.id

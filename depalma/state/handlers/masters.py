@@ -7,9 +7,8 @@ The log entry that carries the command decides which masters make a majority, fr
 from __future__ import annotations
 
 from depalma.model import MasterAddress
-from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, ChangeMasters, LogCommandRejected, RaiseFeatureLevel
+from depalma.state.commands import Applied, ChangeMasters, LogCommandRejected
 from depalma.state.event_log import Detail
 
 
@@ -28,21 +27,6 @@ def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | Log
             state.events.add(kind, command.at, detail=_detail(master, command.by))
     state.changes.masters = True
     return Applied(None, state.version)
-
-
-def raise_feature_level(state: ClusterState, command: RaiseFeatureLevel) -> Applied | LogCommandRejected:
-    """Raises the feature level, which never falls. Answers Applied(the level)."""
-    not_asked = sorted(state.masters.keys() - set(command.masters))
-    if not_asked:
-        return LogCommandRejected(
-            "old_masters", f"the release of the new master {not_asked[0]} is not known; ask again"
-        )
-    if command.level > state.feature_level:
-        state.feature_level = command.level
-        state.changes.feature_level = True
-        if command.level >= Capability.SETTLED_GPU_HIDING and command.hides_gpus is not None:
-            state.hides_gpus = command.hides_gpus
-    return Applied(state.feature_level, state.version)
 
 
 def _detail(master: MasterAddress, by: str) -> Detail:

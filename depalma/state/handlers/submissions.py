@@ -6,7 +6,6 @@ Each function checks everything first and then changes the state; a refusal chan
 from __future__ import annotations
 
 from depalma.model import MAX_TASKS, JobSpec
-from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, ForgetJobs, LogCommandRejected, SubmitJob
 from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
@@ -45,9 +44,10 @@ def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Creates a job with the next id from a validated spec, and sets its timers. The caller settles the job."""
     job = state.jobs[state.next_job] = Job(state.next_job, spec, state.code_index_for(spec), at)
     job.set_submitter(state.authenticated_user)
-    if state.origin is not None and state.origin.login != spec.user and state.feature_level >= Capability.JOB_LOGINS:
+    # Old rule: the login is not recorded.
+    if state.origin is not None and state.origin.login != spec.user and not state.replays_before(6):
         job.login = state.origin.login
-    job.counts_pauses = state.feature_level >= Capability.PAUSES
+    job.counts_pauses = not state.replays_before(5)  # Old rule: waiting for a retry counts as running.
     state.next_job += 1
     state.timers.add_job(job)
     if job.total:

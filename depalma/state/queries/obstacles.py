@@ -26,7 +26,7 @@ OBSTACLES = {
     "unhealthy": "are unhealthy",
     "owner": "are used by their owners",
     "code": "do not have the job's code yet",
-    "release": "need a newer agent for the job's options",
+    "release": "run an agent of the previous release",
     "namespaces": "deny the user namespaces that images need",
     "drained": "are drained",
     "down": "are not connected",
@@ -99,7 +99,7 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
         return "label"
     if not host.takes_work:
         return "unhealthy" if failed_check(host.reason) else _OF_STATE.get(host.shown_state, "down")
-    if host.feature_level < request.feature_level:
+    if host.is_outdated:
         return "release"
     if not can_install(request, host):
         return "namespaces"

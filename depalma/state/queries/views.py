@@ -358,7 +358,7 @@ def host_view(state: ClusterState, host: Host, load: Load, last_seen_s: float | 
         load=load,
         last_seen_s=last_seen_s,
         reason=host.shown_reason,
-        version=facts.release if facts else "",
+        version=facts.version if facts else "",
         python=facts.python if facts else "",
         address=facts.address if facts else "",
         gpus=host.gpu_count,

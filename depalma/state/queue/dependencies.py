@@ -12,7 +12,6 @@ from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final
 
 from depalma.model import Dependency, JobSpec
-from depalma.model.features import Capability
 from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.commands import LogCommandRejected
 from depalma.state.completions import OWN_INDEX
@@ -265,7 +264,7 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
         cancelled.add_events()
     elif (end := end_of(source, one.task)) not in _MEETS[one.when]:
         reason = f"waited for {one.source} to {_EXPECTED[one.when]}; it {_end_as_verb(end)}"
-        if one.files and one.task is None and state.feature_level >= Capability.TASK_FILES:
+        if one.files and one.task is None and not state.replays_before(6):  # Old rule: the reason has no advice.
             reason += advice_on_parts(source)
         yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
         return

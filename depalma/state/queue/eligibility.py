@@ -9,19 +9,16 @@ from collections.abc import Iterable, Mapping
 
 from depalma.model.amounts import counted
 from depalma.model.environments import is_image
-from depalma.model.features import (
-    LEVEL_0_1,
-    release_of_level,
-)
 from depalma.state.hosts import Host
 from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.resource_requests import ResourceRequest
 
 
-def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bool = False) -> str:
+def misfit(request: ResourceRequest, host: Host, slots: float, *, any_software: bool = False) -> str:
     """Returns why the host, as it is now, cannot run tasks with this request; empty if it can.
 
     What runs there is ignored: the request is compared with the empty host, which has `slots` slots.
+    `any_software` ignores the versions of its Python and of its agent.
     """
     if request.on_host and request.on_host != host.name:
         return f"the job wants host {request.on_host}"
@@ -29,7 +26,7 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bo
         return f"not in group {request.group}"
     if request.labels and (wrong := broken(request.labels, host.labels)):
         return wrong
-    if request.python and not any_python and host.facts is not None and host.facts.python != request.python:
+    if request.python and not any_software and host.facts is not None and host.facts.python != request.python:
         return f"runs Python {host.facts.python}, the job needs {request.python}"
     if host.state != "up":
         return f"{host.state}: {host.reason}" if host.reason else host.state
@@ -37,8 +34,8 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_python: bo
         return f"kicked out, as it is behind the code log: {host.lag.reason}"
     if not host.takes_work:
         return f"{host.shown_state}: {host.shown_reason}"
-    if request.feature_level > LEVEL_0_1 and host.feature_level < request.feature_level:
-        return f"its agent is too old: the job needs Depalma {release_of_level(request.feature_level)} or newer"
+    if host.is_outdated and not any_software:
+        return host.upgrade_advice
     if request.environment and not can_install(request, host):
         return "denies user namespaces, which images need (see: depalmactl doctor)"
     if host.code_index < request.code_index:

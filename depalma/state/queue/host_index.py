@@ -18,9 +18,6 @@ from collections.abc import Iterable, Mapping
 from math import inf
 from typing import Any
 
-from depalma.model.features import (
-    LEVEL_0_1,
-)
 from depalma.state.hosts import Host
 from depalma.state.queue.eligibility import may_start, no_host_has_python
 from depalma.state.queue.resource_requests import ResourceRequest
@@ -117,8 +114,6 @@ class HostIndex:
         if request.needs:
             asked.append(_ANYTHING._replace(needs=request.needs, cards=request.cards))
         asked += [_ANYTHING._replace(labels=(text,)) for text in request.labels]
-        if request.feature_level > LEVEL_0_1:
-            asked.append(_ANYTHING._replace(feature_level=request.feature_level))
         if request.python:
             asked.append(_ANYTHING._replace(python=request.python))
         if len(self._requirements) > _MOST_REQUIREMENTS:

@@ -10,11 +10,8 @@ from depalma.model import JobSpec, slots_of
 from depalma.model.amounts import counted, size_text
 from depalma.model.cards import ANY_CARD, CardFilter
 from depalma.model.driver_requirements import driver_requirements
-from depalma.model.features import (
-    LEVEL_0_1,
-)
 from depalma.model.gpu_fractions import WHOLE, gpus_of, in_words, parts_of
-from depalma.model.jobs import fixed_gpus, spec_as, spec_level, wants_gpus
+from depalma.model.jobs import fixed_gpus, spec_as, wants_gpus
 from depalma.state.kept_workers import pool_of
 
 #: Names of what is counted on every host; other names are of resources that the cluster file or `host set` gives it.
@@ -42,7 +39,6 @@ class ResourceRequest(NamedTuple):
     gang: int = 0  #: so many tasks start at once or none; 0 = each for itself
     alternatives: tuple[ResourceRequest, ...] = ()  #: what a task may take instead, the best first; they have no others
     python: str = ""  #: the version that its pickles need; empty = any
-    feature_level: int = LEVEL_0_1  #: that the host's agent must have
     environment: str = ""  #: the key of the project's environment, which its host must have installed
     cards: CardFilter = ANY_CARD  #: if it `shares`, `needs` has a whole GPU until the request is `sized`
     pool: str = ""  #: whose kept workers may run its tasks; empty = it keeps none
@@ -82,7 +78,7 @@ def request_of(spec: JobSpec, code_index: int, environment: str = "") -> Resourc
         alternatives += (request_of(spec_as(spec, number + 1), code_index, environment)._replace(pool=""),)
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
-        ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "", spec_level(spec),
+        ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "",
         environment, cards=_card_filter(spec), one_per_host=spec.hosts > 0,
         pool=pool_of(spec, code_index) if needs else "",
     )  # fmt: skip

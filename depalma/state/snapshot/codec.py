@@ -1,8 +1,7 @@
 """The state as bytes, and back: in pieces, so that neither side ever holds a second copy of all of it. [pure]
 
-The first piece begins with a format number. Pieces are arrays whose fields are only ever added at the end with a
-default: a newer version reads what an older one wrote. What can be derived (ready index, host attempts, tallies) is
-not stored.
+The first piece begins with a format number. Earlier formats are read through `upgrades/snapshots.py`. What can be
+derived (ready index, host attempts, tallies) is not stored.
 """
 
 from __future__ import annotations
@@ -14,30 +13,37 @@ import msgspec
 from msgspec import Struct
 
 from depalma.errors import DepalmaError
-from depalma.model import MasterAddress, Payload
-from depalma.model.code_tree import CodeEntry
-from depalma.model.data_sets import DataSet
-from depalma.model.features import (
-    LEVEL_0_1,
-)
-from depalma.model.restores import Restore
+from depalma.model import Payload
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.audit import AuditEntry
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import CompletionsRecord
-from depalma.state.event_log import EventRecord
-from depalma.state.invitations import Invitation
-from depalma.state.jobs import NOTHING_DONE, Chunk, Job
-from depalma.state.outbox import Outgoing, Webhook
+from depalma.state.jobs import NOTHING_DONE, Job
 from depalma.state.queue.storage_holds import follow_holds
-from depalma.state.request_dedup import Answer
-from depalma.state.revocations import Revocations
-from depalma.state.schedule import Schedule
-from depalma.state.snapshot import codec_v1
+from depalma.state.snapshot.pieces import (
+    AnyPiece,
+    ChunksPiece,
+    CodePiece,
+    DataSetsPiece,
+    DonePiece,
+    EndPiece,
+    EventsPiece,
+    HostsPiece,
+    InvitationsPiece,
+    JobsPiece,
+    MastersPiece,
+    OlderPiece,
+    OutboxPiece,
+    ReleasePiece,
+    RevocationsPiece,
+    SchedulesPiece,
+    StatePiece,
+    StoriesPiece,
+    UsersPiece,
+    WebhooksPiece,
+    YoungerPiece,
+)
 from depalma.state.snapshot.records import (
-    HostRecord,
-    JobRecord,
-    SchedulingPolicyRecord,
     host_of,
     host_record,
     job_of,
@@ -47,10 +53,10 @@ from depalma.state.snapshot.records import (
     restore_order,
 )
 from depalma.state.task_states import FINAL_CODES
-from depalma.state.users import User
+from depalma.upgrades import snapshots as old_snapshots
 
-#: Raised when an older version could not read what this one writes.
-FORMAT = 2
+#: Raised by each release that stores anything in another form.
+FORMAT = 3
 #: Rows, histories or chunks of one job that stand together; a piece is closed once it has so many bytes.
 ROWS = 1_000
 PIECE_BYTES = 256 * 1024
@@ -66,143 +72,6 @@ class _Head(Struct, array_like=True):
     format: int
 
 
-class _Piece(Struct, array_like=True, gc=False):
-    pass
-
-
-class StatePiece(Struct, array_like=True, gc=False):
-    """The first piece."""
-
-    format: int
-    version: int
-    state_hash: str
-    term: int
-    next_job: int
-    answers_since: float
-    next_event: int
-    removed_hosts: list[str] = []
-    order: SchedulingPolicyRecord | None = None
-    answers_complete_from: int = 0
-    answers_younger_from: int = 0
-    hides_gpus: bool = False
-    restore: Restore | None = None
-    founded_at: float = 0.0
-
-
-class CodePiece(_Piece, tag="code"):
-    entries: list[CodeEntry]
-
-
-class HostsPiece(_Piece, tag="hosts"):
-    hosts: list[HostRecord]
-
-
-class JobsPiece(_Piece, tag="jobs"):
-    """What goes beyond ROWS of a job follows in pieces of its own."""
-
-    jobs: list[JobRecord]
-
-
-class DonePiece(_Piece, tag="done"):
-    job: int
-    done: CompletionsRecord
-
-
-class StoriesPiece(_Piece, tag="stories"):
-    job: int
-    histories: list[tuple[int, AttemptHistory]]
-
-
-class ChunksPiece(_Piece, tag="chunks"):
-    job: int
-    chunks: list[Chunk]
-
-
-class YoungerPiece(_Piece, tag="younger"):
-    answers: list[tuple[str, Answer]]
-
-
-class OlderPiece(_Piece, tag="older"):
-    answers: list[tuple[str, Answer]]
-
-
-class EventsPiece(_Piece, tag="events"):
-    events: list[EventRecord]
-    audit: list[AuditEntry] = []  #: here, where older versions skip it: a piece of its own would stop them
-
-
-class UsersPiece(_Piece, tag="people"):
-    users: list[User]
-
-
-class MastersPiece(_Piece, tag="masters"):
-    masters: list[MasterAddress]
-
-
-class DataSetsPiece(_Piece, tag="data_sets"):
-    data_sets: list[DataSet]
-
-
-class SchedulesPiece(_Piece, tag="schedules"):
-    """The schedules. Written only if there are some, since older releases cannot read this piece."""
-
-    schedules: list[Schedule]
-
-
-class WebhooksPiece(_Piece, tag="webhooks"):
-    webhooks: list[Webhook]
-
-
-class OutboxPiece(_Piece, tag="outbox"):
-    """Entries, each with the name of its webhook."""
-
-    entries: list[tuple[str, Outgoing]]
-
-
-class InvitationsPiece(_Piece, tag="invitations"):
-    invitations: list[Invitation]
-
-
-class RevocationsPiece(_Piece, tag="revocations"):
-    """The revocations, if there are any. Older releases stop at this piece instead of admitting revoked hosts."""
-
-    revocations: list[Revocations]
-
-
-class FeatureLevelPiece(_Piece, tag="feature_level"):
-    """The feature level, once it was raised. Releases before 0.4 stop at it instead of skipping fields that matter."""
-
-    levels: list[int]
-
-
-class EndPiece(_Piece, tag="end"):
-    """The last piece, with the number of those before it, by which a truncated snapshot is detected."""
-
-    pieces: int
-
-
-AnyPiece = (
-    CodePiece
-    | HostsPiece
-    | JobsPiece
-    | DonePiece
-    | StoriesPiece
-    | ChunksPiece
-    | YoungerPiece
-    | OlderPiece
-    | EventsPiece
-    | MastersPiece
-    | SchedulesPiece
-    | DataSetsPiece
-    | WebhooksPiece
-    | OutboxPiece
-    | InvitationsPiece
-    | UsersPiece
-    | RevocationsPiece
-    | FeatureLevelPiece
-    | EndPiece
-)
-
 _encode = msgspec.msgpack.Encoder().encode
 _head = msgspec.msgpack.Decoder(_Head)
 _first = msgspec.msgpack.Decoder(StatePiece)
@@ -212,7 +81,7 @@ _piece: msgspec.msgpack.Decoder[AnyPiece] = msgspec.msgpack.Decoder(AnyPiece)
 def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Iterator[bytes]:
     """Yields the pieces of a snapshot. Equal states give equal bytes.
 
-    With `version=False`, all state versions in the first piece are 0, so that states can be compared apart from them.
+    With `version=False`, what even a refused command changes is left out: the state's versions, and the log's release.
     """
     yield _encode(
         StatePiece(
@@ -234,7 +103,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
     )
     pieces = 1
     for data in chain(
-        _batches("feature_level", [state.feature_level] if state.feature_level > LEVEL_0_1 else []),
+        _batches("feature_level", [state.log_release] if version else []),
         _batches("code", state.code),
         _batches("hosts", map(host_record, state.hosts.values())),
         _jobs(state.jobs.values()),
@@ -257,7 +126,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
 
 
 def _audit(entries: list[AuditEntry]) -> Iterator[bytes]:
-    """Yields the audit log in pieces of events, where older releases skip it. A new kind of piece would stop them."""
+    """Yields the audit log, which is stored in pieces of events."""
     for start in range(0, len(entries), ROWS):
         yield _encode(EventsPiece([], entries[start : start + ROWS]))
 
@@ -323,12 +192,16 @@ def decode(pieces: Iterable[bytes]) -> tuple[ClusterState, str]:
     try:
         head = next(rest, b"")
         number = _head.decode(head).format
-        if number == 1:
-            state, state_hash = codec_v1.decode(head)
-        elif number == FORMAT:
-            state, state_hash = _Reader(_first.decode(head)).read(rest)
-        else:
+        if not 1 <= number <= FORMAT:
             raise BadSnapshot(f"its state has format {number}; this release reads formats 1 to {FORMAT}: upgrade it")
+        further: Iterable[AnyPiece]
+        if number == 1:
+            first, further = old_snapshots.split_format_1(head)
+        else:
+            first, further = _first.decode(head), map(_piece.decode, rest)
+        if number < FORMAT:
+            further = map(old_snapshots.upgraded_piece, further)
+        state, state_hash = _Reader(first).read(further)
         for job in state.jobs.values():
             _settle(state, job)
         return state, state_hash
@@ -355,14 +228,13 @@ class _Reader:
         self._pieces = 1
         self._seen: dict[Payload, Payload] = {}
 
-    def read(self, pieces: Iterable[bytes]) -> tuple[ClusterState, str]:
+    def read(self, pieces: Iterable[AnyPiece]) -> tuple[ClusterState, str]:
         """Loads all pieces after the first, and returns the state and its hash.
 
         Errors: ValueError if any are missing.
         """
         ended = False
-        for data in pieces:
-            piece = _piece.decode(data)
+        for piece in pieces:
             if ended or (isinstance(piece, EndPiece) and piece.pieces != self._pieces):
                 raise ValueError("the number of pieces is wrong")
             ended = isinstance(piece, EndPiece)
@@ -376,8 +248,8 @@ class _Reader:
         """Adds the contents of one decoded piece to the state that is being built."""
         state = self._state
         match piece:
-            case FeatureLevelPiece():
-                (state.feature_level,) = piece.levels
+            case ReleasePiece():
+                (state.log_release,) = piece.releases
             case CodePiece():
                 state.code += piece.entries
             case HostsPiece():

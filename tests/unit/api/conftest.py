@@ -55,7 +55,7 @@ from depalma.state.commands import (
     encode,
 )
 from depalma.state.commands import LogCommandRejected as RefusedCommand
-from depalma.state.commands.origin import Origin, with_origin
+from depalma.state.commands.origin import Origin
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps, at_once
 from depalma.web.app import make_app
@@ -177,7 +177,7 @@ class OneMaster:
     def apply(self, command: AnyLogCommand, origin: Origin | None = None) -> Applied:
         self.replica.applied_index += 1
         self.replica.commit_index += 1
-        outcome = self.machine.apply(with_origin(encode(command), origin), self.replica.applied_index)
+        outcome = self.machine.apply(encode(command, origin), self.replica.applied_index)
         changes = self.machine.drain_changes()
         keys: list[Key] = [("job", job) for job in changes.jobs]
         self.audit.take(changes.audited)

@@ -3,7 +3,6 @@
 import pytest
 
 from depalma.config import Settings
-from depalma.model.features import LEVEL_0_4
 from tests.unit.api.test_api_users import SECRET, WORDS
 from tests.unit.api.test_api_users import lab as lab
 
@@ -22,7 +21,6 @@ async def test_only_its_user_may_copy_a_job(lab):
 @pytest.mark.parametrize("action", ["set", "retry"])
 async def test_changes_need_permission_and_are_in_the_audit_log(lab, action):
     state, request = lab.bench.master.state, f"POST /v1/jobs/{action}"
-    state.feature_level = LEVEL_0_4
     await lab("bob", request, {"jobs": [1], "changes": {"cpus": 2}}, 403)
     await lab("ann", request, {"jobs": [1], "changes": {"priority": 5}}, 403)
     assert "3 GPUs" in (await lab("ann", request, {"jobs": [1], "changes": {"gpus": 3}}))["warnings"][0]

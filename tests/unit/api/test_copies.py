@@ -14,7 +14,6 @@ from depalma import items
 from depalma.client.login import login_name
 from depalma.model import Dependency
 from depalma.model.arrays import indices_of
-from depalma.model.features import CURRENT_LEVEL
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]
@@ -23,7 +22,6 @@ Ctl = Callable[..., Awaitable[str]]
 
 @pytest.fixture
 def ctl(lab: Lab) -> Ctl:
-    lab.master.state.feature_level = CURRENT_LEVEL
     return lambda line, code=0: asyncio.to_thread(lab.ctl, *shlex.split(line), code=code)
 
 

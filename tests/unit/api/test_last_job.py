@@ -13,14 +13,12 @@ import click
 import pytest
 
 import depalma
-from depalma.api.access import Access
 from depalma.backup.secrets_removal import _pieces
 from depalma.client.login import login_name
 from depalma.ctl import ids
 from depalma.ctl.main import cli
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
-from depalma.model.features import CURRENT_LEVEL, LEVEL_0_5
 from depalma.model.nesting import JOB_USER
 from depalma.model.users import HIDDEN
 from depalma.state.snapshot import codec
@@ -28,11 +26,6 @@ from tests.unit.api.test_api_users import JOB, token_of
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]
-
-
-@pytest.fixture(autouse=True)
-def current_level(bench) -> None:
-    bench.master.state.feature_level = CURRENT_LEVEL
 
 
 async def test_a_master_goes_by_the_login_that_older_clients_send_too(bench) -> None:
@@ -65,12 +58,6 @@ async def test_a_login_means_nothing_to_the_personal_token_of_that_name(bench) -
     await bench.post("/v1/jobs/cancel", {"jobs": [job["id"]]}, 403, headers=as_ann)
 
 
-async def test_no_login_is_kept_while_an_older_master_would_drop_it(bench) -> None:
-    bench.master.state.feature_level = LEVEL_0_5
-    await bench.post("/v1/jobs", JOB | {"user": "team"}, 201, headers={"Depalma-Login": "ann"})
-    assert bench.master.state.jobs[1].login == ""
-
-
 async def test_a_task_with_the_shared_token_acts_as_the_user_of_its_job(lab: Lab, bench, monkeypatch) -> None:
     of_agents_account = bench.submit(user=login_name())
 
@@ -100,10 +87,8 @@ async def test_the_run_of_a_schedule_is_only_the_last_of_its_user(lab: Lab, benc
 
 
 @pytest.fixture
-def own(lab: Lab, bench, monkeypatch: pytest.MonkeyPatch) -> int:
-    """The caller's job, with a colleague's after it, on a master that resolves `last` as releases before 0.6 do."""
-    bench.master.state.feature_level = LEVEL_0_5
-    monkeypatch.setattr(Access, "last_job", lambda _: bench.master.state.jobs[lab.last()])
+def own(lab: Lab, bench) -> int:
+    """The caller's job, with a colleague's after it."""
     job = bench.submit(user=login_name(), name="own", outputs=("out",))
     bench.submit(user="colleague")
     return job

@@ -27,7 +27,7 @@ from depalma.client.job_fields import OptionError, fields_of
 from depalma.client.options import FunctionOptions, JobOptions
 from depalma.ctl.main import cli
 from depalma.errors import Rejected
-from depalma.model.jobs import OPTIONS, Dependency, JobSpec, spec_level
+from depalma.model.jobs import OPTIONS, Dependency, JobSpec
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER, PARENT
 from depalma.model.options import Option
 from depalma.model.submit_directory import SUBMIT_DIR_ID
@@ -152,7 +152,6 @@ class Trip:
 
     def submit(self) -> None:
         assert self.option.is_used_by(self.expected)
-        assert spec_level(self.expected) >= self.option.since
         if self.has("submit"):
             assert self.lab.newest(self.lab.ctl("submit", *self.words, "--", "true")) == self.expected
         if self.has("map"):

@@ -6,7 +6,6 @@ import asyncio
 
 from depalma.client.login import login_name
 from depalma.model import Dependency
-from depalma.model.features import CURRENT_LEVEL
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]
@@ -24,7 +23,6 @@ async def test_only_the_own_failed_jobs_go(lab: Lab, bench, monkeypatch) -> None
         return job
 
     monkeypatch.setattr("depalma.client.routes.jobs.PAGE", 2)
-    bench.master.state.feature_level = CURRENT_LEVEL
     bench.host_up()
     assert await removed_by("-o", "json") == []
     own = [ended(login_name(), "failed") for _ in range(4)]

@@ -15,7 +15,6 @@ from depalma.blobs.freeing import FreeingRequest
 from depalma.blobs.host_links import HostLink
 from depalma.model import HostFacts, JobSpec
 from depalma.model.blob_protocol import AskUse, Call, Drop, Holding, Holdings, Reply
-from depalma.model.features import CURRENT_LEVEL
 from depalma.state import commands as c
 from tests.unit.blobs.test_blob_upkeep import Clock, Keeping
 from tests.unit.blobs.test_chunked_blobs import MANIFEST, store
@@ -27,7 +26,6 @@ DIGEST = MANIFEST.digest
 async def leader(tmp_path: Path) -> AsyncIterator[Keeping]:
     """A leader that has the blob of a data set which has just been removed."""
     made = Keeping(tmp_path / "blobs")
-    made.machine.state.feature_level = CURRENT_LEVEL
     made.blobs.set_leadership(True, DataLocations())
     await store(made.blobs.store.chunked)
     made.do(c.AddDataSet("", "images", "ann", MANIFEST.payload, 1, 1, 1.0))

@@ -12,7 +12,6 @@ from depalma.api.caller import Caller
 from depalma.blobs import receipts
 from depalma.blobs.readers import Readers
 from depalma.model import HostFacts, JobSpec, Payload, Report
-from depalma.model.features import LEVEL_0_4
 from depalma.model.sources import Source, SourceGroup
 from depalma.state import commands as c
 from tests.unit.blobs.test_blob_upkeep import Keeping
@@ -24,7 +23,6 @@ READS_ALL_JOBS = Caller("user", "personal", name="eve", others="read")
 @pytest.fixture
 async def master(tmp_path: Path) -> AsyncIterator[Keeping]:
     master = Keeping(tmp_path)
-    master.machine.state.feature_level = LEVEL_0_4
     for name in ("h1", "h2"):
         master.do(c.AddHost("", name, (), {}, 0, 1, 0, 1.0))
         master.do(c.HostUp(name, name, HostFacts(1, 1, 1, 0, __version__, "3.11", ""), 1.0))

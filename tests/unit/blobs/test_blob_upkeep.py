@@ -64,7 +64,7 @@ class Keeping:
         return outcome.value
 
     def add_code(self, digest: str, needs: str = "") -> None:
-        self.do(c.AppendCode("", "pkg", "folder", digest, 1, "ann", 1.0, needs))
+        self.do(c.AddCode("", "pkg", "folder", digest, 1, "ann", 1.0, needs))
 
 
 def function(digest: str) -> JobSpec:

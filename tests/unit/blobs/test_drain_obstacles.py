@@ -10,7 +10,6 @@ from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.model.blob_protocol import Holding, Holdings
-from depalma.model.features import CURRENT_LEVEL
 from depalma.state import commands as c
 from tests.unit.state.conftest import Bench, facts
 
@@ -22,7 +21,6 @@ class Leader:
         self.bench = bench = Bench()
         for name in ("h1", "h2", "h3"):
             bench.host(name)
-        bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, ("m1",), bench.tick()))
         bench.ok(c.DrainHost("", "h1", None, bench.now))
         self.links = HostLinks(lambda: bench.state, DataLocations())
         self.copies = HostCopies(self.links, wanted=2)

@@ -40,7 +40,6 @@ NODES = [nodes.Node(f"10.0.0.{number}", f"h{number}", f"pc{number}.lab") for num
 def test_the_hosts_of_a_job(options, hosts, arguments, note):
     cluster, script = lab(), Script(f"#SBATCH {options}\n")
     cluster.hosts = [host | {"version": "0.4.0"} for host in cluster.hosts]
-    cluster.feature_level = 4
     assert " ".join(word for directive in script.directives(cluster) for word in directive.arguments) == arguments
     assert script.slurm.nodes == hosts
     assert [note in text for _, text in script.notes] == [True] * bool(note)

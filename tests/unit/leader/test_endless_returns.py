@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 
 from depalma.leader import endless_returns
 from depalma.leader.endless_returns import MOST_SETBACKS
-from depalma.model import AttemptRef, Report, faults
+from depalma.model import Report, faults
 from depalma.model.faults import Fault
-from depalma.model.features import CURRENT_LEVEL, LEVEL_0_4
 from depalma.model.old_wording import fault_in_words, without_prefix
 from depalma.state import commands as c
 from depalma.state.handlers.finishing import MOST_QUICK_LOSSES, QUICK_LOSS_S
@@ -27,12 +24,6 @@ def returned(kind: str) -> Fate:
     return 0.01, {"outcome": "returned", "error": "words that no release has used", "fault": Fault(kind)}
 
 
-def lab_of(hosts: int, fate: Callable[[str, AttemptRef], Fate], level: int = CURRENT_LEVEL) -> Lab:
-    lab = Lab(hosts, fate)
-    lab.state.feature_level = level
-    return lab
-
-
 def error_of(job: Job, index: int = 0) -> str:
     outcome = job.outcome(index)
     assert outcome is not None
@@ -42,7 +33,7 @@ def error_of(job: Job, index: int = 0) -> str:
 @pytest.mark.parametrize("kind", [faults.UNPREPARED, faults.NOT_READY])
 @virtual
 async def test_a_task_that_every_host_gives_back_fails_once_and_why_tells_of_it(kind: str) -> None:
-    lab = lab_of(2, lambda *_: returned(kind))
+    lab = Lab(2, lambda *_: returned(kind))
     job = await lab.submit(retries=5)
     await lab.advance(20)
     line = at_once(verdict_of(lab.state, job, {})).line
@@ -64,7 +55,7 @@ async def test_a_task_that_every_host_gives_back_fails_once_and_why_tells_of_it(
 @pytest.mark.parametrize("fields", [{"count": 100}, {"count": 2, "gang": 2}])
 @virtual
 async def test_arrays_and_gangs_end_too(fields: dict[str, int]) -> None:
-    lab = lab_of(1, lambda *_: returned(faults.UNPREPARED))
+    lab = Lab(1, lambda *_: returned(faults.UNPREPARED))
     job = await lab.submit(**fields)
     assert await lab.failed() == job.total
     assert lab.wall() - job.submitted_at < 900
@@ -76,7 +67,7 @@ async def test_a_task_waits_long_but_not_for_ever_for_a_good_host_that_is_busy(
     monkeypatch: pytest.MonkeyPatch, longest_s: float, failed: int
 ) -> None:
     monkeypatch.setattr(endless_returns, "LONGEST_S", longest_s)
-    lab = lab_of(2, lambda host, ref: returned(faults.NOT_READY) if host == "h1" else good(1000 if ref[0] == 1 else 1))
+    lab = Lab(2, lambda host, ref: returned(faults.NOT_READY) if host == "h1" else good(1000 if ref[0] == 1 else 1))
     await lab.submit(count=SLOTS, on_host="h2")
     await lab.advance(10)
     job = await lab.submit()
@@ -86,18 +77,10 @@ async def test_a_task_waits_long_but_not_for_ever_for_a_good_host_that_is_busy(
 
 @virtual
 async def test_lack_of_room_is_known_by_its_field() -> None:
-    lab = lab_of(2, lambda *_: returned(faults.NO_ROOM))
+    lab = Lab(2, lambda *_: returned(faults.NO_ROOM))
     job = await lab.submit()
     assert await lab.failed() == 1
     assert error_of(job).startswith("its data fits on no host (tried: h1, h2)")
-
-
-@virtual
-async def test_the_state_ignores_faults_while_a_master_is_older() -> None:
-    lab = lab_of(1, lambda *_: (0.01, {"outcome": "failed", "fault": Fault(is_final=True)}), LEVEL_0_4)
-    job = await lab.submit(retries=1)
-    assert await lab.failed() == 1
-    assert [past.fault for past in job.histories[0].attempts] == [None]
 
 
 @pytest.mark.parametrize(
@@ -105,7 +88,7 @@ async def test_the_state_ignores_faults_while_a_master_is_older() -> None:
 )
 @virtual
 async def test_a_task_that_brings_down_its_host_each_time_ends(lost_retries: int, ran_s: float, state: str) -> None:
-    lab = lab_of(1, lambda *_: good(1))
+    lab = Lab(1, lambda *_: good(1))
     job = await lab.submit(lost_retries=lost_retries)
     for attempt in range(1, MOST_QUICK_LOSSES + 1):
         refs = ((job.id, 0, attempt),)

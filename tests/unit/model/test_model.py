@@ -104,7 +104,6 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.LoseAttempts("h", "i", ((1, 0, 1),), "why", 1.0),
         commands.AddCode("r", "n", "module", "d", 1, "ann", 1.0),
         commands.AckCode("h", "i", 1, "t", "s", 1.0, 0, "out"),
-        commands.AppendCode("r", "n", "command", "d", 1, "ann", 1.0, "q", ("x", "y"), 5.0, 3),
         commands.FailCode("h", "i", 1, "why", 1.0, 2, "out"),
         commands.LagCode("h", "i", 1, "why", True, 1.0),
         commands.ForgetJobs((1,), 1.0),
@@ -128,13 +127,11 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.ReleaseJobs("r", (1,), 1.0, "ann"),
         commands.SuspendJobs("r", (1,), 1.0, "ann", "why"),
         commands.ResumeJobs("r", (1,), 1.0, "ann"),
-        commands.RetryWithDependents("r", (1,), 1.0, "ann"),
         commands.QueueMail(1.0),
         commands.CommitCheckpoint("h1", (1, 0, 1), 7, Checkpoint("a" * 64, 9, 1), 1.0),
         commands.AdoptCheckpoints(1, 0, 0, (), 1.0),
         commands.RecomputeResult((1, 0, 1), 1.0),
         commands.RequeueTasks("r", 1, (0,), 1.0),
-        commands.RaiseFeatureLevel(4, ("m1",), 1.0),
         commands.RetryJobs("r", (1,), 1.0, "ann"),
         commands.SetJobs("r", (1,), 1.0, "ann", 3, "n", ("t",)),
         commands.SubmitGraph("r", (spec, msgspec.structs.replace(spec, after=(model.Dependency(-1),))), 1.0),
@@ -165,7 +162,6 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.PauseHost("r", "h", None, 1.0, "ann"),
         commands.UnpauseHost("r", "h", 1.0),
         commands.SetQuota("r", "user", "ann", {"slots": 2.5, "gpus": 1.0}, 1.0),
-        commands.AssignNested(commands.AssignTasks(1, "h", "i", ((1, 0, 1),), 1.0), 1.0),
         commands.AssignGang(1, (("h", "i", ((1, 0, 1),)), ("g", "j", ((1, 1, 1),))), 1.0, "why", {"h": (2,)}),
     ]
 
@@ -174,15 +170,14 @@ def test_every_command_survives_its_encoding():
     """And all of them are in the list above."""
     made = every_command()
 
-    assert [commands.decode(commands.encode(command)) for command in made] == made
+    assert [commands.decode(commands.encode(command)).command for command in made] == made
     assert {type(command) for command in made} == set(get_args(commands.AnyLogCommand))
 
 
-def test_tags_of_commands_never_change():
-    """A log may hold any of them; a tag that changed its meaning would divide old and new masters."""
+def test_tags_of_commands_stay():
+    """A log may hold any of them; one that goes or changes its meaning needs a step in upgrades/log_entries.py."""
     assert sorted(str(kind.__struct_config__.tag) for kind in get_args(commands.AnyLogCommand)) == [
-        "cluster.raise_level",
-        "code.ack", "code.add", "code.append", "code.fail", "code.lag", "data.add", "data.remove",
+        "code.ack", "code.add", "code.fail", "code.lag", "data.add", "data.remove",
         "group.add", "group.remove", "group.set",
         "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_cards",
         "host.note_copies", "host.note_environments",
@@ -191,11 +186,11 @@ def test_tags_of_commands_never_change():
         "host.set", "host.set_owner", "host.set_person", "host.suspect",
         "host.undrain", "host.unpause", "host.up",
         "job.add_tasks", "job.cancel", "job.close", "job.forget", "job.hold",
-        "job.release", "job.remove", "job.resume", "job.retry", "job.retry_with_dependents", "job.set", "job.submit",
+        "job.release", "job.remove", "job.resume", "job.retry", "job.set", "job.submit",
         "job.submit_graph", "job.suspend", "mail.queue", "master.change",
         "order.hold_for_storage", "order.limit", "order.quota", "order.set", "order.share", "schedule.add",
         "schedule.remove", "schedule.tick", "task.adopt_checkpoints",
-        "task.assign", "task.assign_gang", "task.assign_nested", "task.await_room",
+        "task.assign", "task.assign_gang", "task.await_room",
         "task.cancel", "task.checkpoint", "task.extend_leases", "task.fail_queued", "task.finish", "task.lose",
         "task.recompute", "task.requeue", "task.start",
         "task.visit", "time.pass",
@@ -203,12 +198,3 @@ def test_tags_of_commands_never_change():
         "webhook.add", "webhook.deliver", "webhook.remove", "webhook.replay", "webhook.set", "webhook.test",
         "worker.release", "worker.retire",
     ]  # fmt: skip
-
-
-def test_commands_of_an_older_version_are_read():
-    """HostUp and AddHost were once shorter: fields are added at the end with a default."""
-    old = msgspec.msgpack.encode(["host.up", "h", "i", [1, 1, 1, 0, "", "", ""], 1.0])
-    added = msgspec.msgpack.encode(["host.add", "r", "h", [], {}, 0, 1, 0, 1.0])
-
-    assert commands.decode(old) == commands.HostUp("h", "i", model.HostFacts(1, 1, 1, 0, "", "", ""), 1.0, -1, ())
-    assert commands.decode(added) == commands.AddHost("r", "h", (), {}, 0, 1, 0, 1.0, from_file=True)

@@ -12,9 +12,7 @@ import pytest
 
 from depalma.client import specs
 from depalma.client.options import ChangeOptions, FunctionOptions
-from depalma.model import job_changes
-from depalma.model.features import CURRENT_LEVEL, LEVEL_0_1, LEVEL_0_4
-from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, spec_level
+from depalma.model.jobs import OPTIONS, JobSpec
 from depalma.model.options import GROUPS
 from depalma.state.handlers.validation import spec_problem
 
@@ -37,25 +35,6 @@ def test_each_row_is_complete() -> None:
         if option.form is not None:
             assert option.label, option
             assert option.kind in ("text", "texts", "whole", "number", "size", "duration"), option
-
-
-def test_each_field_names_the_release_that_brought_it() -> None:
-    """An older master stops at a field that it does not know, in a job and in its changes."""
-    levels = {option.field: option.since for option in OPTIONS.values()}
-    first_of_0_4, first_after_0_4 = FIELDS.index("survive_s"), FIELDS.index("idle_gpu_s") + 1
-    assert {levels.get(field, LEVEL_0_1) for field in FIELDS[:first_of_0_4]} == {LEVEL_0_1}
-    assert {levels[field] for field in FIELDS[first_of_0_4:first_after_0_4]} == {LEVEL_0_4}
-    newly_changeable = set(job_changes.JobChanges.__struct_fields__) - set(job_changes._FIELDS_OF_0_4)
-    for field in (*FIELDS[first_after_0_4:], *newly_changeable):
-        assert LEVEL_0_4 < levels[field] <= CURRENT_LEVEL, field
-
-
-def test_a_job_and_its_changes_need_the_level_of_their_options() -> None:
-    for option in OPTIONS.values():
-        if option.field not in ("after", "alternatives", "data", "project"):  # Their level depends on what is inside.
-            assert spec_level(JobSpec(kind="command", **{option.field: 17})) == option.since, option
-        if option.changeable:
-            assert job_changes.JobChanges(**{option.field: 17}).needed_level() == max(LEVEL_0_4, option.since)
 
 
 def test_the_state_refuses_what_is_outside_a_range() -> None:
@@ -95,8 +74,3 @@ def test_python_takes_the_login_name_as_the_shell_does() -> None:
     program = "from depalma.client import specs; print(specs.fields({})['user'])"
     environment = os.environ | {"LOGNAME": "", "USER": "alice"}
     assert subprocess.check_output([sys.executable, "-c", program], env=environment, text=True) == "alice\n"
-
-
-def test_an_older_part_of_a_job_does_not_hide_a_newer_option() -> None:
-    spec = JobSpec(kind="command", data=(DataVersion("set", path="here"),), entrypoint="")
-    assert spec_level(spec) == OPTIONS["entrypoint"].since

@@ -8,7 +8,6 @@ import pytest
 
 from depalma.model import HostFacts, Load, Payload
 from depalma.model.environments import FailureKind, Platform
-from depalma.model.features import CURRENT_LEVEL
 from depalma.model.jobs import Project
 from depalma.scheduler.installations import Failure, InstallationPlan, InstallationPlanner, Installer
 from depalma.scheduler.placement import HostOffer
@@ -66,7 +65,6 @@ def test_one_host_tries_first_and_then_as_many_as_the_tasks_need(lab: Lab) -> No
 
 
 def test_a_rebooted_host_gets_no_task_before_it_has_listed_its_environments(lab: Lab) -> None:
-    lab.bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), lab.bench.now))
     lab.note("h1", ready=(KEY,))
     lab.bench.ok(c.HostUp("h1", "rebooted", lab.bench.state.hosts["h1"].facts, lab.bench.now))
     lab.submit()

@@ -22,7 +22,6 @@ FIRST, SECOND = (1, 0, 1), (1, 1, 1)
 @pytest.fixture
 def host(bench):
     bench.ok(c.ChangeMasters("", (MasterAddress("m1", "a", 1, 2),), bench.now))
-    bench.ok(c.RaiseFeatureLevel(4, ("m1",), bench.now))
     return bench.host(slots=3, gpus=2)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
+from msgspec.structs import replace
 
 from depalma.dispatcher import HostOffer, plan
 from depalma.model.nesting import PARENT, parent_of
@@ -20,7 +21,7 @@ def dispatch(bench, nested=True, **fields):
     """One round; the state must accept all of it. Returns the attempts."""
     placed = []
     for command in plan(bench.state, offers(bench, **fields), {}, bench.now, 1, 1000, nested=nested):
-        outcome = bench.ok(c.AssignNested(command, command.at) if nested else command)
+        outcome = bench.ok(replace(command, nested=nested))
         assert not outcome.refused
         placed += outcome.accepted
     return placed

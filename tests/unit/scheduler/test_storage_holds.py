@@ -6,7 +6,6 @@ import pytest
 
 from depalma.leader.storage_holds import MANY_AWAITING_ROOM, holds_for_room
 from depalma.model import MasterAddress
-from depalma.model.features import CURRENT_LEVEL
 from depalma.model.storage_holds import OVER_QUOTA
 from depalma.scheduler.forecast import Forecaster
 from depalma.scheduler.preemption import preemptions
@@ -24,7 +23,6 @@ BOB_IS_OVER = (OVER_QUOTA, "user", "bob")
 @pytest.fixture(autouse=True)
 def host(bench):
     bench.ok(c.ChangeMasters("", (MasterAddress("m1", "a", 1, 2),), bench.now))
-    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, ("m1",), bench.now))
     return bench.host(slots=2, gpus=2)
 
 

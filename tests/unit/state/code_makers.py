@@ -45,18 +45,18 @@ class CodeMakers:
         request, now = self.request(), self.bench.now
         match rng.choice(["wheel", "needs", "rollback", "rollback", "command", "bad"]):
             case "wheel":
-                return c.AppendCode(request, "tool", "wheel", rng.choice("ab") * 64, 10, "ann", now)
+                return c.AddCode(request, "tool", "wheel", rng.choice("ab") * 64, 10, "ann", now)
             case "needs":
-                return c.AppendCode(request, "pkg", "folder", "a" * 64, 10, "ann", now, rng.choice("ef") * 64)
+                return c.AddCode(request, "pkg", "folder", "a" * 64, 10, "ann", now, rng.choice("ef") * 64)
             case "rollback":
                 index = rng.randint(0, state.code_index + 1)
-                return c.AppendCode(request, "", "", "", 0, "ann", now, rollback_of=index)
+                return c.AddCode(request, "", "", "", 0, "ann", now, rollback_of=index)
             case "command":
                 argv, limit_s = ("true",), rng.choice([0.0, 5.0, -1.0])
                 digest = command_digest(argv, 5.0)
-                return c.AppendCode(request, "command", "command", digest, 0, "ann", now, "", argv, limit_s)
+                return c.AddCode(request, "command", "command", digest, 0, "ann", now, "", argv, limit_s)
         changes = rng.choice([{"argv": ("x",)}, {"requirements": "short"}, {"kind": "thing"}, {"digest": "x"}])
-        return msgspec.structs.replace(c.AppendCode(request, "pkg", "folder", "a" * 64, 10, "ann", now), **changes)
+        return msgspec.structs.replace(c.AddCode(request, "pkg", "folder", "a" * 64, 10, "ann", now), **changes)
 
     def fail_code(self) -> c.AnyLogCommand:
         host, state = self.host_name(), self.bench.state

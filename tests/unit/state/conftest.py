@@ -479,8 +479,6 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
 
     def change_masters(self) -> c.AnyLogCommand:
         names = self.rng.sample(["m1", "m2", "m3"], self.rng.randint(1, 3))
-        if self.rng.random() < 0.3:
-            return c.RaiseFeatureLevel(4, tuple(names), self.bench.now)
         masters = tuple(MasterAddress(name, self.rng.choice(["a", "b"]), 1, 2) for name in names)
         return c.ChangeMasters(self.request(), masters, self.bench.now, "fuzz")
 

@@ -92,7 +92,7 @@ class JobMakers:
         planned = [command for command in self.bench.plan() if isinstance(command, c.AssignGang)]
         if not planned:
             unplanned = c.AssignGang(1, (("h1", "h1-1", ((self.job_id(), 0, 1),)),), self.bench.now)
-            return c.AssignNested(unplanned, unplanned.at) if self.rng.random() < 0.5 else unplanned
+            return msgspec.structs.replace(unplanned, nested=self.rng.random() < 0.5)
         command = self.rng.choice(planned)
         (host, incarnation, refs), *rest = command.parts
         wrong = self.rng.choice(
@@ -206,13 +206,12 @@ class JobMakers:
         """Mostly of a job with something to retry, which is held now and then."""
         rng, live = self.rng, self.bench.state.jobs.values()
         bad = [job for job in live if not job.cancelled and (job.counts().failed or job.counts().lost)]
-        retry = rng.choice([c.RetryJobs, c.RetryWithDependents])
         if not bad or rng.random() < 0.2:
             jobs, changes = (self.job_id(), self.job_id()), rng.choice([None, JobChanges(cpus=0.5)])
-            return retry(self.request(), jobs, self.bench.now, "ann", changes, cancelled=rng.random() < 0.7)
+            return c.RetryJobs(self.request(), jobs, self.bench.now, "ann", changes, cancelled=rng.random() < 0.7)
         late = [job for job in bad if job.tally[TIMED_OUT]]
         bad = late if late and rng.random() < 0.5 else bad
         job = rng.choice([job for job in bad if job.held or job.suspension] or bad)
         steered = job.is_final or job.held or job.suspension is not None
-        kind = retry if steered or rng.random() < 0.5 else rng.choice([c.HoldJobs, c.SuspendJobs])
+        kind = c.RetryJobs if steered or rng.random() < 0.5 else rng.choice([c.HoldJobs, c.SuspendJobs])
         return kind(self.request(), (job.id,), self.bench.now, "ann")

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from depalma import items
 from depalma.model import Payload
 from depalma.model.checkpoints import CommitWarning
-from depalma.model.features import LEVEL_0_6
 from depalma.model.restores import CommitNote
 from depalma.state import commands as c
 from depalma.state.jobs import Job
@@ -109,7 +108,6 @@ def test_an_heir_gets_what_the_attempt_went_on_to_commit_but_nothing_of_a_retry(
 
 
 def test_a_found_version_keeps_the_warnings_of_the_backup(bench):
-    bench.state.feature_level = bench.twin.state.feature_level = LEVEL_0_6
     job = bench.submit(checkpoint="ckpt")
     start(bench, job)
     bench.ok(replace(commit(bench, job, "a"), warnings=(CommitWarning("files", "one is left out"),)))

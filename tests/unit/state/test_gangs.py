@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from depalma.model import Dependency, JobSpec
-from depalma.model.features import CURRENT_LEVEL
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.gangs import rest_of_gangs
@@ -277,7 +276,6 @@ def test_what_is_missing_is_explained(bench):
 
 @pytest.mark.parametrize("unwritten", list(itertools.product([(), (0,), (0, 1), (1, 99)], repeat=3)))
 def test_each_output_needs_one_member_that_writes_it(bench, unwritten):
-    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, tuple(one.id for one in bench.state.masters), bench.now))
     job = started(bench, 3, outputs=("model", "log"))
     for rank, positions in enumerate(unwritten):
         assert not rest_of_gangs(job)
@@ -289,7 +287,6 @@ def test_each_output_needs_one_member_that_writes_it(bench, unwritten):
 
 
 def test_the_outputs_of_an_earlier_run_do_not_count(bench):
-    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, tuple(one.id for one in bench.state.masters), bench.now))
     job = started(bench, outputs=("model", "log"), retries=1)
     for unwritten in ((0,), (1,)):
         end(bench, job, 0, unwritten_outputs=unwritten)

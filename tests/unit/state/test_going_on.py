@@ -7,16 +7,10 @@ from typing import Any
 from depalma.jobarchive import record
 from depalma.model import Dependency
 from depalma.model.checkpoints import Checkpoint
-from depalma.model.features import CURRENT_LEVEL, Capability
-from depalma.model.jobs import spec_level
 from depalma.state import commands as c
 from depalma.state.jobs import Job
 from depalma.state.queries.failure_groups import FailureGroups
 from depalma.state.steps import at_once
-
-
-def raise_level(bench: Any) -> None:
-    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, tuple(one.id for one in bench.state.masters), bench.now))
 
 
 def run(bench: Any, job: Job, index: int, saves: str = "", **report: object) -> None:
@@ -50,26 +44,23 @@ def test_tasks_get_the_checkpoint_of_equal_index_or_the_chosen_one(bench: Any) -
     assert first_versions(heir_of(bench, sweep, 2, task=1, hosts=2)) == "b"
     assert "has 3 tasks; name the task" in heir_of(bench, sweep).cancel_reason
     assert "no task with the index 3" in heir_of(bench, sweep, 4).cancel_reason
-    assert spec_level(waiting.spec) == Capability.INHERITED_CHECKPOINTS
     bench.check_snapshot()
 
 
 def test_without_a_checkpoint_the_job_does_not_start_afresh(bench: Any) -> None:
     bench.host()
-    raise_level(bench)
     first = bench.submit(checkpoint="ckpt")
     second = heir_of(bench, first)
     run(bench, first, 0, outcome="failed", exit_code=1)
     assert second.state() == "cancelled"
     assert "task 1.0 has committed no checkpoint" in second.cancel_reason
-    bench.ok(c.RetryWithDependents("", (first.id,), bench.tick()))
+    bench.ok(c.RetryJobs("", (first.id,), bench.tick()))
     run(bench, first, 0, "a")
     assert (second.state(), first_versions(second)) == ("queued", "a")
 
 
 def test_waiting_for_a_retry_is_not_run_time(bench: Any) -> None:
     bench.host()
-    raise_level(bench)
     job = bench.submit(retries=1)
     run(bench, job, 0, outcome="failed", exit_code=1)
     assert job.paused_until(bench.tick(600)) == 600

@@ -28,7 +28,7 @@ def setting(bench, *jobs, **changes):
 
 def retrying(bench, *jobs, **changes):
     ids = tuple(job.id for job in jobs)
-    return c.RetryWithDependents("", ids, bench.tick(), "ann", JobChanges(**changes), cancelled=True)
+    return c.RetryJobs("", ids, bench.tick(), "ann", JobChanges(**changes), cancelled=True)
 
 
 def states(job):

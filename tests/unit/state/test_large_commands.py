@@ -10,8 +10,7 @@ from collections import Counter
 import pytest
 
 from depalma.dispatcher import HostOffer, plan_in_steps
-from depalma.model import Dependency, Load
-from depalma.model.features import LEVEL_0_4
+from depalma.model import Load
 from depalma.state import commands as c
 from depalma.state import completions, steps
 from depalma.state.machine import ClusterStateMachine
@@ -32,7 +31,6 @@ class Lines:
         self.total, self.longest = Counter(), Counter()
         self._count = 0
         self._machine = ClusterStateMachine()
-        self._machine.state.feature_level = LEVEL_0_4
 
     def play(self, shape, scale):
         commands, answer = shape(scale), None
@@ -136,18 +134,3 @@ def test_jobs_can_be_shown_at_every_pause_and_batches_change_nothing(seed, make_
 
     assert paused.state_hash == bench.machine.state_hash
     assert shown(paused.state) == shown(bench.state)
-
-
-def test_cancelled_tasks_share_their_outcome_only_when_all_masters_can_read_that(make_bench):
-    before, since = make_bench(), make_bench()
-    since.state.feature_level = since.twin.state.feature_level = LEVEL_0_4
-    for bench in (before, since):
-        first = bench.submit(5, first_index=3)
-        bench.submit(5, first_index=3, after=(Dependency(first.id, each=True),))
-        bench.cancel(first.id)
-        bench.check_snapshot()
-
-    stored = [outcome.error for outcome in before.state.jobs[2].done.outcomes_in(0, 5)]
-    assert stored == [f"waited for task 1.{index} to succeed; it was cancelled" for index in range(3, 8)]
-    assert len(since.state.jobs[2].done.outcomes_in(0, 5)) == 1
-    assert shown(since.twin.state) == shown(before.state)

@@ -9,7 +9,6 @@ from depalma import config
 from depalma.api.views.lifetimes import lifetimes_of
 from depalma.model import Dependency, Payload
 from depalma.model.checkpoints import Checkpoint
-from depalma.model.features import CURRENT_LEVEL
 from depalma.model.job_changes import JobChanges
 from depalma.state import commands as c
 from depalma.state.queries import lasting_jobs
@@ -21,7 +20,6 @@ RULE = HistoryRule(days=30, most_jobs=100, results_last=True)
 
 @pytest.fixture(autouse=True)
 def _host(bench):
-    bench.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), bench.tick()))
     bench.host(slots=8)
 
 

@@ -11,7 +11,6 @@ import pytest
 from depalma import items
 from depalma.leader.dry_run import first_states
 from depalma.model import FINAL_STATES, Dependency, JobSpec, Payload
-from depalma.model.features import LEVEL_0_4
 from depalma.scheduler.capacity_timeline import CapacityTimeline, level
 from depalma.scheduler.fair_share import FairShare, PriorityQueue
 from depalma.state import commands as c
@@ -75,11 +74,9 @@ def run_in_random_order(bench, rng, outcomes):
     return states()
 
 
-@pytest.mark.parametrize("feature_level", [0, LEVEL_0_4])
-def test_the_ends_of_a_graph_follow_from_its_dependencies_in_any_order(make_bench, feature_level):
+def test_the_ends_of_a_graph_follow_from_its_dependencies_in_any_order(make_bench):
     for rng in generators(40):
         bench, jobs = make_bench(), []
-        bench.state.feature_level = bench.twin.state.feature_level = feature_level
         bench.host()
         for _ in range(6):
             sources = rng.sample(jobs, min(len(jobs), rng.randint(0, 2)))
@@ -90,11 +87,9 @@ def test_the_ends_of_a_graph_follow_from_its_dependencies_in_any_order(make_benc
         assert run_in_random_order(bench, rng, outcomes) == naive_ends(jobs, outcomes)
 
 
-@pytest.mark.parametrize("feature_level", [0, LEVEL_0_4])
-def test_a_graph_whose_failures_are_retried_ends_as_if_nothing_had_failed(make_bench, feature_level):
+def test_a_graph_whose_failures_are_retried_ends_as_if_nothing_had_failed(make_bench):
     for rng in generators(20):
         bench, jobs = make_bench(), []
-        bench.state.feature_level = bench.twin.state.feature_level = feature_level
         bench.host()
         for _ in range(5):
             sources = rng.sample(jobs, min(len(jobs), 2))
@@ -102,7 +97,7 @@ def test_a_graph_whose_failures_are_retried_ends_as_if_nothing_had_failed(make_b
         successes = {(job.id, index): "succeeded" for job in jobs for index in indices_of(job)}
         run_in_random_order(bench, rng, successes | {(1, index): "failed" for index in rng.sample(range(7), 4)})
 
-        bench.ok(c.RetryWithDependents("", (1,), bench.tick()))
+        bench.ok(c.RetryJobs("", (1,), bench.tick()))
 
         assert run_in_random_order(bench, rng, successes) == successes
 

@@ -7,8 +7,7 @@ import random
 import pytest
 
 from depalma.model import Dependency, JobSpec
-from depalma.model.features import Capability
-from depalma.model.jobs import merged_dependencies, spec_level, submission_level
+from depalma.model.jobs import merged_dependencies
 from depalma.state import commands as c
 from tests.support.seeds import SEED
 from tests.unit.state.test_going_on import raise_level
@@ -88,9 +87,3 @@ def test_random_commands_leave_nobody_waiting_for_an_ended_task(bench, make_fuzz
 )
 def test_an_input_takes_the_stated_condition(stated, merged):
     assert merged_dependencies([*stated, INPUT]) == tuple(merged)
-
-
-def test_the_name_of_an_input_needs_new_masters_but_no_new_agents():
-    spec = JobSpec(kind="command", after=(Dependency(1, files=".", job_name="fit"),))
-
-    assert (submission_level(spec), spec_level(spec)) == (Capability.TASK_FILES, Capability.RESULTS_AS_INPUTS)

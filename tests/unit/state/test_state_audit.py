@@ -6,7 +6,7 @@ import random
 from typing import Any
 
 from depalma.state import commands as c
-from depalma.state.commands.origin import Origin, split_origin, with_origin
+from depalma.state.commands.origin import Origin
 from depalma.state.machine import ClusterStateMachine
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, SECRET, SPEC, set_stage
@@ -14,7 +14,7 @@ from tests.unit.state.kind_examples import ACCEPTED, SECRET, SPEC, set_stage
 ANN = Origin("ann", True, "a" * 12, "10.0.0.1")
 
 
-def test_an_origin_changes_no_outcome_and_is_skipped_by_who_does_not_know_it(bench: Any) -> None:
+def test_an_origin_changes_no_outcome(bench: Any) -> None:
     set_stage(bench)
     rng, stage = random.Random(1), list(bench.machine.snapshot())
     plain, signed = ClusterStateMachine(), ClusterStateMachine()
@@ -22,28 +22,19 @@ def test_an_origin_changes_no_outcome_and_is_skipped_by_who_does_not_know_it(ben
         for command in (*(fuzzed(make(bench), rng) for _ in range(5)), make(bench)):
             plain.restore(stage)
             signed.restore(stage)
-            data = with_origin(c.encode(command), ANN)
+            data = c.encode(command, ANN)
             outcome = signed.apply(data, 1)
             assert outcome == plain.apply(c.encode(command), 1)
             assert len(signed.state.audit) == isinstance(outcome, c.Applied)
             assert SECRET not in str(signed.state.audit)
-        assert c.decode(data) == c.decode(split_origin(data)[0]) == command
-
-
-def test_damaged_origins_raise_nothing() -> None:
-    rng, whole = random.Random(1), with_origin(c.encode(c.SubmitJob("", SPEC, 1.0)), ANN)
-    for _ in range(2000):
-        data = bytearray(whole[: rng.choice([len(whole), rng.randrange(1, len(whole))])])
-        data[rng.randrange(len(data))] = rng.choice([0, 1, rng.randrange(256)])
-        bare, origin = split_origin(bytes(data))
-        assert (bare == data) == (origin is None)
+        assert c.decode(data) == c.LogEntry(command, ANN)
 
 
 def test_tasks_flush_the_events_and_not_the_record(bench: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr("depalma.state.event_log.KEEP_EVENTS", 2)
     bench.host()
     for machine in (bench.machine, bench.twin):
-        machine.apply(with_origin(c.encode(c.SubmitJob("", SPEC, 1.0)), ANN), 1)
+        machine.apply(c.encode(c.SubmitJob("", SPEC, 1.0), ANN), 1)
     bench.assign((1, 0, 1), (1, 1, 1))
     bench.finish((1, 0, 1), (1, 1, 1))
     bench.check_snapshot()

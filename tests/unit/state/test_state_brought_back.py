@@ -16,8 +16,8 @@ def run(bench, job, index=0, outcome="succeeded"):
     bench.finish(ref, outcome=outcome)
 
 
-def retry(bench, *jobs, kind=c.RetryWithDependents):
-    answer = bench.ok(kind("", tuple(job.id for job in jobs), bench.tick()))
+def retry(bench, *jobs, **fields):
+    answer = bench.ok(c.RetryJobs("", tuple(job.id for job in jobs), bench.tick(), **fields))
     bench.check_snapshot()
     return answer
 
@@ -26,7 +26,7 @@ def test_the_command_of_old_logs_brings_back_nothing(bench):
     bench.host("h1")
     first, second = bench.submit(), bench.submit(after=(Dependency(1),))
     run(bench, first, outcome="failed")
-    assert retry(bench, first, kind=c.RetryJobs) == (1,)
+    assert retry(bench, first, revives_dependents=False) == (1,)
     assert second.state() == "cancelled"
 
 

@@ -15,7 +15,7 @@ A, B = "a" * 64, "b" * 64
 
 
 def append(bench, name="pkg", digest=A, kind="folder", **changes):
-    return c.AppendCode("", name, kind, digest, 10, "ann", bench.tick(), **changes)
+    return c.AddCode("", name, kind, digest, 10, "ann", bench.tick(), **changes)
 
 
 def run(bench, *argv, timeout_s=5.0):
@@ -24,7 +24,7 @@ def run(bench, *argv, timeout_s=5.0):
 
 
 def back(bench, index):
-    return c.AppendCode("", "", "", "", 0, "ann", bench.tick(), rollback_of=index)
+    return c.AddCode("", "", "", "", 0, "ann", bench.tick(), rollback_of=index)
 
 
 def fail(bench, index, reason="no space left", **changes):
@@ -251,7 +251,7 @@ def test_a_wrong_entry_of_a_new_kind_is_refused_by_field(bench, field, changes):
 
 def test_the_same_request_adds_once(bench):
     """A client that asks again gets the same number."""
-    command = c.AppendCode("r1", "tool", "wheel", A, 10, "ann", 5.0)
+    command = c.AddCode("r1", "tool", "wheel", A, 10, "ann", 5.0)
 
     assert [bench.ok(command), bench.ok(command)] == [1, 1]
     assert bench.state.code_index == 1

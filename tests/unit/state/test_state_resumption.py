@@ -4,7 +4,6 @@ import pytest
 
 from depalma.model import JobSpec, Report
 from depalma.model.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
-from depalma.model.features import LEVEL_0_6
 from depalma.state import commands as c
 from depalma.state.queries.views import task_view
 from depalma.state.resumption import TaskCheckpoints
@@ -110,7 +109,6 @@ def test_commits_of_different_runs_of_a_gang_are_not_paired(bench):
 
 @pytest.mark.parametrize("commits_again", [False, True])
 def test_a_member_is_told_that_its_last_state_has_made_no_version(bench, commits_again):
-    bench.state.feature_level = bench.twin.state.feature_level = LEVEL_0_6
     job = bench.submit(2, gang=2, checkpoint="ckpt")
     start(bench, job, 0, 1)
     bench.ok(commit(bench, job, "a", 0, at_exit=True))

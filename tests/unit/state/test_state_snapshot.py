@@ -187,6 +187,6 @@ def test_a_snapshot_from_before_hosts_could_lag_is_read():
     assert state.tree_digest(3) == "ade8f3aab600d95a6065196f4091c3d8fb1b272c799e7adeb0613962d9af56c6"
     host = state.hosts["h1"]
     assert (host.code_index, host.acknowledgements, host.lag, host.runs) == (2, {1: "sig 1", 2: "sig 2"}, None, {})
-    back = c.AppendCode("", "", "", "", 0, "ann", 20.0, rollback_of=1)
+    back = c.AddCode("", "", "", "", 0, "ann", 20.0, rollback_of=1)
     assert machine.apply(c.encode(back), 11) == c.Applied(4, 11)
     assert state.tree_digest(4) == state.tree_digest(1)

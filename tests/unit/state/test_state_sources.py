@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from depalma import items
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.faults import MISSING_BLOB, Fault
-from depalma.model.features import CURRENT_LEVEL
 from depalma.model.old_wording import BLOB_IS_LOST
 from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.state import commands as c
@@ -66,23 +65,21 @@ def test_the_first_cause_passes_down_and_its_retry_brings_all_back(cluster: Any)
         chain.append(call(cluster, chain[-1]))
     run(cluster, chain[0], outcome="timed_out")
     assert {job.outcome(0).error for job in chain[1:]} == {"depends on task 1.0, which timed out"}
-    cluster.ok(c.RetryWithDependents("", (1,), cluster.tick()))
+    cluster.ok(c.RetryJobs("", (1,), cluster.tick()))
     assert states(*chain) == ["queued", "blocked", "blocked", "blocked"]
 
 
 def test_a_retry_brings_back_what_was_cancelled_in_other_words(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), cluster.now))
     monkeypatch.setattr("depalma.state.queue.sources.DEPENDS_ON", "lacks the result of ")
     first = call(cluster)
     last = call(cluster, call(cluster, first))
     run(cluster, first, outcome="failed")
     assert last.outcome(0).error == "lacks the result of 1.0, which failed"
-    cluster.ok(c.RetryWithDependents("", (1,), cluster.tick()))
+    cluster.ok(c.RetryJobs("", (1,), cluster.tick()))
     assert states(first, last) == ["queued", "blocked"]
 
 
 def test_a_snapshot_keeps_for_what_a_job_was_cancelled(cluster: Any) -> None:
-    cluster.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), cluster.now))
     first = call(cluster)
     second = call(cluster, after=(Dependency(first.id),))
     run(cluster, first, outcome="failed")
@@ -91,7 +88,6 @@ def test_a_snapshot_keeps_for_what_a_job_was_cancelled(cluster: Any) -> None:
 
 
 def test_a_lost_result_is_known_by_the_fault_of_a_report(cluster: Any) -> None:
-    cluster.ok(c.RaiseFeatureLevel(CURRENT_LEVEL, (), cluster.now))
     source = call(cluster, durable=False)
     reader = call(cluster, source)
     run(cluster, source)

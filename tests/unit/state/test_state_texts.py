@@ -10,7 +10,6 @@ import pytest
 from depalma.model import JobSpec, cron
 from depalma.model.cards import Card
 from depalma.model.characters import ascii_int, ascii_lower
-from depalma.model.features import LEVEL_0_5
 from depalma.model.images import Image
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine
@@ -59,17 +58,17 @@ def test_what_only_some_know_is_judged_alike():
 
 
 @pytest.mark.parametrize(
-    ("name", "is_accepted", "needs_new_masters"),
+    ("name", "is_accepted"),
     [
-        ("tool-ü", True, False),
-        (HEART, True, True),
-        ("\U0001faea", True, True),
-        (NEW, False, False),
-        ("\n", False, False),
+        ("tool-ü", True),
+        (HEART, True),
+        ("\U0001faea", True),
+        (NEW, False),
+        ("\n", False),
     ],
     ids=["old letter", "Unicode 15", "Unicode 17", "unassigned", "control"],
 )
-def test_names_of_images_and_cards_are_judged_as_by_python_3_15(bench, name, is_accepted, needs_new_masters):
+def test_names_of_images_and_cards_are_judged_as_by_python_3_15(bench, name, is_accepted):
     bench.host("h1")
     spec = JobSpec(kind="command", argv=("true",), image=Image(name))
     for command in (
@@ -79,9 +78,6 @@ def test_names_of_images_and_cards_are_judged_as_by_python_3_15(bench, name, is_
         c.NoteCards("h1", "h1-1", (Card("GPU-1", name, 1),), bench.now),
     ):
         assert isinstance(bench.do(command), c.Applied) == is_accepted
-        assert (command.needed_level() > LEVEL_0_5) == needs_new_masters
-    # Stored logs have assignments of such jobs to agents of 0.5.
-    assert all(job.request.feature_level == LEVEL_0_5 for job in bench.state.jobs.values())
 
 
 def test_lower_case_gives_the_ascii_letters_that_earlier_releases_got():

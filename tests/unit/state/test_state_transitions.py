@@ -154,7 +154,7 @@ def moves_of_dependents(make_bench) -> set[tuple[str, str]]:
         bring(bench, "blocked", False)
         bench.finish((2, 0, 1), outcome="failed")
         bench.ok(steer("", (1,), bench.tick()))
-        bench.ok(c.RetryWithDependents("", (2,), bench.tick()))
+        bench.ok(c.RetryJobs("", (2,), bench.tick()))
         found |= bench.seen
     return found
 
@@ -214,7 +214,7 @@ def test_the_table_speaks_of_known_states():
     for (start, end), cause in TRANSITIONS.items():
         assert {start, end} <= words
         if start in ("succeeded", "cancelled"):
-            assert "gang" in cause or cause.startswith(("as to queued", "RetryWithDependents"))
+            assert "gang" in cause or cause.startswith(("as to queued", "RetryJobs"))
         elif start not in (*LIVE, "suspended"):
             assert start in ("failed", "timed_out", "lost")
             assert cause.startswith("RetryJobs")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from depalma.model import JobSpec
-from depalma.model.features import LEVEL_0_4
 from depalma.state import commands as c
 
 
@@ -13,8 +12,6 @@ def kept_worker(fuzzer: Any) -> c.AnyLogCommand:
     rng, bench = fuzzer.rng, fuzzer.bench
     if rng.random() < 0.2:
         return rng.choice([c.RetireWorkers, c.ReleaseWorkers])(fuzzer.host_name(), (fuzzer.ref(),), bench.now)
-    if bench.state.feature_level < LEVEL_0_4:
-        return c.RaiseFeatureLevel(LEVEL_0_4, tuple(bench.state.masters), bench.now)
     workers = [(host, name) for host in bench.state.hosts.values() for name in host.workers]
     if not workers or rng.random() < 0.2:
         needs = rng.choice([{"gpus": 1}, {"gpus": 0.5}, {"gpu_memory_bytes": 1 << 30}, {"memory_bytes": 1 << 30}])

@@ -1,7 +1,7 @@
-"""The part of `test_random_commands.py` that runs in a release, with that release's own state and fuzzer.
+"""The part of `test_states.py` that runs in a release, with that release's own state machine and fuzzer.
 
-python random_commands.py record FILE SEED...   writes what random commands have done
-python random_commands.py reread FILE           restores each snapshot in the file, and writes it anew
+python states.py random FILE SEED...    writes what random commands have done
+python states.py replay FILE DIRECTORY  writes the state that the log in a master's directory `raft` gives
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any
 
 from msgspec import msgpack
 
+from depalma.consensus import recovery
 from depalma.state import commands
 from tests.unit.state.conftest import Bench, Fuzzer
 
@@ -54,6 +55,8 @@ def can_be_in_a_log(command: bytes) -> bool:
         from depalma.model.features import CURRENT_LEVEL  # only releases with this command have the module
 
         return not isinstance(fields[0], int) or fields[0] <= CURRENT_LEVEL
+    if kind == "code.add":
+        return fields[2] in ("module", "folder")  # The API has proposed every other kind as `code.append`.
     if kind in ("job.submit", "job.submit_graph", "schedule.add"):
         # An empty state gives the API's verdict. Before 0.4 the state repeated the API's search for cycles, and
         # before 0.6 its refusal of files from a job that need not succeed.
@@ -62,18 +65,17 @@ def can_be_in_a_log(command: bytes) -> bool:
     return True
 
 
-def reread(snapshot: list[bytes]) -> list[bytes]:
-    """Returns the snapshot that a master of this release writes after it has restored the given one."""
+def replay(directory: Path) -> list[bytes]:
+    """Returns the snapshot of the state that the whole log in a directory gives."""
     machine = Bench().machine
-    machine.restore(snapshot)
+    with recovery.locked(directory) as disk:
+        recovery.read_directory(disk, machine)
     return list(machine.snapshot())
 
 
-def main(action: str, file: str, *seeds: str) -> None:
-    if action == "record":
-        Path(file).write_bytes(msgpack.encode({seed: record(int(seed)) for seed in seeds}))
-    else:
-        Path(file).write_bytes(msgpack.encode([reread(each) for each in msgpack.decode(Path(file).read_bytes())]))
+def main(action: str, file: str, *arguments: str) -> None:
+    made = {seed: record(int(seed)) for seed in arguments} if action == "random" else replay(Path(*arguments))
+    Path(file).write_bytes(msgpack.encode(made))
 
 
 if __name__ == "__main__":

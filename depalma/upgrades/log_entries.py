@@ -1,0 +1,103 @@
+"""Reads the log entries of releases before 0.7, which do not name their release. [pure]
+
+Such an entry is the bare command. If it has an origin, that and its length are two further items of the command's
+array, whose header is then the long one that no encoder uses for so few items.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import (
+    AddCode,
+    AnyLogCommand,
+    Applied,
+    AssignGang,
+    AssignTasks,
+    LogCommand,
+    LogCommandRejected,
+    LogEntry,
+    RetryJobs,
+)
+from depalma.state.commands.origin import Origin
+from depalma.upgrades.values import upgraded
+
+
+class RaiseFeatureLevel(LogCommand, frozen=True, tag="cluster.raise_level"):
+    """All of `masters` ran this release, so its rules began. Today each entry names its release itself."""
+
+    level: int
+    masters: tuple[str, ...]
+    at: float
+    hides_gpus: bool | None = None  #: the leader's value, which all masters take; None while no agent has decided it
+
+
+class _AppendCode(AddCode, frozen=True, tag="code.append"):
+    """An `AddCode` with more than a plain module or directory."""
+
+
+class _RetryWithDependents(RetryJobs, frozen=True, tag="job.retry_with_dependents"):
+    """Today's `RetryJobs`. An old entry with the tag of that one revived no dependents."""
+
+
+class _AssignNested(LogCommand, frozen=True, tag="task.assign_nested"):
+    """An assignment with `nested`."""
+
+    assignment: AssignTasks | AssignGang
+    at: float
+
+
+#: Kinds that have become one with another.
+MERGED_KINDS: tuple[type[LogCommand], ...] = (_AppendCode, _RetryWithDependents, _AssignNested)
+_ARRAY_32 = b"\xdd"
+_command: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
+    AnyLogCommand | RaiseFeatureLevel | _AppendCode | _RetryWithDependents | _AssignNested
+)
+_origin = msgspec.msgpack.Decoder(Origin)
+
+
+def decode(data: bytes) -> LogEntry:
+    """Returns an old entry in today's form. Errors: those of msgspec for bytes that are no such entry."""
+    bare, origin = _split_origin(data)
+    command = _command.decode(bare)
+    if origin is not None and isinstance(command, MERGED_KINDS):
+        origin = replace(origin, action=str(command.__struct_config__.tag))  # The audit log has it under that name.
+    match command:
+        case _AppendCode():
+            command = AddCode(*astuple(command))
+        case _RetryWithDependents():
+            command = RetryJobs(*astuple(command))
+        case RetryJobs():
+            command = replace(command, revives_dependents=False)
+        case _AssignNested():
+            command = replace(command.assignment, at=command.at, nested=True)
+    return LogEntry(upgraded(command), origin)
+
+
+def raise_feature_level(state: ClusterState, command: RaiseFeatureLevel) -> Applied | LogCommandRejected:
+    """Lets the rules of a release begin, unless the cluster has got another master meanwhile. Answers the release."""
+    not_asked = sorted(state.masters.keys() - set(command.masters))
+    if not_asked:
+        return LogCommandRejected(
+            "old_masters", f"the release of the new master {not_asked[0]} is not known; ask again"
+        )
+    if command.level > state.log_release:
+        state.log_release = command.level
+        if command.level >= 5 and command.hides_gpus is not None:
+            state.hides_gpus = command.hides_gpus
+    return Applied(state.log_release, state.version)
+
+
+def _split_origin(data: bytes) -> tuple[bytes, Origin | None]:
+    """Returns the command of an entry and its origin; the bytes as they are, and None, if they have no valid one."""
+    if data[:1] != _ARRAY_32:
+        return data, None
+    items, end = int.from_bytes(data[1:5]) - 2, -3 - int.from_bytes(data[-2:])
+    try:
+        return _ARRAY_32 + items.to_bytes(4) + data[5:end], _origin.decode(data[end:-3])
+    except (msgspec.MsgspecError, UnicodeDecodeError, OverflowError):
+        return data, None
