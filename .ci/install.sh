@@ -1,5 +1,39 @@
-# Sourced by .ci/run: installs the programs and Pythons that the tests need.
+# Sourced by bin/test and .ci/run: installs the programs, packages and Pythons that each suite needs.
 # shellcheck shell=bash
+
+# The programs that tests drive, each with the Debian package that holds it. A path is a pattern for a library.
+first_stage_programs=(
+  ip:iproute2 nft:nftables strace:strace ps:procps tmux:tmux nsenter:util-linux prlimit:util-linux mount:mount
+  losetup:mount mkfs.ext4:e2fsprogs systemd-analyze:systemd git:git curl:curl ssh:openssh-client rsync:rsync
+  parallel:parallel zsh:zsh ksh:ksh busybox:busybox-static chromium-headless-shell:chromium-headless-shell
+  docker-registry:docker-registry htpasswd:apache2-utils skopeo:skopeo umoci:umoci mmdebstrap:mmdebstrap crun:crun
+)
+first_stage_extras=test,browser,lint # the check of determinism asks mypy for types
+boot_programs=(cron:cron loginctl:systemd pkaction:polkitd dbus-daemon:dbus '/lib/*/security/pam_systemd.so:libpam-systemd')
+gpu_loaders=('/usr/lib/*/libEGL.so.1:libegl1' '/usr/lib/*/libvulkan.so.1:libvulkan1' '/usr/lib/*/libOpenCL.so.1:ocl-icd-libopencl1')
+
+# install_suite NAME: all suites but `quick` build on what the first stage needs.
+install_suite() {
+  [ "$1" != quick ] || return 0
+  install_programs "${first_stage_programs[@]}"
+  DEPALMA_UV="$venv/bin/uv"
+  case $1 in
+    long | browser | libraries | dask-ray | slurm) use_venv "$first_stage_extras,libraries" ;;
+    *) use_venv "$first_stage_extras" ;;
+  esac
+  case $1 in
+    features) install_python 3.15 ;;
+    long) install_programs faketime:faketime nginx:nginx-light ;;
+    chaos) install_programs faketime:faketime "${boot_programs[@]}" ;;
+    ssh | upgrade) install_programs sshd:openssh-server tcsh:tcsh fish:fish ;;
+    browser) install_programs nginx:nginx-light ;;
+    images) install_programs tinyproxy:tinyproxy-bin "${gpu_loaders[@]}" ;;
+    projects) install_package_managers; install_old_packages ;;
+    training) install_pytorch ;;
+    slurm) install_pytorch; install_mpi ;;
+    pythons) install_other_pythons ;;
+  esac
+}
 
 # Root can install everything, so nothing may be missing there. Other accounts go without, and tests skip.
 go_without() {
@@ -7,22 +41,16 @@ go_without() {
   say "missing, so its tests are skipped: $*"
 }
 
-# The programs that tests drive, with the Debian packages that hold them.
-install_tools() {
+# install_programs PROGRAM:PACKAGE...
+install_programs() {
   local pair missing=()
-  for pair in ip:iproute2 nft:nftables strace:strace ps:procps tmux:tmux nsenter:util-linux prlimit:util-linux \
-    rsync:rsync cron:cron loginctl:systemd pkaction:polkitd dbus-daemon:dbus tinyproxy:tinyproxy-bin zsh:zsh ksh:ksh \
-    mount:mount losetup:mount mkfs.ext4:e2fsprogs faketime:faketime parallel:parallel nginx:nginx-light git:git curl:curl \
-    docker-registry:docker-registry skopeo:skopeo umoci:umoci mmdebstrap:mmdebstrap crun:crun htpasswd:apache2-utils \
-    chromium-headless-shell:chromium-headless-shell ssh:openssh-client sshd:openssh-server tcsh:tcsh fish:fish \
-    busybox:busybox-static; do
-    command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
+  for pair in "$@"; do
+    case $pair in
+      /*) compgen -G "${pair%%:*}" ;;
+      *) command -v "${pair%%:*}" ;;
+    esac >/dev/null || missing+=("${pair##*:}")
   done
   /usr/bin/python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
-  for pair in EGL:libegl1 vulkan:libvulkan1 OpenCL:ocl-icd-libopencl1; do
-    compgen -G "/usr/lib/*/lib${pair%%:*}.so.1" >/dev/null || missing+=("${pair##*:}")
-  done
-  compgen -G "/lib/*/security/pam_systemd.so" >/dev/null || missing+=(libpam-systemd)
   [ ${#missing[@]} -gt 0 ] || return 0
   if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
     go_without "${missing[*]} (installing needs root and apt-get)"
@@ -52,9 +80,18 @@ fetch_python() {
 # install_python VERSION: makes .venv-VERSION, with the checkout and the extra `test`.
 install_python() {
   local python
+  ! is_current "$root/.venv-$1" test || return 0
   fetch_python "$1"
   python=$(find_version "$1")
   if [ -n "$python" ]; then ensure_venv "$root/.venv-$1" test "$python"; else go_without "Python $1"; fi
+}
+
+install_other_pythons() {
+  local version constraints="$venv/oldest-releases.txt"
+  oldest_releases >"$constraints"
+  DEPALMA_CONSTRAINTS=$constraints install_python 3.12
+  for version in 3.13 3.14 3.15; do install_python "$version"; done
+  install_python_with_its_tests
 }
 
 # Makes .venv-cpython from a Python that has its own tests of executors. Many builds come without them.

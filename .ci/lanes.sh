@@ -1,5 +1,6 @@
 # Sourced by .ci/run: runs its parts side by side, times them, and notices the first that fails.
-# A part is a shell function, and a lane runs parts one after the other. Logs go to the directory `records`.
+# A part is a shell function, or FUNCTION:ARGUMENT, and a lane runs parts one after the other. Logs go to the directory
+# `records`.
 # shellcheck shell=bash
 
 declare -A lanes=() # the parts of each lane that runs, by its process id
@@ -9,7 +10,7 @@ run_part() {
   local status TIMEFORMAT="%0R %0U %0S $1"
   # No `||` or `if` here: within those, Bash would ignore a command that fails in the middle of the part.
   set +e
-  { time { (set -e; "$1") >"$records/$1.log" 2>&1; }; } 2>>"$records/times"
+  { time { (set -e; "${1%%:*}" "${1#*:}") >"$records/$1.log" 2>&1; }; } 2>>"$records/times"
   status=$?
   set -e
   printf '\n== %s has ended at %s s with exit code %s\n%s\n' "$1" "$SECONDS" "$status" "$(cat "$records/$1.log")"
@@ -75,5 +76,6 @@ name_full_disk() {
 # Parts share the cores, so only the processor's minutes add up. They lack the daemons that have left their parents.
 print_times() {
   printf '\n%-32s %8s %18s\n' part minutes "processor minutes"
-  awk '{ printf "%-32s %8.1f %18.1f\n", $4, $1 / 60, ($2 + $3) / 60 }' "$records/times"
+  awk '{ printf "%-32s %8.1f %18.1f\n", $4, $1 / 60, ($2 + $3) / 60; sum += $2 + $3 }
+    END { printf "%-32s %8.1f %18.1f\n", "the whole run", whole / 60, sum / 60 }' whole="$SECONDS" "$records/times"
 }

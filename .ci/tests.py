@@ -23,11 +23,11 @@ from uuid import uuid4
 REPEATS = 3
 #: More timeouts than these in one CI run are no accident of a busy machine.
 MOST_REPEATED = 3
-SLOWEST_SHOWN = 25
+COSTLIEST_SHOWN = 25
 #: Where nothing else may be skipped, a reason that begins so is accepted, since no installation could remove it.
 KERNEL_LACKS = "this kernel "
 #: The variables that make a test do the same again.
-REPEATING_VARIABLES = ("DEPALMA_TEST_SEED", "DEPALMA_TEST_ALL_TURNS", "DEPALMA_TEST_PYTHON")
+REPEATING_VARIABLES = ("DEPALMA_TEST_SEED", "DEPALMA_TEST_PYTHON")
 DURATIONS = Path("tests/durations.json")
 
 
@@ -41,8 +41,14 @@ class Record:
     outcomes: dict[str, str] = field(default_factory=dict)
     #: the output of each failure, by what has to run again: a test, or its whole file if a fixture timed out
     timeouts: dict[str, str] = field(default_factory=dict)
-    #: by test, with its fixtures
-    seconds: dict[str, float] = field(default_factory=dict)
+    #: by test, with its fixtures and the processes that it has started
+    processor_s: dict[str, float] = field(default_factory=dict)
+    #: whether every test has ended
+    is_whole: bool = False
+
+    @property
+    def suite(self) -> str:
+        return self.variables.get("DEPALMA_TEST_SUITE", "")
 
     def tests(self, outcome: str) -> list[str]:
         return [test for test, found in self.outcomes.items() if found == outcome]
@@ -51,7 +57,8 @@ class Record:
         """Returns the shell command that repeats a test or a file."""
         names = [name for name in REPEATING_VARIABLES if name in self.variables]
         settings = [f"{name}={shlex.quote(self.variables[name])}" for name in names]
-        return " ".join([*settings, "bin/test --long", shlex.quote(test)])
+        suite = ["--suite", self.suite] if self.suite and "DEPALMA_TEST_PYTHON" not in names else []
+        return " ".join([*settings, "bin/test", *suite, shlex.quote(test)])
 
 
 class Recorder:
@@ -73,8 +80,8 @@ class Recorder:
 
     def pytest_runtest_logreport(self, report: Any) -> None:
         record, test = self.record, report.nodeid
-        record.seconds[test] = record.seconds.get(test, 0.0) + report.duration
-        if report.failed and self._keep_going:  # pytest's own summary may be half an hour away
+        record.processor_s[test] = record.processor_s.get(test, 0.0) + getattr(report, "processor_s", 0.0)
+        if report.failed and self._keep_going:  # pytest's own summary may be minutes away
             print(f"\n{test} has failed:\n{report.longreprtext}", flush=True)
         if record.outcomes.get(test) == "failed":
             return
@@ -130,14 +137,16 @@ def run(options: argparse.Namespace) -> int:
     recorder = Recorder(
         record, may_skip=not options.no_skips, may_repeat=not options.no_repeats, keep_going=options.keep_going
     )
-    code = pytest.main(["--tb=short", "-p", "tests.timeouts", *options.arguments], plugins=[recorder])
+    plugins = ["-p", "tests.timeouts", "-p", "tests.processor_time"]
+    code = pytest.main(["--tb=short", *plugins, *options.arguments], plugins=[recorder])
+    record.is_whole = bool(record.outcomes) and len(record.outcomes) == recorder.session.testscollected
     (options.records / f"{uuid4().hex}.json").write_text(json.dumps(asdict(record)), encoding="utf-8")
 
     if failed := record.tests("failed"):
         print("error: these commands repeat what has failed:", *map(record.command, failed), sep="\n  ")
     elif code != (pytest.ExitCode.TESTS_FAILED if record.timeouts else pytest.ExitCode.OK):
         print(f"error: pytest has ended with exit code {int(code)}")
-    elif not record.outcomes or len(record.outcomes) != recorder.session.testscollected:
+    elif not record.is_whole:
         print(f"error: {len(record.outcomes)} of {recorder.session.testscollected} tests have ended")
     else:
         return 0
@@ -158,7 +167,6 @@ def passes_again(record: Record, what: str) -> bool:
 def judge(options: argparse.Namespace) -> int:
     """Repeats what has timed out, and sums up. Returns 0 if all tests have passed in the end."""
     records = read_records(options.records)
-    print_slowest(records)
     counts = Counter(outcome for record in records for outcome in record.outcomes.values())
     timeouts = [(record, what) for record in records for what in record.timeouts]
     lines = [f"FAILED: {record.command(test)}" for record in records for test in record.tests("failed")]
@@ -177,40 +185,44 @@ def judge(options: argparse.Namespace) -> int:
 
 def seconds_of_files(record: Record) -> Counter[str]:
     files: Counter[str] = Counter()
-    for test, seconds in record.seconds.items():
+    for test, seconds in record.processor_s.items():
         files[file_of(test)] += seconds
     return files
 
 
-def print_slowest(records: list[Record]) -> None:
-    """Prints where the time went. A test that ran on several Pythons counts each time."""
+def print_costs(options: argparse.Namespace) -> int:
+    """Prints where the processor time went. A test that ran on several Pythons counts each time."""
+    records = read_records(options.records)
     files = sum(map(seconds_of_files, records), Counter())
-    tests = sum((Counter(record.seconds) for record in records), Counter())
+    tests = sum((Counter(record.processor_s) for record in records), Counter())
     for title, totals in (("files", files), ("tests", tests)):
-        print(f"\nthe slowest {title}, of {totals.total():.0f} s in all processes:")
-        for name, seconds in totals.most_common(SLOWEST_SHOWN):
+        print(f"\nthe most expensive {title}, of {totals.total():.0f} processor seconds:")
+        for name, seconds in totals.most_common(COSTLIEST_SHOWN):
             print(f"{seconds:7.1f} s  {name[:160]}")
+    return 0
 
 
 def record_durations(options: argparse.Namespace) -> int:
-    """Writes the seconds of each test file to tests/durations.json, by which the longest files begin first."""
-    longest: Counter[str] = Counter()
-    for record in read_records(options.records):
-        longest |= seconds_of_files(record)
-    if not longest:
-        print(f"error: {options.records} has no records; run .ci/run first")
+    """Writes the processor seconds of each file to tests/durations.json, for each suite that has run to its end."""
+    recorded = {
+        record.suite: {file: round(seconds, 1) for file, seconds in seconds_of_files(record).items()}
+        for record in read_records(options.records)
+        if record.is_whole and "DEPALMA_TEST_PYTHON" not in record.variables
+    }
+    if not recorded:
+        print(f"error: {options.records} has no record of a whole suite; run .ci/run first")
         return 1
-    # A run that was stopped has not reached all files.
-    earlier = json.loads(DURATIONS.read_text(encoding="utf-8")) if DURATIONS.exists() else {}
-    durations = {file: round(seconds) for file, seconds in {**earlier, **longest}.items() if Path(file).exists()}
-    DURATIONS.write_text(json.dumps(durations, indent=0, sort_keys=True) + "\n", encoding="utf-8")
+    durations = json.loads(DURATIONS.read_text(encoding="utf-8")) | recorded
+    DURATIONS.write_text(json.dumps(durations, indent=1, sort_keys=True) + "\n", encoding="utf-8")
+    for suite, files in sorted(recorded.items()):
+        print(f"{suite}: {sum(files.values()) / 60:.1f} processor minutes")
     return 0
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(required=True)
-    for name, action in (("run", run), ("judge", judge), ("durations", record_durations)):
+    for name, action in (("run", run), ("judge", judge), ("costs", print_costs), ("durations", record_durations)):
         command = commands.add_parser(name, help=action.__doc__)
         command.add_argument("records", type=Path, help="The directory of the records; .ci/run uses .ci/last-run.")
         command.set_defaults(action=action)

@@ -7,7 +7,7 @@
 Every machine has a network namespace and a link of its own. Links and sizes are both a twelfth of gigabit Ethernet and
 of a lab's sizes, so that two cores can play all machines. "The wire" is the least time that the links allow.
 
-Run it with the Python of the `.venv` that bin/quickstart makes, after `bin/test --long` has added Dask to it.
+Run it with the Python of the `.venv` that bin/quickstart makes, after adding the extra `peers` to it.
 """
 
 from __future__ import annotations

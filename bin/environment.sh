@@ -3,7 +3,6 @@
 # shellcheck shell=bash
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
-all_extras=test,lint,libraries,browser,docs
 
 # The tests start thousands of processes, each of which would compile all that it imports anew.
 unset PYTHONDONTWRITEBYTECODE
@@ -63,9 +62,11 @@ is_in_use() { [ -d "$1" ] && grep -qsF " $(cd "$1" && pwd -P)/" /proc/[0-9]*/map
 
 # is_current DIRECTORY EXTRAS: the environment holds this checkout and these extras.
 is_current() {
-  local stamp="$1/.installed-${2:-plain}"
-  ! has_users_copy "$1" && [ -f "$stamp" ] && [ "$(cat "$stamp")" = "$(current_stamp)" ] &&
-    "$1/bin/python" -c '' >/dev/null 2>&1
+  local part
+  for part in plain ${2//,/ }; do
+    [ -f "$1/.installed-$part" ] && [ "$(cat "$1/.installed-$part")" = "$(current_stamp)" ] || return 1
+  done
+  ! has_users_copy "$1" && "$1/bin/python" -c '' >/dev/null 2>&1
 }
 
 # may_change DIRECTORY: installing there takes no files away from a cluster. A user's copy stays even while nothing runs
@@ -86,7 +87,7 @@ ensure_venv() {
   if is_current "$directory" "$extras"; then return; fi
   may_change "$directory" ||
     die "$directory needs other packages, but it is in use. Stop what runs from it, remove it, and try again."
-  stamp="$directory/.installed-${extras:-plain}"
+  stamp="$directory/.installed-plain"
   if ! "$directory/bin/python" -m pip --version >/dev/null 2>&1 || { [ -f "$stamp" ] && ! grep -qF "$root " "$stamp"; }; then
     [ -n "$python" ] || python=$(find_python)
     say "making ${directory#"$root"/} with $("$python" -V) ($python)"
@@ -97,6 +98,6 @@ ensure_venv() {
     say "$log"
     die "pip could not install depalma (see above); is a package index reachable?"
   fi
-  # Whoever asks for only one of these extras, or for none, need not install again.
-  for part in plain $extras ${extras//,/ }; do current_stamp >"$directory/.installed-$part"; done
+  # Whoever asks for only some of these extras, or for none, need not install again.
+  for part in plain ${extras//,/ }; do current_stamp >"$directory/.installed-$part"; done
 }

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import gc
-import json
-import math
 import os
 import signal
 import ssl
@@ -28,8 +26,6 @@ MARK = "DEPALMA_TEST_RUN"
 #: Under this name a worker of pytest-xdist tells what its tests have left behind.
 LEFT = "depalma_left_behind"
 GRACE_S = 20.0
-#: The seconds of each test file, as `.ci/tests.py durations` has recorded them.
-DURATIONS = Path(__file__).with_name("durations.json")
 
 # Whoever starts the tests in the background may have these ignored, which every process started here would inherit.
 for _number in (signal.SIGINT, signal.SIGQUIT, signal.SIGHUP):
@@ -60,13 +56,6 @@ def pytest_configure(config: pytest.Config) -> None:
     """Gives Hypothesis our seed, before its own plugin reads the option."""
     if config.getoption("hypothesis_seed", None) is None:
         config.option.hypothesis_seed = str(SEED)
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Runs the longest files first, so that no process is left with one when the others have ended."""
-    seconds = json.loads(DURATIONS.read_text(encoding="utf-8"))
-    # A file that is not recorded yet may be a long one.
-    items.sort(key=lambda item: seconds.get(item.nodeid.partition("::")[0], math.inf), reverse=True)
 
 
 def pytest_collection_finish() -> None:

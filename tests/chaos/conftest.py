@@ -12,23 +12,6 @@ from chaos import network, requirements
 from chaos.marks import mark
 from chaos.mounts import mounted_below, private_mounts
 from chaos.shell import run
-from tests.support.turns import in_turn
-
-TURNS = 3
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Marks the tests that take turns and whose turn it is not, before `-m` selects."""
-    taking_turns = [item for item in items if item.get_closest_marker("takes_turns")]
-    for position, item in enumerate(taking_turns):
-        if position % TURNS not in in_turn(range(TURNS)):
-            item.add_marker("another_turn")
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "takes_turns: CI runs a third of these, as the seed decides")
-    config.addinivalue_line("markers", "another_turn: takes turns, and has none with this seed")
 
 
 @pytest.fixture(scope="session")

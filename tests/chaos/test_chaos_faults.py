@@ -15,13 +15,10 @@ from tests.support.seeds import SEED
 
 #: Times are stretched: this machine may run other things. What is broken stays broken on any machine.
 SLACK = 3.0
-#: CI runs these for every change. All others, a new one too, take turns.
-IN_EVERY_RUN = ("F1", "F2", "F5", "F7", "F9", "F13", "F18", "F21", "F22", "F28", "F29")
-FAULTS = [pytest.param(name, marks=() if name in IN_EVERY_RUN else pytest.mark.takes_turns) for name in SCENARIOS]
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("name", FAULTS)
+@pytest.mark.parametrize("name", SCENARIOS)
 def test_fault(name: str, needs: Callable[..., None], tmp_path: Path) -> None:
     """No guarantee is broken. Only a run that was too slow, or had too little load, counts as a wait that timed out."""
     scenario = SCENARIOS[name]
@@ -39,7 +36,6 @@ def test_fault(name: str, needs: Callable[..., None], tmp_path: Path) -> None:
     assert report.verdict == "pass", text
 
 
-@pytest.mark.takes_turns
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(("bug", "words"), [("early-deadline", "_cut_briefly"), ("stale-commit", "resumed from")])
 def test_the_long_counters_find_a_planted_bug(bug, words, needs, tmp_path, monkeypatch):

@@ -30,7 +30,7 @@ from chaos.waiting import wait_until
 from chaos.wire import slow_wire
 from tests.chaos.test_chaos_faults import SLACK
 
-pytestmark = [pytest.mark.takes_turns, pytest.mark.timeout(300), pytest.mark.usefixtures("unseen")]
+pytestmark = [pytest.mark.timeout(300), pytest.mark.usefixtures("unseen")]
 
 
 def reaches(net: Network, source: str, target: str) -> bool:

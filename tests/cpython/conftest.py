@@ -1,4 +1,4 @@
-"""Many builds of Python come without their tests. `.ci/run` runs this directory on each one that has them."""
+"""Many builds of Python come without their tests. The suite `pythons` looks for one that has them."""
 
 from __future__ import annotations
 

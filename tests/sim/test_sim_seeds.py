@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.agent_bugs import AGENT_BUGS
 from tests.support.bugs import BUGS
-from tests.support.turns import in_turn
+from tests.support.seeds import SEED
 
 #: several runs of a second each, on machines that do other things too
 pytestmark = pytest.mark.timeout(600)
@@ -40,6 +40,14 @@ def test_known_seeds_keep_every_promise() -> None:
         assert fault in done.stdout
 
 
+@pytest.mark.parametrize("seeds", [20, pytest.param(200, marks=[pytest.mark.long, pytest.mark.timeout(3600)])])
+def test_the_seeds_of_this_commit_keep_every_promise(seeds: int) -> None:
+    done = simulate("--seeds", str(seeds), "--start", str(SEED))
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "0 runs broke a promise" in done.stdout
+
+
 def test_an_agent_rejoins_if_its_frozen_monitor_dies_while_it_is_cut_off() -> None:
     done = simulate("--seeds", "1", "--start", "258158913")
 
@@ -47,7 +55,7 @@ def test_an_agent_rejoins_if_its_frozen_monitor_dies_while_it_is_cut_off() -> No
 
 
 def test_fresh_seeds_are_named() -> None:
-    """None of them is run, since a test's seeds follow from the commit. .ci/run simulates those."""
+    """None of them is run, since a test's seeds follow from the commit."""
     done = simulate("--seeds", "0", "--fresh")
 
     assert "again: bin/simulate --start" in done.stdout
@@ -96,7 +104,7 @@ NEAR = {
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("bug", [bug for third in in_turn(range(3)) for bug in sorted([*BUGS, *AGENT_BUGS])[third::3]])
+@pytest.mark.parametrize("bug", sorted([*BUGS, *AGENT_BUGS]))
 def test_a_known_bug_is_found_within_200_seeds(bug: str) -> None:
     """A simulation that cannot fail proves nothing."""
     # With several processes others would still run seeds when one has found it.

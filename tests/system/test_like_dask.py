@@ -21,11 +21,10 @@ from chaos.requirements import missing
 from chaos.waiting import TooLate
 from depalma import LocalCluster
 from tests.support.differences import Differences
-from tests.support.turns import in_turn
 from tests.system.calm import CALM, START_S
 
 # Dask's own cluster gives up on workers that a busy machine is slow to start.
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 ORIGINALS = Path(__file__).parent / "originals" / "dask"
 PROGRAMS = sorted(path.stem for path in ORIGINALS.glob("*.py"))
@@ -89,7 +88,7 @@ def run(program: Path, on: str, directory: Path, environment: dict[str, str]) ->
     return Outcome(done.returncode, done.stdout, files, "".join(raised)), done.stderr
 
 
-@pytest.mark.parametrize("program", [name for third in in_turn(range(3)) for name in PROGRAMS[third::3]])
+@pytest.mark.parametrize("program", PROGRAMS)
 def test_a_program_does_the_same_on_both(program, differences, environment, tmp_path) -> None:
     with ThreadPoolExecutor() as threads:
         (ours, told), (theirs, their_log) = threads.map(

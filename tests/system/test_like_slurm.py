@@ -14,15 +14,12 @@ import pytest
 from tests.support.differences import Differences
 from tests.support.separate_hosts import separate_hosts
 from tests.support.slurm_programs import PROGRAMS, recorded_answers
-from tests.support.turns import in_turn
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 TOLD = Differences("slurm.md", "Differences that give a warning or an error")
 OTHERS = Differences("slurm.md", "Other differences")
 WARNING_OR_ERROR = r"(?m)^(warning: |\w+: error: |srun: )"
 AGENT_WARNINGS = {"scancel_signal_below_a_wrapper": "(?m)^depalma: SIGUSR1 went to 'sh'"}
-TURNS = 5
-NAMES = [name for turn in in_turn(range(TURNS)) for name in sorted(PROGRAMS)[turn::TURNS]]
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +38,7 @@ def lab(tmp_path_factory):
         yield made
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", sorted(PROGRAMS))
 def test_a_program_prints_the_same_or_is_listed(lab, name):
     path = f"{lab.shared}/commands:{Path(sys.executable).parent}:/usr/bin:/bin"
     ours, stderr = PROGRAMS[name].run(lab.shared, lab.client_environ | {"PATH": path})

@@ -9,7 +9,7 @@ import pytest
 from tests.system.calm import CALM, START_S
 
 OLD_PACKAGES = os.environ.get("DEPALMA_TEST_OLD_PACKAGES", "")
-pytestmark = pytest.mark.skipif(not OLD_PACKAGES, reason="needs DEPALMA_TEST_OLD_PACKAGES, as .ci/run installs it")
+pytestmark = pytest.mark.skipif(not OLD_PACKAGES, reason="needs what bin/test --suite projects installs")
 
 
 def test_a_function_says_that_cloudpickle_is_too_old(start_cluster):

@@ -306,7 +306,7 @@ def check_dask_is_closed_to_others(lab: SeparateHosts, told: dict[str, Any]) -> 
             stranger.wrap_socket(plain)
 
 
-@pytest.mark.alone  # No setting lengthens the 15 s in which Ray's helpers have to start.
+# No setting lengthens the 15 s in which Ray's helpers have to start, so its suite runs one test at a time.
 def test_the_example_starts_ray_on_two_hosts_although_its_first_start_fails(lab: SeparateHosts) -> None:
     (lab.shared / "ray").mkdir()
     (lab.shared / "ray/sitecustomize.py").write_text(LOSE_FIRST_RAY_AGENT)

@@ -31,7 +31,7 @@ ATTEMPTS = {
 WARNINGS = {"lightning": {"signal": "USR1@200"}, "transformers": {"grace_s": 200}}
 
 pytestmark = [
-    pytest.mark.skipif(not PYTHON, reason="needs DEPALMA_TEST_TORCH_PYTHON, as .ci/run installs it"),
+    pytest.mark.skipif(not PYTHON, reason="needs what bin/test --suite training installs"),
     pytest.mark.timeout(900),
 ]
 

@@ -89,7 +89,7 @@ def test_the_second_time_nothing_is_installed(checkout: Path) -> None:
     fake_pip(checkout, 0)
 
     runs = [run(checkout, 'ensure_venv "$root/.venv" test,lint') for _ in range(2)]
-    plain = run(checkout, 'ensure_venv "$root/.venv" ""')
+    plain = run(checkout, 'ensure_venv "$root/.venv" ""; ensure_venv "$root/.venv" lint,test')
 
     assert [done.returncode for done in (*runs, plain)] == [0, 0, 0], runs[0].stderr
     assert len((checkout / "calls").read_text().splitlines()) == 1

@@ -35,6 +35,12 @@ def test_parts_that_pass_are_shown_and_timed(tmp_path):
     assert (done.stdout.count("\ngood  "), done.stdout.count("\nfine  ")) == (2, 1)
 
 
+def test_a_part_may_have_an_argument(tmp_path):
+    done = run(tmp_path, 'greet() { echo "hello $1"; }; begin_lane greet:ann; join_lanes; print_times')
+
+    assert (done.returncode, done.stdout.count("hello ann\n"), done.stdout.count("\ngreet:ann  ")) == (0, 1, 1)
+
+
 def test_a_failure_in_the_middle_of_a_part_ends_all_lanes(tmp_path):
     done = run(tmp_path, "begin_lane endless good; begin_lane bad good; join_lanes; good")
 

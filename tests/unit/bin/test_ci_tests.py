@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -26,7 +27,7 @@ def runs(name):
 LATE_ONCE = "def test_{0}():\n    if runs('{0}') == 1: raise TooLate('still ' + 'queued')\n"
 GOOD = "def test_good(): pass\n"
 WORKER = ("-p", "xdist", "-n1")
-AGAIN = "DEPALMA_TEST_SEED=7 bin/test --long test_one.py"
+AGAIN = "DEPALMA_TEST_SEED=7 bin/test --suite quick test_one.py"
 
 
 def call(directory: Path, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
@@ -41,7 +42,8 @@ def run(folder: Path, text: str, *options: str, rules: str = "") -> subprocess.C
     (folder / "pytest.ini").write_text("[pytest]\n")
     (folder / "test_one.py").write_text(HEAD + text)
     (folder / "records").mkdir()
-    return call(folder, "run", *rules.split(), "records", "-q", *options, DEPALMA_TEST_SEED="7", TMPDIR=str(folder))
+    variables = {"DEPALMA_TEST_SEED": "7", "DEPALMA_TEST_SUITE": "quick", "TMPDIR": str(folder)}
+    return call(folder, "run", *rules.split(), "records", "-q", *options, **variables)
 
 
 def judge(directory: Path) -> tuple[int, list[str]]:
@@ -160,19 +162,36 @@ def test_with_root_only_the_kernel_excuses_a_skip(tmp_path: Path, text: str, rul
     assert run(tmp_path, text, *WORKER, rules=rules).returncode == code
 
 
-def test_durations_are_printed_and_recorded(tmp_path: Path) -> None:
-    assert run(tmp_path, GOOD).returncode == 0
+def test_the_processor_time_of_tests_and_their_processes_is_printed_and_recorded(tmp_path: Path) -> None:
+    text = """
+import subprocess, sys
+BUSY = "import sys, time\\nwhile time.process_time() < 1: pass\\nprint(flush=True); sys.stdin.read()"
+@pytest.fixture(scope="module")
+def daemon():
+    with subprocess.Popen([sys.executable, "-c", BUSY], stdin=-1, stdout=-1) as process:
+        yield process
+def test_living(daemon): daemon.stdout.readline()
+def test_reaped(): subprocess.run([sys.executable, "-c", BUSY], input=b"")
+def test_waiting(): subprocess.run(["sleep", "1"])
+"""
+    assert run(tmp_path, text, *WORKER).returncode == 0
     durations = tmp_path / "tests/durations.json"
     durations.parent.mkdir()
-    durations.write_text(json.dumps({"test_one.py": 999, "test_gone.py": 5, "test_not_reached.py": 5}))
-    (tmp_path / "test_not_reached.py").touch()
+    durations.write_text(json.dumps({"quick": {"test_one.py": 999, "test_gone.py": 5}, "long": {"test_two.py": 5}}))
 
-    assert " s  test_one.py::test_good\n" in call(tmp_path, "judge", "records").stdout
+    printed = re.findall(r"([\d.]+) s  test_one.py::test_(\w+)", call(tmp_path, "costs", "records").stdout)
+    assert {name: round(float(seconds)) for seconds, name in printed} == {"living": 1, "reaped": 1, "waiting": 0}
     assert call(tmp_path, "durations", "records").returncode == 0
-
     recorded = json.loads(durations.read_text())
-    assert recorded.pop("test_one.py") != 999
-    assert recorded == {"test_not_reached.py": 5}
+    assert recorded == {"quick": {"test_one.py": pytest.approx(2.5, abs=0.6)}, "long": {"test_two.py": 5}}
+
+
+def test_a_suite_that_was_stopped_is_not_recorded(tmp_path: Path) -> None:
+    assert run(tmp_path, "def test_a(): assert False\n" + GOOD).returncode == 1
+
+    done = call(tmp_path, "durations", "records")
+
+    assert (done.returncode, done.stderr) == (1, "")
 
 
 @pytest.mark.parametrize("options", [[], ["-p", "xdist", "-n1"]], ids=["alone", "worker"])
