@@ -149,6 +149,15 @@ class Project(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     has_build_settings: bool = False  #: the environment has `builds`
 
 
+class Columns(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
+    """The values that each task of a map has, and which braces of the command stand for them (map_template.py)."""
+
+    count: int = 1  #: the most values that a task has
+    names: tuple[str, ...] = ()  #: as `--header` gives them
+    in_rows: bool = False  #: a task's argument is a row (map_rows.py); otherwise it is the task's only value
+    literal_braces: bool = False  #: only `{}` is replaced
+
+
 class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
     """The specification of a job; stored once a job, not for each task.
 
@@ -370,6 +379,12 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     host_cwd: HostCwd | None = None
     outside_image: OutsideImage | None = None
     slurm_script: SlurmScript | None = None  #: None = the job runs no script of Slurm
+    # With `argv`, these four are the command as it was typed. typed_commands.py makes what runs of them.
+    line: str = ""  #: a line for a shell, in place of `argv`
+    #: runs the `line`, for which the leader chooses one if none is named; beside `argv`, it finds exported functions
+    shell: Literal["", "/bin/sh", "bash"] = ""
+    script: bool = False  #: the command's first word names a script that was sent among the `inputs`
+    columns: Columns | None = None  #: None = a task's argument is one value, and only `{}` stands for it
     # fmt: on
 
     def __post_init__(self) -> None:

@@ -16,7 +16,7 @@ from depalma.model.hub import HubPin
 from depalma.model.images import Image, Layer, PlatformImage
 from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
 from depalma.model.job_views import HostObstacle, JobUsage, Measured, Obstacle, TaskMap, Timeline, WhyWaiting
-from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Parent, Payload, Project
+from depalma.model.jobs import Alternative, Columns, DataVersion, Dependency, JobSpec, Parent, Payload, Project
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.ranking import RankedTask
 from depalma.model.restores import UnusedCheckpoint
@@ -67,12 +67,14 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "alternatives survive_s checkpoint_exit_code checkpoint_every_s warn_signal warn_before_s resume_on_timeout "
         "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
         "keep share",
-        readers="argv function cwd stdout stderr outputs checkpoint project data image entrypoint",
+        readers="argv line shell script columns function cwd stdout stderr outputs checkpoint project data image "
+        "entrypoint",
         owner="env function_pickle arguments inputs stdin",
         # Views show the paths of a submission to readers, in fields of their own.
         nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "
         "outside_image slurm_script",
     ),
+    Columns: _seen_by(readers="count names in_rows literal_braces"),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(everybody="job when each checkpoint checkpoint_task task", readers="files", nobody="job_name"),
     Parent: _seen_by(nobody="job task attempt fence"),

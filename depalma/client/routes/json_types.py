@@ -222,6 +222,13 @@ class CodeViewJson(TypedDict, total=False):
     failed: dict[str, int]
 
 
+class ColumnsJson(TypedDict, total=False):
+    count: int
+    names: list[str]
+    in_rows: bool
+    literal_braces: bool
+
+
 class CurrentGpuUseJson(TypedDict, total=False):
     busy_percent: float | None
     memory_bytes: int | None
@@ -814,6 +821,10 @@ class JobSpecJson(TypedDict, total=False):
     host_cwd: HostCwdJson | None
     outside_image: OutsideImageJson | None
     slurm_script: SlurmScriptJson | None
+    line: str
+    shell: str
+    script: bool
+    columns: ColumnsJson | None
 
 
 class JobUsageJson(TypedDict, total=False):
@@ -1048,7 +1059,6 @@ class MasterCertificateJson(TypedDict, total=False):
 
 class MasterListJson(TypedDict, total=False):
     masters: list[MasterViewJson]
-    feature_level: int
 
 
 class MasterPlaceJson(TypedDict, total=False):
