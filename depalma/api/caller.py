@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from depalma.api.route_permissions import Permission, Role
 from depalma.model.ports import ALL_USERS
+from depalma.model.quotes import Quotes
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -75,6 +76,10 @@ class Caller(Struct, frozen=True, gc=False):
     def may_read(self, job: Job) -> bool:
         """Returns whether the caller may see the job's command line, output and results."""
         return self.reads_all or self.owns(job)
+
+    def quotes(self, job: Job) -> Quotes:
+        """Returns what sentences about the job may quote to the caller."""
+        return Quotes(job=self.may_read(job), code_log=self.reads_all)
 
     def may_forward(self, job: Job) -> bool:
         """Returns whether the caller may connect to the ports that the job has declared."""

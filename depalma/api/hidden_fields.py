@@ -8,9 +8,7 @@ from typing import Any, TypeVar, get_args
 
 from msgspec import NODEFAULT, Struct, structs
 
-from depalma.api.quotes import without_job_quotes
 from depalma.model import AttemptView, JobSpec, JobView, TaskView
-from depalma.model.job_views import WhyWaiting
 from depalma.model.jobs import Dependency
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import VARIABLES, Audience, audience_of
@@ -26,12 +24,6 @@ _MASKED: dict[type, tuple[str, ...]] = {
     JobView: ("command", "command_line"),
     TaskView: ("error", "folder"),
     AttemptView: ("reason",),
-}
-#: Everybody sees these sentences, but only readers see what they quote.
-_QUOTING: dict[type, tuple[str, ...]] = {
-    JobView: ("reason", "verdict"),
-    TaskView: ("reason",),
-    WhyWaiting: ("reason", "verdict", "forecast"),
 }
 
 
@@ -75,8 +67,6 @@ def _filter(kind: type[Struct], field: structs.FieldInfo, audience: Audience) ->
         return lambda _: default
     if (kind, field.name) in VARIABLES:
         return lambda variables: dict.fromkeys(variables, HIDDEN)
-    if audience < Audience.READERS and field.name in _QUOTING.get(kind, ()):
-        return without_job_quotes
     if any(hides_fields(inner, audience) for inner in structs_in(field.type)):
         return partial(_nested, audience)
     return None

@@ -4,7 +4,7 @@ Views of jobs appear in many responses, nested in lists and in other views, and 
 If each handler had to redact, a new route could forget it. So `Api.reply` passes every value through here, and views
 are found by their types, at any depth. Types whose annotations show that they cannot hold a view are passed on unread.
 This module decides to which audience of a view the caller belongs, and model/visibility.py says which fields that
-audience sees.
+audience sees. Sentences that are public but for what they quote are made for the caller at once (model/quotes.py).
 """
 
 from __future__ import annotations
@@ -18,21 +18,19 @@ from msgspec.structs import replace
 
 from depalma.api.caller import Caller
 from depalma.api.hidden_fields import hides_fields, shown_to
-from depalma.api.quotes import without_code_log_quotes, without_job_quotes
-from depalma.api.schemas import HostAcknowledgement, HostCode, Lines
+from depalma.api.schemas import HostAcknowledgement, HostCode
 from depalma.model import CodeView, EventView, HostView, JobSpec, JobView, ProcessView, ScheduleView, TaskView
 from depalma.model.data_sets import DataSetView
 from depalma.model.images import ImageAnswer
 from depalma.model.job_views import WhyWaiting
-from depalma.model.policy_views import TrialView
+from depalma.model.quotes import NO_QUOTES
 from depalma.model.ranking import RankedTask
 from depalma.model.restores import UnusedCheckpoint
 from depalma.model.users import HIDDEN
-from depalma.model.visibility import AUDIENCES, PUBLIC_DETAILS, Audience
+from depalma.model.visibility import AUDIENCES, Audience
 from depalma.state.jobs import Job
 
 T = TypeVar("T")
-_EVENTS_OF_JOBS = ("job.", "task.", "schedule.")
 
 
 def _hidden(text: str) -> str:
@@ -99,23 +97,17 @@ class Redaction:
     def _job(self, view: JobView) -> JobView:
         """Hides the private fields of a job's view, unless the caller may read that job."""
         is_reader = self._caller.is_reader(view.user, view.submitted_by)
+        if view.archived and not is_reader:  # The archive keeps the sentence for readers, with the error in it.
+            view = replace(view, reason=_hidden(view.reason))
         return shown_to(Audience.READERS if is_reader else Audience.EVERYBODY, view)
 
     def _task(self, view: TaskView) -> TaskView:
         """Hides the private fields of a task's view, unless the caller may read its job."""
-        audience = self._audience(view.job)
-        if audience < Audience.READERS and view.state == "failed" and not view.host:
-            view = replace(view, reason=HIDDEN)  # The reason of a task that failed in the queue is its error.
-        return shown_to(audience, view)
+        return shown_to(self._audience(view.job), view)
 
     def _unused_checkpoint(self, view: UnusedCheckpoint) -> UnusedCheckpoint:
         """Shows the details only to readers of all jobs, since the checkpoint's job id may have been reused."""
         return shown_to(Audience.READERS if self._caller.reads_all else Audience.EVERYBODY, view)
-
-    def _lines(self, view: Lines) -> Lines:
-        """Hides what sentences quote from the code log, and from the job unless the caller may read it."""
-        lines = list(map(without_code_log_quotes, view.lines))
-        return Lines(lines if self._audience_of_path >= Audience.READERS else list(map(without_job_quotes, lines)))
 
     def _why(self, view: WhyWaiting) -> WhyWaiting:
         """Redacts the explanation of why a job waits, and the other jobs that it lists."""
@@ -131,22 +123,14 @@ class Redaction:
     def _event(self, view: EventView) -> EventView:
         """Hides the details of a webhook's event from non-administrators, and of a job's event from non-readers."""
         audience, detail = self._audience(view.job or 0), view.detail
-        changes: dict[str, str] = {}
         if view.kind.startswith("webhook.") and self._caller.role != "admin":
-            changes = {key: HIDDEN for key in ("url", "error") if key in detail}
+            view = replace(view, detail=detail | {key: HIDDEN for key in ("url", "error") if key in detail})
         elif audience < Audience.READERS:
-            if view.kind.startswith(_EVENTS_OF_JOBS):
-                changes = {key: HIDDEN for key in detail if key not in PUBLIC_DETAILS}
-            if reason := detail.get("reason"):
-                changes["reason"] = HIDDEN if view.kind.startswith("code.") else without_job_quotes(str(reason))
-        return shown_to(audience, replace(view, detail={**detail, **changes}) if changes else view)
+            view = replace(view, detail=NO_QUOTES.of_event(view.kind, detail))
+        return shown_to(audience, view)
 
     # The reason why a host lags behind the code log quotes the command that failed, or its output. The following rules
     # hide that.
-
-    def _trial(self, view: TrialView) -> TrialView:
-        """Hides what the lines of a dry run quote of a command of the code log that has failed on a host."""
-        return replace(view, lines=list(map(without_code_log_quotes, view.lines)))
 
     def _code(self, view: CodeView) -> CodeView:
         """Hides the command of an entry of the code log, and the hosts' reasons for lagging, which may quote it."""
@@ -175,10 +159,8 @@ _RULES: dict[type, Callable[[Redaction, Any], object]] = {
     JobView: Redaction._job,
     TaskView: Redaction._task,
     UnusedCheckpoint: Redaction._unused_checkpoint,
-    Lines: Redaction._lines,
     WhyWaiting: Redaction._why,
     ProcessView: Redaction._process,
-    TrialView: Redaction._trial,
     CodeView: Redaction._code,
     HostAcknowledgement: Redaction._acknowledgement,
     HostCode: Redaction._host_code,

@@ -71,6 +71,11 @@ class Lines(Struct, frozen=True):
     lines: list[str]
 
 
+class Explanation(Struct, frozen=True):
+    lines: list[str]
+    deadlock: str = ""  #: why the job cannot start while the tasks that have submitted it wait; empty if it can
+
+
 class WorkersToEnd(Struct, frozen=True, forbid_unknown_fields=True):
     hosts: list[str]  #: those that have run tasks of the job
     kill_late: bool = True  #: otherwise the reply only names the workers that exceed their grace time

@@ -21,6 +21,7 @@ from depalma.model import JobView, TaskCounts
 from depalma.model.accounting import JobUse
 from depalma.model.job_changes import requests_of
 from depalma.model.jobs import Alternative, fixed_gpus
+from depalma.model.quotes import ALL_QUOTES
 from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.attempt_history import AttemptHistory
@@ -140,7 +141,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
     first, *others = job.earlier_requests + requests_of(spec)
     head = Head(
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tuple(job.tally[code] for code in _TALLIED),
-        job.exit_code, job_reason(job)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
+        job.exit_code, job_reason(job, ALL_QUOTES)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
         job.paused_s, job_cause(job), job.removed,
     )  # fmt: skip

@@ -9,6 +9,7 @@ from math import inf
 from depalma.dispatcher import HostOffer, parts, plan_in_steps
 from depalma.model import JobSpec
 from depalma.model.policy_views import TrialView
+from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.scheduler.backfill import latest_start
 from depalma.scheduler.forecast import Forecast, Forecaster
 from depalma.scheduler.gangs import could_start, starts
@@ -38,6 +39,7 @@ def trial_in_steps(
     mean_s: Mapping[int, float],
     spec: JobSpec,
     now: float,
+    quotes: Quotes = NO_QUOTES,
 ) -> Steps[TrialView]:
     """Returns what the dispatcher would do with a job if it were submitted now.
 
@@ -67,7 +69,7 @@ def trial_in_steps(
         starts_by = now if starting else _starts_by(state, hosts, job, now)
         about = Forecast(now, "") if starting else Forecaster(state, hosts, mean_s, now).start(job)
         yield
-        lines = explain(state, job, None) if waiting else []
+        lines = explain(state, job, None, quotes) if waiting else []
         return TrialView(
             tasks=job.total,
             starting=dict(sorted(starting.items())),

@@ -30,6 +30,7 @@ from depalma.model import AttemptRef, Report, faults
 from depalma.model.faults import Fault
 from depalma.model.health import HostProblem
 from depalma.model.old_wording import NOT_COUNTED, without_prefix
+from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.scheduler.pauses import Pauses
 from depalma.state.attempt_history import NO_SETBACKS, is_setback
 from depalma.state.hosts import Host
@@ -201,12 +202,12 @@ class FailureReview:
                 fault = Fault(faults.HANGING, blames_host=True)
                 self._orders.take_back(session, ref, fault, f"{NOT_COUNTED}{HANGING.words}", outcome="moved")
 
-    def pause_reason(self, job: int) -> str:
+    def pause_reason(self, job: int, quotes: Quotes = NO_QUOTES) -> str:
         """Returns in one line how a job is held back after failures; empty if it is not."""
         parts = [
             f"kept from {host} for now: it failed there with {why}" for host, why in self.pauses.hosts_of(job).items()
         ]
-        if missing_data := self.missing_data.reason(job):
+        if missing_data := self.missing_data.reason(job, quotes):
             parts.insert(0, missing_data)
         elif job in self.pauses.by_job and self.pauses.by_job[job].positions:
             parts.insert(0, "tasks that failed at once pause before they run again")

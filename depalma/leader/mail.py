@@ -21,6 +21,7 @@ from depalma.leader.task_failures import with_failures
 from depalma.leader.webhook_requests import Outcome, plain
 from depalma.model import EventView
 from depalma.model.mail import MAIL_WEBHOOK, recipients_of, server_of
+from depalma.model.quotes import ALL_QUOTES
 from depalma.model.webhooks import DROPPED
 from depalma.state.commands import QueueMail
 from depalma.state.mail import WHOLE_JOB, due_warnings
@@ -152,7 +153,9 @@ async def _ending(context: LeaderContext, event: EventView, index: int) -> list[
         return []
     lines = [""]
     if index == WHOLE_JOB:
-        lines += filter(None, [f"Tasks: {job.counts().succeeded} of {job.total} succeeded", job_reason(job)])
+        lines += filter(
+            None, [f"Tasks: {job.counts().succeeded} of {job.total} succeeded", job_reason(job, ALL_QUOTES)]
+        )
         index = job.first if job.total == 1 else job.first_bad
     if index >= 0:
         (task,) = await with_failures(context.state, context.blobs, [task_view(context.state, job, index)])

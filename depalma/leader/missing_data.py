@@ -19,6 +19,7 @@ from depalma.model import Report, faults
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.faults import Fault
 from depalma.model.lost_data import where_it_may_be
+from depalma.model.quotes import ALL_QUOTES, NO_QUOTES, Quotes
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.jobs import Job
 from depalma.state.queries.data_names import DataName, data_name
@@ -66,15 +67,16 @@ class MissingData:
             self.search.note_missing(job, report.task, digest)
         if available[digest]:
             return replace(report, fault=replace(fault, kind=faults.UNPREPARED))
+        words = name.words(ALL_QUOTES)
         if self._may_turn_up(digest, is_checkpoint):
             self._wait(job, report.task, digest, name)
-            error = f"no master and no connected host has {name.words}"
+            error = f"no master and no connected host has {words}"
             return replace(report, error=error, fault=Fault(faults.MISSING_BLOB, digest))
-        error = f"the cluster has lost {name.words}; {name.remedy}, or restore a snapshot that was saved with --blobs"
+        error = f"the cluster has lost {words}; {name.remedy}, or restore a snapshot that was saved with --blobs"
         fault = Fault(faults.MISSING_BLOB, digest, is_final=True)
         return replace(report, outcome="failed", error=error, error_code="bad_inputs", fault=fault)
 
-    def reason(self, job: int) -> str:
+    def reason(self, job: int, quotes: Quotes = NO_QUOTES) -> str:
         """Returns what tasks of a job wait for, as the rest of a sentence about the job; empty if none waits."""
         if job in self.search.paused_jobs:
             return self.search.reason()
@@ -84,7 +86,7 @@ class MissingData:
                 if not absent and wait.checkpoint_of is not None and self.search.may_find_more():
                     return self.search.reason()
                 whereabouts = where_it_may_be(absent)
-                return f"waits for {wait.name.words}, which no connected machine has; {whereabouts}"
+                return f"waits for {wait.name.words(quotes)}, which no connected machine has; {whereabouts}"
         return ""
 
     def end_waits(self) -> None:

@@ -81,7 +81,7 @@ async def _find(api: Api, job_id: int) -> Job:
 
 def archived_view(api: Api, job: Job) -> JobView:
     """Returns the job as it was when it ended."""
-    return replace(job_view(api.state, job), archived=True)
+    return replace(job_view(api.state, job, api.caller.quotes(job)), archived=True)
 
 
 def result_gone(api: Api, what: str, job: Job) -> Problem:

@@ -45,7 +45,7 @@ async def jobs(api: Api, request: web.Request) -> web.StreamResponse:
     since, until = query_moment(request, "since"), query_moment(request, "until")
     with_archive = query_flag(request, "all") or since is not None
     wanted = _wanted(request, ended_since=since if with_archive else now() - RECENT_S, submitted_before=until)
-    live = await _live(api, wanted, before, limit + 1, lambda job: job_view(api.state, job))
+    live = await _live(api, wanted, before, limit + 1, lambda job: job_view(api.state, job, api.caller.quotes(job)))
     version = api.state.version
     if not with_archive:
         last = live[limit - 1].id if len(live) > limit else None

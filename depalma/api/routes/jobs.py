@@ -18,6 +18,7 @@ from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.api.routes.storage import hosted_blobs_of
 from depalma.api.schemas import (
     Empty,
+    Explanation,
     JobCreated,
     JobsCancelled,
     JobsToCancel,
@@ -39,12 +40,14 @@ from depalma.model.job_names import is_job_name
 from depalma.model.jobs import may_get_gpus
 from depalma.model.kept_state import private_name
 from depalma.model.policy_views import TrialView
+from depalma.model.quotes import Quotes
 from depalma.model.wire import SESSION_HEADER
 from depalma.scheduler.forecast import start_lines
 from depalma.scheduler.foreign_load import busy_lines
 from depalma.scheduler.preemption import ending_lines
 from depalma.state.commands import AddTasks, CancelJobs, CloseJob, SubmitJob
 from depalma.state.jobs import Job
+from depalma.state.queries.deadlocks import deadlock_of
 from depalma.state.queries.explanation import why as explain_waiting
 from depalma.state.queries.never_starts import never_warnings
 from depalma.state.queries.placement_reasons import explain
@@ -138,7 +141,8 @@ async def try_spec(api: Api, request: web.Request, spec: JobSpec, warning: str =
     spec = spec_as_stored(await spec_with_data_versions(api, spec), api.state)
     if wrong := jobs_after_problem(api.state, spec):
         raise Problem(wrong.code, wrong.message)
-    work = trial_in_steps(api.state, services.free_capacity(), services.rates.mean_s, spec, now())
+    quotes = Quotes(job=True, code_log=api.caller.reads_all)
+    work = trial_in_steps(api.state, services.free_capacity(), services.rates.mean_s, spec, now(), quotes)
     trial = await services.compute(work)
     lines = [*trial.lines, warning] if warning else [*trial.lines]
     if spec.image is not None and not spec.image.platforms and may_get_gpus(spec):
@@ -158,7 +162,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
         await api.wait_until(ready, (("job", job_id),), query_wait_s(request))
     job = find_job(api, str(job_id))
-    view, version = job_view(api.state, job), api.state.version
+    view, version = job_view(api.state, job, api.caller.quotes(job)), api.state.version
     if not until or job.is_final:  # Clients keep the final view, and do not ask again.
         view = await with_details(api, request, job, view)
     if not until:
@@ -233,20 +237,22 @@ async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
 async def why(api: Api, request: web.Request) -> web.StreamResponse:
     """Explains the state of a job: what it waits for, or how it ended."""
     job = find_job(api, request.match_info["job"])
-    lines = explain_waiting(api.state, job)
+    quotes = api.caller.quotes(job)
+    lines = explain_waiting(api.state, job, None, quotes)
     services = api.services
     if (capacity := services.free_capacity()) and job.queued and not job.is_final:  # what only the leader knows
         lines += busy_lines(capacity) if job.ready else ()
         lines[2:2] = start_lines(api.state, capacity, services.rates.mean_s, job, now())
-    if job.queued and (paused := services.sessions.review.pause_reason(job.id)):
+    if job.queued and (paused := services.sessions.review.pause_reason(job.id, quotes)):
         lines.insert(1, paused)
     lines[1:1] = ending_lines(api.state, job, None, services.sessions.why_ending)
-    return api.reply(request, Lines(lines))
+    return api.reply(request, Explanation(lines, deadlock_of(api.state, job)))
 
 
 async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Explains how a forgotten job ended."""
-    return api.reply(request, Lines([*explain(api.state, job, None), archive_line(api, job)]))
+    lines = explain(api.state, job, None, api.caller.quotes(job))
+    return api.reply(request, Explanation([*lines, archive_line(api, job)]))
 
 
 ROUTES = (
@@ -265,5 +271,5 @@ ROUTES = (
     Route("POST", "/v1/jobs/{job}/end-workers", Permission.CONTROL, end_workers, Mode.WRITE,
           "Wait until the workers of an executor have exited", body=_END_WORKERS, returns=Lines),
     Route("GET", "/v1/jobs/{job}/explain", Permission.VIEW, or_archived(why, why_archived), Mode.READ,
-          "Explain the state of a job", query=READ_QUERY, returns=Lines),
+          "Explain the state of a job", query=READ_QUERY, returns=Explanation),
 )  # fmt: skip

@@ -57,7 +57,9 @@ async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamRes
     """Lists tasks of a live or archived job, by index."""
     after = query_integer(request, "after", -1, least=-1)
     limit = query_integer(request, "limit", 1000, least=1, most=MAX_PAGE)
-    by_state = [task_views(api.state, job, state, after, limit + 1) for state in _wanted_states(request)]
+    by_state = [
+        task_views(api.state, job, state, after, limit + 1, api.caller.quotes(job)) for state in _wanted_states(request)
+    ]
     views = islice(heapq.merge(*by_state, key=lambda view: view.index), limit + 1)
     found = await api.services.compute(listed(_with_outage(api, job, view) for view in views))
     version = api.state.version
@@ -95,27 +97,31 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         job, index = find_task(api, f"{job.id}.{index}")
     version = api.state.version
     (view,) = await with_failures(
-        api.state, api.services.blobs, [_with_outage(api, job, task_view(api.state, job, index))]
+        api.state,
+        api.services.blobs,
+        [_with_outage(api, job, task_view(api.state, job, index, api.caller.quotes(job)))],
     )
     return api.reply(request, view, version=version)
 
 
 async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Shows a task of a forgotten job."""
-    return api.reply(request, task_view(api.state, job, _index(job, request.match_info["task"])))
+    return api.reply(
+        request, task_view(api.state, job, _index(job, request.match_info["task"]), api.caller.quotes(job))
+    )
 
 
 async def why(api: Api, request: web.Request) -> web.StreamResponse:
     """Explains the state of a task: what it waits for, or how it ended."""
     job, index = find_task(api, request.match_info["task"])
-    lines = explain_waiting(api.state, job, index)
+    lines = explain_waiting(api.state, job, index, api.caller.quotes(job))
     lines[1:1] = ending_lines(api.state, job, index, api.services.sessions.why_ending)
     return api.reply(request, Lines(lines))
 
 
 async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Explains how a task of a forgotten job ended."""
-    lines = explain(api.state, job, _index(job, request.match_info["task"]))
+    lines = explain(api.state, job, _index(job, request.match_info["task"]), api.caller.quotes(job))
     return api.reply(request, Lines([*lines, archive_line(api, job)]))
 
 

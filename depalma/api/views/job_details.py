@@ -27,7 +27,6 @@ from depalma.model.views import Asked, AskedOption
 from depalma.model.visibility import Audience, audience_of
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
-from depalma.state.queries.installations import installing_text
 from depalma.state.queries.progress import current_use, job_warnings, time_left_s
 from depalma.state.queries.verdict import Verdict, is_fetching_data, repeated_returns, verdict_of
 
@@ -133,14 +132,12 @@ def _names_in(source: Path | bytes) -> tuple[str, ...]:
 
 async def find_verdict(api: Api, job: Job) -> Verdict:
     """Returns why a job waits, also for reasons that only the leader knows."""
+    quotes = api.caller.quotes(job)
     if not api.leads:
-        return await in_slices(verdict_of(api.state, job, {}))
-    missing_data = api.services.sessions.review.missing_data.reason(job.id)
+        return await in_slices(verdict_of(api.state, job, {}, quotes=quotes))
+    missing_data = api.services.sessions.review.missing_data.reason(job.id, quotes)
     percent = api.services.sessions.environments.percent_installed(job.request.environment)
-    verdict = await in_slices(verdict_of(api.state, job, _withheld_hosts(api, job), missing_data))
-    if percent is not None and (installing := installing_text(api.state, job)):
-        return verdict._replace(line=verdict.line.replace(installing, f"{installing} ({percent}%)"))
-    return verdict
+    return await in_slices(verdict_of(api.state, job, _withheld_hosts(api, job), missing_data, quotes, percent))
 
 
 def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:

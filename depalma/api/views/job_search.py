@@ -53,8 +53,8 @@ _COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyLogCommand]
 
 def job_rows(api: Api, ids: Iterable[int]) -> list[JobView]:
     """Returns those of the jobs that are still in the state, with texts that fit a row."""
-    state = api.state
-    return [_row(job_view(state, state.jobs[job])) for job in ids if job in state.jobs]
+    jobs = filter(None, map(api.state.jobs.get, ids))
+    return [_row(job_view(api.state, job, api.caller.quotes(job))) for job in jobs]
 
 
 def _row(view: JobView) -> JobView:

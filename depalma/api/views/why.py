@@ -26,7 +26,7 @@ from depalma.scheduler.forecast import Forecast, Forecaster
 from depalma.state.cluster_state import ClusterState
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
-from depalma.state.queries.explanation import needs_line
+from depalma.state.queries.explanation import needs_text
 from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.obstacles import obstacles
@@ -135,7 +135,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     reduced = {
         name: foreign_load.allowed(each.slots, each.foreign, least) for name, each in offers.items() if each.foreign
     }
-    verdict = await find_verdict(api, tried)
+    verdict, quotes = await find_verdict(api, tried), api.caller.quotes(job)
     answer = WhyWaiting(
         verdict=verdict.line,
         never_starts=bool(never_warning(state, tried)),
@@ -143,8 +143,8 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         job=job.id,
         state=tried.state(),
         waiting=job.queued,
-        reason="" if job.is_final else waiting_reason(state, tried) or review.pause_reason(job.id),
-        needs=needs_line(tried).removeprefix("needs: "),
+        reason="" if job.is_final else waiting_reason(state, tried, quotes) or review.pause_reason(job.id, quotes),
+        needs=needs_text(tried),
         asked={name: getattr(tried.spec, name) for name in _WHAT_IF},
         what_if=tried is not job,
         ahead_total=ahead_total,

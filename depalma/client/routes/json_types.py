@@ -319,6 +319,11 @@ class ExecGrantedJson(TypedDict, total=False):
     stream: str
 
 
+class ExplanationJson(TypedDict, total=False):
+    lines: list[str]
+    deadlock: str
+
+
 class FailedTaskJson(TypedDict, total=False):
     task: str
     host: str

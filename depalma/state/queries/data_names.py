@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from depalma.model.quotes import Quotes
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner
@@ -15,10 +16,15 @@ from depalma.state.steps import Steps, batches
 class DataName(NamedTuple):
     """A blob that a task needs."""
 
-    words: str  #: such as `data set images`
+    kind: str  #: such as `data set` or `its checkpoint`
     remedy: str = "submit the job anew"  #: if the blob is lost
     is_shared: bool = False  #: all tasks of the job need it
     is_durable: bool = True  #: if False, the cluster makes it again when it is lost
+    name: str = ""  #: of a data set; only readers of the job may see it
+
+    def words(self, quotes: Quotes) -> str:
+        """Returns what the blob is called in a sentence, such as `data set images`."""
+        return f"{self.kind} {quotes.of_job(self.name)}" if self.name else self.kind
 
 
 def data_name(state: ClusterState, job: Job, index: int, digest: str) -> Steps[DataName | None]:
@@ -31,7 +37,9 @@ def data_name(state: ClusterState, job: Job, index: int, digest: str) -> Steps[D
         return DataName("its checkpoint", f"start from the beginning with `depalmactl submit --like {job.id}`")
     for data in spec.data:
         if data.tree is not None and data.tree.digest == digest:
-            return DataName(f"data set {data.name}", "add the data set again and submit the job anew", is_shared=True)
+            return DataName(
+                "data set", "add the data set again and submit the job anew", is_shared=True, name=data.name
+            )
     if digest in blobs_of_spec(spec):
         payloads = {
             "its input files": spec.inputs,

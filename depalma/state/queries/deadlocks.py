@@ -10,7 +10,6 @@ from collections import Counter, defaultdict
 from functools import cache
 
 from depalma.model import AttemptRef
-from depalma.model.nesting import DEADLOCK
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
@@ -21,8 +20,28 @@ from depalma.state.queue.resource_requests import ResourceRequest, held, needs_o
 
 def deadlock_lines(state: ClusterState, job: Job) -> list[str]:
     """Returns a warning if the job or a descendant needs resources that its waiting ancestors hold; else no lines."""
+    found = _deadlock(state, job)
+    return [] if found is None else [_sentence(*found)]
+
+
+def deadlock_of(state: ClusterState, job: Job) -> str:
+    """Returns that warning only if it is the job itself that cannot start; else an empty text."""
+    found = None if job.is_final else _deadlock(state, job)
+    return _sentence(*found) if found is not None and found[0] is job else ""
+
+
+def _sentence(child: Job, holder: AttemptRef) -> str:
+    return (
+        f"deadlock: job {child.id} ({needs_of_host(child.request)}) cannot start before task {holder[0]}.{holder[1]} "
+        "or another task ends that waits for its own tasks: these keep their memory, GPUs and resources. "
+        "Ask for less in the outer job, or run fewer of its tasks at once"
+    )
+
+
+def _deadlock(state: ClusterState, job: Job) -> tuple[Job, AttemptRef] | None:
+    """Returns the job, or else a descendant, that cannot start, with the waiting ancestor that is in its way."""
     if not any(each.needs for each in job.request.variants):
-        return []
+        return None
     stuck = _stuck(state)
     holders = {task.job.id: task.ref for task in stuck if _request(task).needs}
     children = [child for task in stuck for child in task.children.ready.values()]
@@ -30,12 +49,8 @@ def deadlock_lines(state: ClusterState, job: Job) -> list[str]:
         family = [each.id for each in lineage(child, state.jobs)]
         holder = next((holders[each] for each in family[1:] if each in holders), None)
         if holder is not None and job.id in family:
-            return [
-                f"{DEADLOCK}job {child.id} ({needs_of_host(child.request)}) cannot start before task "
-                f"{holder[0]}.{holder[1]} or another task ends that waits for its own tasks: these keep their memory, "
-                "GPUs and resources. Ask for less in the outer job, or run fewer of its tasks at once"
-            ]
-    return []
+            return child, holder
+    return None
 
 
 def _stuck(state: ClusterState) -> list[WaitingTask]:

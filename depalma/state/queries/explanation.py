@@ -6,10 +6,11 @@ are kept.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from depalma.model import AttemptRef
 from depalma.model.amounts import size_text
+from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.state.cluster_state import ClusterState
 from depalma.state.event_log import EventRecord
 from depalma.state.jobs import Job
@@ -29,15 +30,15 @@ _AROUND = _ORDER | {
 _SILENT = frozenset({"fence", "incarnation", "attempt", "address"})
 
 
-def why(state: ClusterState, job: Job, index: int | None = None) -> list[str]:
+def why(state: ClusterState, job: Job, index: int | None = None, quotes: Quotes = NO_QUOTES) -> list[str]:
     """Returns lines for humans about a job, or about one of its tasks. Errors: IndexError for an unknown task."""
-    lines = explain(state, job, index)
+    lines = explain(state, job, index, quotes)
     if not job.is_final:
-        lines.append(needs_line(job))
-    return [*lines, *reversed(list(changes(state, job, index)))]
+        lines.append(f"needs: {needs_text(job)}")
+    return [*lines, *reversed(list(changes(state, job, index, quotes)))]
 
 
-def needs_line(job: Job) -> str:
+def needs_text(job: Job) -> str:
     """Returns in words what a task of the job needs of a host."""
     request = job.request
     choices = [needs_of_host(each) for each in request.variants]
@@ -50,10 +51,10 @@ def needs_line(job: Job) -> str:
     gang = f"; {request.gang} tasks at once" if request.gang else ""
     if request.one_per_host:
         gang = f"; on each of {request.gang} hosts" if request.gang > 1 else ""
-    return f"needs: {', '.join(parts)}{preferred}{gang}"
+    return f"{', '.join(parts)}{preferred}{gang}"
 
 
-def changes(state: ClusterState, job: Job, index: int | None) -> Iterator[str]:
+def changes(state: ClusterState, job: Job, index: int | None, quotes: Quotes) -> Iterator[str]:
     """Yields lines about the latest events of a job or task, newest first. While it waits, changes of hosts, limits and
     shares are included.
     """
@@ -65,14 +66,15 @@ def changes(state: ClusterState, job: Job, index: int | None) -> Iterator[str]:
         if record.at < since:
             return
         if record.job == own:
-            line = f"{record.kind}{_details(record)}"
+            line = f"{record.kind}{_details(quotes.of_event(record.kind, record.detail or {}))}"
         elif record.kind in around:
             where = f": {record.host}" if record.host else ""
-            line = f"{record.kind}{where}{_details(record, zeros=record.kind in _ORDER)}"
+            detail = quotes.of_event(record.kind, record.detail or {})
+            line = f"{record.kind}{where}{_details(detail, zeros=record.kind in _ORDER)}"
         elif index is None or (place := _place_of(record.refs, own, index)) < 0:
             continue
         else:
-            line = _of_task(record, place)
+            line = _of_task(record, place, quotes)
         yield f"{moment(record.at)} {line}"
         told += 1
         if told == MOST:
@@ -87,12 +89,13 @@ def _place_of(refs: tuple[AttemptRef, ...], job: int, index: int) -> int:
     return -1
 
 
-def _of_task(record: EventRecord, place: int) -> str:
+def _of_task(record: EventRecord, place: int, quotes: Quotes) -> str:
     """Returns what an event says of one of its tasks."""
-    event = record.event(place, 0)
-    state = f" {event.detail['state']}" if "state" in event.detail else ""
+    detail = quotes.of_event(record.kind, record.event(place, 0).detail)
+    state = f" {detail['state']}" if "state" in detail else ""
     where = f" on {record.host}" if record.host else ""
-    return f"{record.kind}{state}: attempt {record.refs[place][2]}{where}{_details(record)}"
+    shared = {name: detail[name] for name in record.detail or ()}
+    return f"{record.kind}{state}: attempt {record.refs[place][2]}{where}{_details(shared)}"
 
 
 def _detail_text(name: str, value: object) -> str:
@@ -104,11 +107,11 @@ def _detail_text(name: str, value: object) -> str:
     return f"{name} {'none' if value is None else value}"
 
 
-def _details(record: EventRecord, *, zeros: bool = False) -> str:
+def _details(detail: Mapping[str, object], *, zeros: bool = False) -> str:
     """Formats an event's details in parentheses. Empty values are left out, except 0 and None if `zeros` is set."""
     words = [
         _detail_text(name, value)
-        for name, value in (record.detail or {}).items()
+        for name, value in detail.items()
         if name not in _SILENT and (value or (zeros and (value is None or type(value) in (int, float))))
     ]
     return f" ({', '.join(words)})" if words else ""

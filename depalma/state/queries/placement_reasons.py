@@ -9,7 +9,9 @@ from __future__ import annotations
 from depalma.model import FINAL_STATES
 from depalma.model.exception_lines import without_exit_code
 from depalma.model.gpu_fractions import given
+from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.state.cluster_state import ClusterState
+from depalma.state.completions import FinishedTask
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
@@ -29,22 +31,22 @@ from depalma.state.task_states import CANCELLED, QUEUED, RUNNING
 _MAX_HOSTS = 100
 
 
-def explain(state: ClusterState, job: Job, index: int | None = None) -> list[str]:
+def explain(state: ClusterState, job: Job, index: int | None = None, quotes: Quotes = NO_QUOTES) -> list[str]:
     """Returns lines for humans about a job, or about one of its tasks. Errors: IndexError for an unknown task."""
-    lines = _job_lines(state, job) if index is None else _task_lines(state, job, index)
+    lines = _job_lines(state, job, quotes) if index is None else _task_lines(state, job, index, quotes)
     is_over = job.is_final if index is None else job.state_of(index) in FINAL_STATES
     return lines if is_over else [*lines, *deadlock_lines(state, job)]
 
 
-def _task_lines(state: ClusterState, job: Job, index: int) -> list[str]:
+def _task_lines(state: ClusterState, job: Job, index: int, quotes: Quotes) -> list[str]:
     """Returns the lines of `explain` for a task: earlier attempts, then how it ended, waits or runs."""
     word = job.state_of(index)
-    lines = _history_lines(job, index)
+    lines = _history_lines(job, index, quotes)
     if word in FINAL_STATES:
-        return [*lines, *_final_lines(job, index)]
+        return [*lines, *_final_lines(job, index, quotes)]
     attempt = job.running.get(index)
     if attempt is None:
-        return [*lines, *_waiting_lines(state, job)]
+        return [*lines, *_waiting_lines(state, job, quotes)]
     if attempt.awaits_room:
         return [*lines, f"attempt {attempt.number} has ended on {attempt.host}, and waits for room in the store"]
     runs = job.states[index - job.first] == RUNNING
@@ -75,7 +77,7 @@ def _task_lines(state: ClusterState, job: Job, index: int) -> list[str]:
     return lines
 
 
-def waiting_reason(state: ClusterState, job: Job) -> str:
+def waiting_reason(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> str:
     """Returns in one line why tasks of a job wait; empty when there is nothing special to say."""
     if job.suspension is not None:
         return suspended_reason(job)
@@ -86,7 +88,7 @@ def waiting_reason(state: ClusterState, job: Job) -> str:
     if job.asleep:
         return f"starts at {moment(job.spec.start_at)}, not before"
     if job.waits_for_jobs or (job.blocked and job.blocked == job.queued):
-        return waiting_for(job) or next_attempt(job) or ending_line(job)
+        return waiting_for(job) or next_attempt(job) or ending_line(job, quotes)
     if job.queued == 0:
         return "open: waits for more tasks" if job.open and not job.running else ""
     request = job.request
@@ -130,7 +132,7 @@ def telling_task(job: Job) -> int:
     return position if position < 0 else job.first + position
 
 
-def _job_lines(state: ClusterState, job: Job) -> list[str]:
+def _job_lines(state: ClusterState, job: Job, quotes: Quotes) -> list[str]:
     """Returns the lines of `explain` for a whole job: its counts, and why it waits or failed.
 
     A job with a single task also gets all the lines about that task.
@@ -146,31 +148,31 @@ def _job_lines(state: ClusterState, job: Job) -> list[str]:
             lines.append(_cancel_line(job))
         told = job.first if alone else telling_task(job)
         if told >= 0:
-            about = [line for line in explain(state, job, told) if line not in lines]
+            about = [line for line in explain(state, job, told, quotes) if line not in lines]
             lines += [f"task {job.id}.{told}: {line}" for line in about]
         return lines
     ended = (("failed", counts.failed), ("cancelled", counts.cancelled), ("lost", counts.lost))
     badly = "".join(f", {number} {word}" for word, number in ended if number)
     lines = [f"{job.state()}: {counts.running} tasks on hosts, {counts.queued} queued{badly}"]
     if alone:
-        return [*lines, *_task_lines(state, job, job.first)]
+        return [*lines, *_task_lines(state, job, job.first, quotes)]
     if job.cancelled:
         lines.append(_cancel_line(job))
     elif job.queued or job.open or job.suspension is not None or job.awaiting_room:
-        lines += _waiting_lines(state, job)
+        lines += _waiting_lines(state, job, quotes)
     return lines
 
 
-def _waiting_lines(state: ClusterState, job: Job) -> list[str]:
+def _waiting_lines(state: ClusterState, job: Job, quotes: Quotes) -> list[str]:
     """Returns the lines of `explain` on why tasks wait: the cause, the place in the queue, each host's fit."""
-    reason = waiting_reason(state, job)
+    reason = waiting_reason(state, job, quotes)
     lines = [reason] if reason else []
     if job.suspension is not None and job.held:
         lines.append("held until it is released, too")
     if job.delayed and not job.held and next_attempt(job) != reason:
         lines.append(next_attempt(job))
-    if ending_line(job) not in ("", reason) and not job.held:
-        lines.append(ending_line(job))
+    if ending_line(job, quotes) not in ("", reason) and not job.held:
+        lines.append(ending_line(job, quotes))
     if job.unmet and not job.held and not reason:
         lines.append(f"{job.blocked} tasks: {waiting_for(job)}")
     if job.queued == job.blocked or job.waits or job.suspension is not None or job.waits_for_storage:
@@ -182,7 +184,7 @@ def _waiting_lines(state: ClusterState, job: Job) -> list[str]:
     if not state.hosts:
         lines.append("there are no hosts")
     hosts = sorted(state.hosts.values(), key=lambda host: (-host.priority, host.name))
-    lines += [f"{host.name}: {_fit(state, job, host)}" for host in hosts[:_MAX_HOSTS]]
+    lines += [f"{host.name}: {_fit(state, job, host)}{_lag(host, quotes)}" for host in hosts[:_MAX_HOSTS]]
     if len(hosts) > _MAX_HOSTS:
         fitting = sum(any(not misfit(each, host, host.slots) for each in job.request.variants) for host in hosts)
         lines.append(f"… {len(hosts)} hosts in all, {fitting} of them fit")
@@ -211,6 +213,12 @@ def _fit(state: ClusterState, job: Job, host: Host) -> str:
         return fit_of(job.request, host, lent)
     first, *others = (fit_of(each, host, lent) for each in job.request.variants)
     return "; ".join([first, *(f"alternative {number}: {words}" for number, words in enumerate(others, 1))])
+
+
+def _lag(host: Host, quotes: Quotes) -> str:
+    """Returns a clause on why a host was kicked out, which may quote a command of the code log; empty if it was not."""
+    is_told = quotes.code_log and host.shown_state == "kicked"
+    return f" ({host.lag.reason})" if is_told and host.lag is not None else ""
 
 
 def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
@@ -247,7 +255,7 @@ def _kept(host: Host, need: str) -> str:
     return f"; workers of job {', '.join(map(str, jobs))} keep theirs between calls" if jobs else ""
 
 
-def _history_lines(job: Job, index: int) -> list[str]:
+def _history_lines(job: Job, index: int, quotes: Quotes) -> list[str]:
     """Returns a line for each earlier attempt of a task, and one on the retries that it has used."""
     history = job.histories.get(index - job.first)
     if history is None:
@@ -255,7 +263,7 @@ def _history_lines(job: Job, index: int) -> list[str]:
     dropped = history.last - len(history.attempts)
     lines = [f"{dropped} earlier attempts are no longer kept"] if dropped else []
     for past in history.attempts:
-        why = f": {past.reason.strip().splitlines()[-1]}" if past.reason.strip() else ""
+        why = f": {quotes.of_job(past.reason.strip().splitlines()[-1])}" if past.reason.strip() else ""
         again = "queued again, which uses no retry" if past.state == "returned" else "queued again"
         lines.append(f"attempt {past.number} on {past.host}: {past.state}{why}; {again}")
     used = history.failures - (history.timeouts if job.spec.timeout_retries >= 0 else 0)
@@ -264,27 +272,36 @@ def _history_lines(job: Job, index: int) -> list[str]:
     return lines
 
 
-def _final_lines(job: Job, index: int) -> list[str]:
+def _final_lines(job: Job, index: int, quotes: Quotes) -> list[str]:
     """Returns the lines of `explain` on how a finished task has ended, and why it was placed on its host."""
     record = job.outcome(index)
     if record is None:
         return []
     if not record.host and record.state == "failed":
-        # By the prefix, api/quotes.py hides these lines from those who may not read the job.
-        return ["failed before it could start", *(f"error: {line}" for line in record.error.splitlines() if line)]
+        return [
+            "failed before it could start",
+            *(f"error: {line}" for line in quotes.of_job(record.error).splitlines() if line),
+        ]
     if not record.host:
-        return ["cancelled while it was queued", *([_cancel_line(job)] if job.cancelled else [record.error])]
+        why = _cancel_line(job) if job.cancelled else why_never_started(job, record, quotes)
+        return ["cancelled while it was queued", why]
     ending = f"attempt {record.attempt} on {record.host}: {record.state}"
     if record.exit_code is not None:
         ending += f", exit code {record.exit_code}"
     if record.signal:
         ending += f", signal {record.signal}"
     if record.error.strip() not in ("", f"exit code {record.exit_code}"):
-        ending += f": {without_exit_code(record.error.strip().splitlines()[-1])}"
+        ending += f": {quotes.of_job(without_exit_code(record.error.strip().splitlines()[-1]))}"
     lines = [ending, f"placed there: {record.reason}"] if record.reason else [ending]
     if record.tail is not None and record.tail.lost:
         lines.append(f"output not kept by the masters: {record.tail.lost}")
     return lines
+
+
+def why_never_started(job: Job, record: FinishedTask, quotes: Quotes) -> str:
+    """Returns why a task has ended in the queue: the error of its installation or its gang, or a public reason."""
+    may_be_error = record.state == "failed" or (job.request.gang and record.unmet_need is None)
+    return quotes.of_job(record.error) if may_be_error else record.error
 
 
 def _cancel_line(job: Job) -> str:

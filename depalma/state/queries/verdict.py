@@ -8,14 +8,17 @@ from itertools import chain, islice, takewhile
 from typing import NamedTuple
 
 from depalma.model.amounts import counted
+from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
+from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.obstacles import public_reason
 from depalma.state.queries.placement_reasons import waiting_reason
 from depalma.state.queries.queue_position import jobs_ahead, reached_limits
 from depalma.state.queries.views import job_reason
+from depalma.state.queue.dependencies import waiting_for
 from depalma.state.queue.eligibility import misfit, suits, tasks_beside
 from depalma.state.queue.quotas import SLOTS, amount, holders_of, in_words
 from depalma.state.queue.resource_requests import GPUS, ResourceRequest
@@ -39,38 +42,47 @@ class Verdict(NamedTuple):
     in_the_way: tuple[int, ...] = ()  #: running jobs, those with the most tasks first
 
 
-def verdict_of(state: ClusterState, job: Job, withheld: Mapping[str, str], missing_data: str = "") -> Steps[Verdict]:
+def verdict_of(
+    state: ClusterState,
+    job: Job,
+    withheld: Mapping[str, str],
+    missing_data: str = "",
+    quotes: Quotes = NO_QUOTES,
+    installed_percent: int | None = None,
+) -> Steps[Verdict]:
     """Returns one line on why a job waits or how it ended, and the running jobs that are in its way.
 
-    The leader supplies what the state lacks: `withheld` says why it does not use a host that seems to have room, and
-    `missing_data` says which data the tasks wait for.
+    The leader supplies what the state lacks: `withheld` says why it does not use a host that seems to have room,
+    `missing_data` says which data the tasks wait for, and `installed_percent` how far their environment is.
     """
     if job.is_final or job.cancelled:
-        return Verdict(_ending(job))
+        return Verdict(_ending(job, quotes))
     never = never_warning(state, job)
     if never:
         return Verdict(never)
-    reason = waiting_reason(state, job)
+    reason = waiting_reason(state, job, quotes)
     if job.suspension is not None or job.held:
         return Verdict(f"Job {job.id} is {reason}.")
     if job.waits or job.waits_for_storage:
         return Verdict(f"Job {job.id} {reason}.")
     if missing_data:
         return Verdict(f"Job {job.id} {missing_data}.")
-    if returns := repeated_returns(job):
+    if returns := repeated_returns(job, quotes):
         return Verdict(returns, (yield from _by_hosts(state, job, withheld)).in_the_way)
     if is_fetching_data(job):
         host, names = next(iter(job.running.values())).host, ", ".join(data.name for data in job.spec.data)
-        return Verdict(f"Job {job.id} starts as soon as {host} has its data ({names}).")
+        return Verdict(f"Job {job.id} starts as soon as {host} has its data ({quotes.of_job(names)}).")
     if not job.queued:
         return Verdict(f"Job {job.id} is running." if job.running else f"Job {job.id} is open, and has no task to run.")
     if reason:
-        line = f"Job {job.id} {reason}." if reason.startswith("waits") else f"Job {job.id} waits: {reason}."
+        if installed_percent is not None and reason == installing_text(state, job):
+            reason += f" ({installed_percent}%)"
+        line = f"Job {job.id} {reason}." if reason == waiting_for(job) else f"Job {job.id} waits: {reason}."
         return Verdict(line, (yield from _under_same_limits(state, job)))
     return (yield from _by_hosts(state, job, withheld))
 
 
-def repeated_returns(job: Job) -> str:
+def repeated_returns(job: Job, quotes: Quotes = NO_QUOTES) -> str:
     """Returns a sentence about a task that keeps coming back to the queue and has not started since; else `""`."""
     on_hosts = islice(reversed(job.running.items()), _SEARCHED)
     unstarted = (index - job.first for index, attempt in on_hosts if attempt.started_at is None)
@@ -81,8 +93,7 @@ def repeated_returns(job: Job) -> str:
         returns = list(takewhile(lambda past: past.state in ("returned", "lost"), reversed(history.attempts)))
         if len(returns) >= _MANY_RETURNS or history.setbacks.count >= _MANY_SETBACKS:
             last = history.attempts[-1]
-            cause = last.reason.strip().rpartition("\n")[2]
-            # api/quotes.py knows this form, and hides the cause from those who may not read the job.
+            cause = quotes.of_job(last.reason.strip().rpartition("\n")[2])
             ending = f"attempt {last.number} on {last.host}: {last.state}: {cause}"
             return f"Task {job.id}.{job.first + position} keeps coming back to the queue; the last was {ending}"
     return ""
@@ -93,9 +104,9 @@ def is_fetching_data(job: Job) -> bool:
     return bool(job.spec.data and job.running) and all(attempt.started_at is None for attempt in job.running.values())
 
 
-def _ending(job: Job) -> str:
+def _ending(job: Job, quotes: Quotes) -> str:
     """Returns a sentence on how a job has ended or why it was cancelled."""
-    reason = job_reason(job)
+    reason = job_reason(job, quotes)
     if job.cancelled:
         return f"Job {job.id} was {reason}."
     ending = _ENDINGS.get(job.state(), "was cancelled")

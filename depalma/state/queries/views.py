@@ -22,6 +22,7 @@ from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
 from depalma.model.exception_lines import without_exit_code
 from depalma.model.jobs import shown_argv
+from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.typed_commands import shell_line
 from depalma.model.working_directory import left_files
@@ -31,7 +32,7 @@ from depalma.state.completions import FinishedTask
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queries.never_starts import never_warning
-from depalma.state.queries.placement_reasons import suspended_reason, telling_task, waiting_reason
+from depalma.state.queries.placement_reasons import suspended_reason, telling_task, waiting_reason, why_never_started
 from depalma.state.queries.progress import job_progress, task_gpu_use, task_progress, task_warnings
 from depalma.state.queue.gangs import checkpoint_owner
 from depalma.state.queue.resource_requests import gpu_share, shown
@@ -45,7 +46,7 @@ _CAUSE_CHARACTERS = 300
 _AWAITS_ROOM = "has ended, and waits for room in the store"
 
 
-def job_view(state: ClusterState, job: Job) -> JobView:
+def job_view(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> JobView:
     """Returns the job with its counts; `reason` says in one line why it waits or how it failed."""
     spec = job.spec
     return JobView(
@@ -63,7 +64,7 @@ def job_view(state: ClusterState, job: Job) -> JobView:
         code_index=job.code_index,
         tasks=job.counts(),
         exit_code=job.exit_code,
-        reason=_job_reason(state, job),
+        reason=job_reason(job, quotes) if job.is_final or job.cancelled else waiting_reason(state, job, quotes),
         open=job.open,
         removed=job.removed,
         command=command_of(spec),
@@ -85,11 +86,7 @@ def command_of(spec: JobSpec) -> str:
     return spec.function or spec.name or "function"
 
 
-def _job_reason(state: ClusterState, job: Job) -> str:
-    return job_reason(job) if job.is_final or job.cancelled else waiting_reason(state, job)
-
-
-def job_reason(job: Job) -> str:
+def job_reason(job: Job, quotes: Quotes = NO_QUOTES) -> str:
     """Returns in one line how a job failed or was cancelled; empty if it did not."""
     if job.cancelled:
         if job.cancelled_by:
@@ -103,31 +100,34 @@ def job_reason(job: Job) -> str:
     record = job.outcome(index) if index >= 0 else None
     if record is None:
         return ""
-    return f"task {job.id}.{index} {record.state}{_why(record)}"
+    why = _why(record) if quotes.job else _exit_status(record) or quotes.of_job(_why(record))
+    return f"task {job.id}.{index} {record.state}" + (f": {why}" if why else "")
 
 
 def job_cause(job: Job) -> str:
     """Returns in a few words why the first task has failed; empty if none has."""
     record = job.outcome(job.first_bad) if job.first_bad >= 0 else None
-    return without_exit_code(_why(record).removeprefix(": "))[:_CAUSE_CHARACTERS] if record else ""
+    return without_exit_code(_why(record))[:_CAUSE_CHARACTERS] if record else ""
 
 
 def _why(record: FinishedTask) -> str:
-    """Returns a finished task's last error line, signal or exit code, after a colon; empty if it has none."""
-    if error := _last_line(record.error):
-        return f": {error}"
+    """Returns a finished task's last error line, signal or exit code; empty if it has none."""
+    return _last_line(record.error) or _exit_status(record)
+
+
+def _exit_status(record: FinishedTask) -> str:
     if record.signal:
-        return f": signal {record.signal}"
-    return f": exit code {record.exit_code}" if record.exit_code else ""
+        return f"signal {record.signal}"
+    return f"exit code {record.exit_code}" if record.exit_code else ""
 
 
 def _last_line(text: str) -> str:
     return text.strip().splitlines()[-1] if text.strip() else ""
 
 
-def task_view(state: ClusterState, job: Job, index: int) -> TaskView:
+def task_view(state: ClusterState, job: Job, index: int, quotes: Quotes = NO_QUOTES) -> TaskView:
     """Returns one task with its attempts. Errors: IndexError when the job has none of this index."""
-    view = _task_view(state, job, index)
+    view = _task_view(state, job, index, quotes)
     if (job.spec.memory_max_bytes or job.earlier_requests) and view.host:
         view = replace(view, alternative=0, memory_bytes=job.spec_of(view.alternative).memory_bytes)
     if job.resumption is not None:
@@ -157,28 +157,28 @@ def _checkpoint_view(state: ClusterState, job: Job, index: int) -> CheckpointVie
     kept = job.resumption.checkpoints.get(index) if job.resumption else None
     if kept is None:
         return None
-    task = _task_view(state, job, index)
+    task = _task_view(state, job, index, NO_QUOTES)
     # A task succeeds only once its final state is committed, unless it is the member of a gang without `hosts`.
     has_committed_all = task.state == "succeeded" and (not job.spec.gang or job.spec.hosts > 0)
     return kept.view(task.attempt, has_committed_all=has_committed_all)
 
 
-def _task_view(state: ClusterState, job: Job, index: int) -> TaskView:
+def _task_view(state: ClusterState, job: Job, index: int, quotes: Quotes) -> TaskView:
     """Returns the basic view of a finished, waiting or running task, to which `task_view` adds the optional parts."""
     word = job.state_of(index)
     record = job.outcome(index)
     history = job.histories.get(index - job.first) if job.histories else None
     if record is not None:
-        return _final_view(state, job, index, record, history)
+        return _final_view(state, job, index, record, history, quotes)
     attempt = job.running.get(index)
     if attempt is None:
-        reason = f"queued again: {history.attempts[-1].reason}" if history else ""
+        reason = f"queued again: {quotes.of_job(history.attempts[-1].reason)}" if history else ""
         return _view(
             job,
             index,
             word,
             history.last if history else 0,
-            reason=waiting_reason(state, job) or reason,
+            reason=waiting_reason(state, job, quotes) or reason,
             history=history,
         )
     if word == "running" and state.hosts[attempt.host].suspends(restartable=job.spec.restartable):
@@ -229,7 +229,7 @@ def _view(
 
 
 def _final_view(
-    state: ClusterState, job: Job, index: int, record: FinishedTask, history: AttemptHistory | None
+    state: ClusterState, job: Job, index: int, record: FinishedTask, history: AttemptHistory | None, quotes: Quotes
 ) -> TaskView:
     """Returns the view of a finished task, with its measured usage and all attempts on record."""
     last = None
@@ -260,7 +260,9 @@ def _final_view(
         code_index=record.code_index or job.code_index,
         code_digest=record.code_digest,
         error=record.error,
-        reason=record.reason or ("" if record.host else record.error or "cancelled while it was queued"),
+        reason=record.reason
+        if record.host
+        else why_never_started(job, record, quotes) or "cancelled while it was queued",
         attempts=_attempts(history, last),
         error_code=record.error_code,
         outputs=record.outputs,
@@ -310,10 +312,15 @@ def _attempts(history: AttemptHistory | None, last: AttemptView | None) -> tuple
 
 
 def task_views(
-    state: ClusterState, job: Job, state_filter: TaskState | None = None, after: int = -1, limit: int = 1000
+    state: ClusterState,
+    job: Job,
+    state_filter: TaskState | None = None,
+    after: int = -1,
+    limit: int = 1000,
+    quotes: Quotes = NO_QUOTES,
 ) -> Iterator[TaskView]:
     """Yields up to `limit` tasks with an index above `after`, in order of index; only those in `state_filter`."""
-    return (task_view(state, job, index) for index in islice(_indices(job, state_filter, after), max(0, limit)))
+    return (task_view(state, job, index, quotes) for index in islice(_indices(job, state_filter, after), max(0, limit)))
 
 
 def _indices(job: Job, state_filter: TaskState | None, after: int) -> Iterator[int]:

@@ -31,7 +31,7 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_software: 
     if host.state != "up":
         return f"{host.state}: {host.reason}" if host.reason else host.state
     if host.state == "up" and host.lag is not None and host.lag.kicked:
-        return f"kicked out, as it is behind the code log: {host.lag.reason}"
+        return "kicked out, as it is behind the code log"
     if not host.takes_work:
         return f"{host.shown_state}: {host.shown_reason}"
     if host.is_outdated and not any_software:

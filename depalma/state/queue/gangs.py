@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from msgspec import Struct
 
 from depalma.model import AttemptRef
+from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.state.jobs import Job
 from depalma.state.task_states import BLOCKED, FAILURES, QUEUED, WORDS
 
@@ -25,7 +26,7 @@ class GangRun(Struct, gc=False, array_like=True):
 
     hosts: tuple[str, ...]  #: of its members, in order of rank
     live: int  #: members that are on their hosts
-    ending: str = ""  #: why the rest is to end; empty = all is well so far
+    ending: str = ""  #: why the rest is to end, with a member's error; empty = all is well so far
     again: bool = False  #: the whole gang is run again then
     code: int = 0  #: and has used up a retry of this kind (FAILED, TIMED_OUT, LOST); 0 = of none
     unwritten_outputs: tuple[int, ...] = ()  #: those that the reports of all ended members have in common
@@ -98,10 +99,10 @@ def gang_line(job: Job, index: int) -> str:
     return f"rank {rank} of a gang of {job.request.gang}: {', '.join(hosts)}"
 
 
-def ending_line(job: Job) -> str:
+def ending_line(job: Job, quotes: Quotes = NO_QUOTES) -> str:
     """Returns a line that says why a gang waits to run again; empty if none of the job's gangs does."""
     run = next((run for run in job.gangs.values() if run.again), None)
-    return f"runs again when the rest of its gang has ended: {run.ending}" if run is not None else ""
+    return f"runs again when the rest of its gang has ended: {quotes.of_job(run.ending)}" if run is not None else ""
 
 
 def check_gangs(job: Job, must: Callable[[bool, str], None]) -> None:

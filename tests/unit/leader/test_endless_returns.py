@@ -9,6 +9,7 @@ from depalma.leader.endless_returns import MOST_SETBACKS
 from depalma.model import Report, faults
 from depalma.model.faults import Fault
 from depalma.model.old_wording import fault_in_words, without_prefix
+from depalma.model.quotes import ALL_QUOTES
 from depalma.state import commands as c
 from depalma.state.handlers.finishing import MOST_QUICK_LOSSES, QUICK_LOSS_S
 from depalma.state.jobs import Job
@@ -36,7 +37,7 @@ async def test_a_task_that_every_host_gives_back_fails_once_and_why_tells_of_it(
     lab = Lab(2, lambda *_: returned(kind))
     job = await lab.submit(retries=5)
     await lab.advance(20)
-    line = at_once(verdict_of(lab.state, job, {})).line
+    line = at_once(verdict_of(lab.state, job, {}, quotes=ALL_QUOTES)).line
     assert line.startswith("Task 1.0 keeps coming back to the queue")
     assert line.endswith("words that no release has used")
     lab.elect()

@@ -16,7 +16,7 @@ from depalma.scheduler.backfill import SLACK_S
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.commands import SetJobs
-from depalma.state.queries.explanation import needs_line
+from depalma.state.queries.explanation import needs_text
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import task_view
 from depalma.state.queue.eligibility import misfit, tasks_beside
@@ -90,7 +90,7 @@ def test_explained_way_by_way(bench):
     bench.dispatch()
     full = "h1: fits, but 1 of 1 GPU are taken, a task needs 1"
     assert f"{full}; alternative 1: fits, but 4 of 4 CPUs are taken, a task needs 3" in explain(bench.state, job)
-    assert needs_line(job) == "needs: (1 CPU, 1 GPU) or (3 CPUs)"
+    assert needs_text(job) == "(1 CPU, 1 GPU) or (3 CPUs)"
     assert "runs as its job says first: 1 CPU, 1 GPU" in explain(bench.state, job, 0)
     assert "runs as alternative 1: 3 CPUs" in explain(bench.state, job, 1)
     assert "h1: offers 4 CPUs, a task needs 9; alternative 1: has 0 tape, a task needs 1" in explain(

@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from depalma.model import Dependency, JobSpec
+from depalma.model.quotes import ALL_QUOTES
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.gangs import rest_of_gangs
@@ -131,7 +132,7 @@ def test_a_lost_host_ends_the_rest_and_all_run_again(bench):
     assert {refs[0][:2] for refs in rest_of_gangs(job).values()} == {(1, 2), (1, 3)}
     assert {why for _, why in rest_of_gangs(job)} == {reason}
     assert states(job) == ["succeeded", "blocked", "assigned", "assigned"]
-    assert f"runs again when the rest of its gang has ended: {reason}" in explain(bench.state, job)
+    assert f"runs again when the rest of its gang has ended: {reason}" in explain(bench.state, job, None, ALL_QUOTES)
     bench.host("h5", slots=9)
     assert bench.plan() == []
     bench.check_snapshot()
@@ -140,7 +141,7 @@ def test_a_lost_host_ends_the_rest_and_all_run_again(bench):
     bench.lose(host_of(job, 3))
     assert states(job) == ["queued"] * 4
     assert [history.losses for history in job.histories.values()] == [1] * 4
-    assert f"attempt 1 on h1: succeeded: {reason}; queued again" in explain(bench.state, job, 0)
+    assert f"attempt 1 on h1: succeeded: {reason}; queued again" in explain(bench.state, job, 0, ALL_QUOTES)
     assert len(bench.dispatch()) == 4
     assert {attempt.number for attempt in job.running.values()} == {2}
 
@@ -168,7 +169,7 @@ def test_a_failure_uses_up_one_retry_of_the_gang(bench):
     end(bench, job, 1)
     end(bench, job, 0, "cancelled", error=reason)
     assert (states(job), job.state(), job.exit_code) == (["cancelled", "succeeded", "failed"], "failed", 5)
-    assert reason in explain(bench.state, job, 0)[-2]
+    assert reason in explain(bench.state, job, 0, ALL_QUOTES)[-2]
 
 
 def test_retry_of_the_failed_ones_takes_the_whole_gang(bench):

@@ -16,6 +16,7 @@ from depalma.jobarchive.record import BadRecord, Record
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.accounting import JobUse
+from depalma.model.quotes import ALL_QUOTES
 from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.task_warnings import WARNED_TASKS
 from depalma.model.working_directory import DirectoryReport
@@ -85,7 +86,7 @@ def test_whatever_happened_to_a_job_is_told_alike_from_the_archive(make_bench, m
 
 
 def assert_told_alike(state: ClusterState, job: Job) -> JobUse:
-    before, use, view = shown(job), use_of(job), job_view(state, job)
+    before, use, view = shown(job), use_of(job), job_view(state, job, ALL_QUOTES)
     record = archived(job)
     assert shown(records.unpack(record.detail)) == before
     assert records.view(record) == msgspec.structs.replace(view, archived=True, checkpoint=None)

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from depalma.model import Dependency, Load, Payload
+from depalma.model.quotes import ALL_QUOTES
 from depalma.state import commands as c
 from depalma.state.queries import placement_reasons as explain_module
 from depalma.state.queries.placement_reasons import explain
@@ -42,7 +43,7 @@ def test_why_a_job_waits_in_one_line(bench, spec, reason):
     bench.host()
     job = bench.submit(**({"count": 1} | spec))
 
-    assert job_view(bench.state, job).reason == reason
+    assert job_view(bench.state, job, ALL_QUOTES).reason == reason
 
 
 def test_why_a_job_failed_in_one_line(bench):
@@ -58,8 +59,9 @@ def test_why_a_job_failed_in_one_line(bench):
         bench.assign((job.id, 0, 1), (job.id, 1, 1))
         bench.finish((job.id, 0, 1))
         bench.finish((job.id, 1, 1), outcome="failed", error=error, exit_code=exit_code, signal=signal)
-    reasons = [job_view(bench.state, job).reason for job in bench.state.jobs.values()]
+    reasons = [job_view(bench.state, job, ALL_QUOTES).reason for job in bench.state.jobs.values()]
 
+    assert job_view(bench.state, bench.state.jobs[1]).reason == "task 1.1 failed: exit code 1", "to all others"
     assert reasons == [
         "task 1.1 failed: ValueError: no",
         "task 2.1 failed: exit code 3",
@@ -74,10 +76,10 @@ def test_a_cancelled_job_says_by_whom(bench):
     job = bench.submit()
     bench.assign((1, 0, 1))
     bench.cancel(1)
-    assert job_view(bench.state, job).reason == "cancelled by ann, still on hosts: 1"
+    assert job_view(bench.state, job, ALL_QUOTES).reason == "cancelled by ann, still on hosts: 1"
 
     bench.finish((1, 0, 1), outcome="cancelled")
-    assert job_view(bench.state, job).reason == "cancelled by ann"
+    assert job_view(bench.state, job, ALL_QUOTES).reason == "cancelled by ann"
 
 
 def test_a_limit_of_its_own(bench):
@@ -86,7 +88,7 @@ def test_a_limit_of_its_own(bench):
     job = bench.submit(3, max_running=1)
     bench.assign((1, 0, 1))
 
-    assert job_view(bench.state, job).reason == "the limit of the job is 1 task at once, and 1 is running"
+    assert job_view(bench.state, job, ALL_QUOTES).reason == "the limit of the job is 1 task at once, and 1 is running"
 
 
 def test_a_task_with_its_attempts(bench):
@@ -95,15 +97,15 @@ def test_a_task_with_its_attempts(bench):
     job = bench.submit(2, retries=1, first_index=5)
     bench.assign((1, 5, 1))
     bench.finish((1, 5, 1), outcome="failed", error="Boom")
-    view = task_view(bench.state, job, 5)
+    view = task_view(bench.state, job, 5, ALL_QUOTES)
     assert (view.id, view.state, view.attempt, view.host) == ("1.5", "queued", 1, "")
     assert view.reason == "queued again: Boom"
     bench.assign((1, 5, 2))
     bench.start((1, 5, 2))
-    view = task_view(bench.state, job, 5)
+    view = task_view(bench.state, job, 5, ALL_QUOTES)
     assert (view.state, view.attempt, view.host, view.reason) == ("running", 2, "h1", "because")
     bench.finish((1, 5, 2), outcome="failed", exit_code=3, error="Bang", code_digest="d")
-    view = task_view(bench.state, job, 5)
+    view = task_view(bench.state, job, 5, ALL_QUOTES)
 
     assert (view.state, view.exit_code, view.error, view.code_digest) == ("failed", 3, "Bang", "d")
     assert [(a.number, a.host, a.state, a.reason) for a in view.attempts] == [
@@ -231,23 +233,26 @@ def test_explain_tells_the_whole_story_of_a_task(bench):
     bench.host()
     job = bench.submit(2, retries=2)
     bench.assign((1, 0, 1))
-    assert explain(bench.state, job, 0) == ["attempt 1 was given to h1", "placed there: because"]
+    assert explain(bench.state, job, 0, ALL_QUOTES) == ["attempt 1 was given to h1", "placed there: because"]
     bench.start((1, 0, 1))
     bench.finish((1, 0, 1), outcome="failed", error="x\nBoom")
-    assert explain(bench.state, job, 0)[:3] == [
+    assert explain(bench.state, job, 0, ALL_QUOTES)[:3] == [
         "attempt 1 on h1: failed: Boom; queued again",
         "1 of 2 retries are used",
         "first in the queue",
     ]
     bench.assign((1, 0, 2))
     bench.start((1, 0, 2))
-    assert explain(bench.state, job, 0)[1:] == ["attempt 2 runs on h1", "placed there: because"]
+    assert explain(bench.state, job, 0, ALL_QUOTES)[1:] == ["attempt 2 runs on h1", "placed there: because"]
     bench.cancel(1)
-    assert explain(bench.state, job, 0)[-1] == "the job was cancelled by ann"
+    assert explain(bench.state, job, 0, ALL_QUOTES)[-1] == "the job was cancelled by ann"
     assert explain(bench.state, job, 1) == ["cancelled while it was queued", "the job was cancelled by ann"]
     bench.finish((1, 0, 2), outcome="cancelled", signal=15)
 
-    assert explain(bench.state, job, 0)[1:] == ["attempt 2 on h1: cancelled, signal 15", "placed there: because"]
+    assert explain(bench.state, job, 0, ALL_QUOTES)[1:] == [
+        "attempt 2 on h1: cancelled, signal 15",
+        "placed there: because",
+    ]
     assert explain(bench.state, job)[0].startswith("cancelled: 0 of 2 tasks succeeded")
     with pytest.raises(IndexError):
         explain(bench.state, job, 2)
@@ -302,7 +307,7 @@ def test_a_story_that_is_too_long_says_so(bench):
         bench.assign((1, 0, number))
         bench.finish((1, 0, number), outcome="returned")
 
-    assert explain(bench.state, job, 0)[:2] == [
+    assert explain(bench.state, job, 0, ALL_QUOTES)[:2] == [
         "5 earlier attempts are no longer kept",
         "attempt 6 on h1: returned; queued again, which uses no retry",
     ]
@@ -329,7 +334,7 @@ def test_a_job_that_succeeded_has_no_reason(bench):
     bench.assign((1, 0, 1))
     bench.finish((1, 0, 1))
 
-    assert job_view(bench.state, job).reason == ""
+    assert job_view(bench.state, job, ALL_QUOTES).reason == ""
 
 
 def test_of_a_job_of_one_task_all_is_explained(bench):
@@ -343,7 +348,7 @@ def test_of_a_job_of_one_task_all_is_explained(bench):
         "placed there: because",
     ]
     bench.finish((1, 0, 1), outcome="failed", error="Boom")
-    assert explain(bench.state, job)[:2] == [
+    assert explain(bench.state, job, None, ALL_QUOTES)[:2] == [
         "queued: 0 tasks on hosts, 1 queued",
         "attempt 1 on h1: failed: Boom; queued again",
     ]
@@ -373,12 +378,12 @@ def test_a_job_that_only_tasks_were_cancelled_of_says_why(bench):
     bench.assign((1, 0, 1), (1, 1, 1))
     bench.finish((1, 0, 1))
     bench.finish((1, 1, 1), outcome="failed", exit_code=3)
-    assert job_view(bench.state, job).reason == ""
+    assert job_view(bench.state, job, ALL_QUOTES).reason == ""
     bench.assign((2, 0, 1))
     bench.finish((2, 0, 1))
 
     why = "waited for task 1.1 to succeed; it failed"
-    assert (job.state(), job_view(bench.state, job).reason) == ("cancelled", f"task 2.1 cancelled: {why}")
+    assert (job.state(), job_view(bench.state, job, ALL_QUOTES).reason) == ("cancelled", f"task 2.1 cancelled: {why}")
     assert explain(bench.state, job)[1:] == ["task 2.1: cancelled while it was queued", f"task 2.1: {why}"]
 
 

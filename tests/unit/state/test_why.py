@@ -8,7 +8,7 @@ import pytest
 
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine
-from depalma.state.queries.explanation import MOST, needs_line, why
+from depalma.state.queries.explanation import MOST, needs_text, why
 
 
 def told(bench, job, index=None):
@@ -35,7 +35,7 @@ def told(bench, job, index=None):
 def test_what_it_needs(bench, spec, line):
     """In one line, as long as it is not over."""
     job = bench.submit(**spec)
-    assert needs_line(job) == line
+    assert f"needs: {needs_text(job)}" == line
     assert line in why(bench.state, job)
     bench.cancel(job.id)
     assert line not in why(bench.state, job)
