@@ -51,9 +51,7 @@ class Agents:
         ) as ws:
             address = f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
             facts = HostFacts(*(getattr(FACTS, each) for each in FACTS.__struct_fields__[:6]), address)
-            await ws.send_bytes(
-                protocol.encode(protocol.Hello(protocol.PROTOCOL_VERSION, name, f"{name}-1", facts, 0, (), ()))
-            )
+            await ws.send_bytes(protocol.encode(protocol.Hello(0, name, f"{name}-1", facts, 0, (), ())))
             agent = Agent(self, ws)
             try:
                 async for message in ws:

@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterable
 import aiohttp
 import msgspec
 
-from depalma.model.protocol import HOST_HEADER, MAX_FRAME_BYTES
+from depalma import __version__
+from depalma.model.protocol import HOST_HEADER, MAX_FRAME_BYTES, SUBPROTOCOL
 from depalma.security.trust import Trust, verifying
 
 log = logging.getLogger(__name__)
@@ -197,9 +198,14 @@ class LeaderFinder:
                     headers=self._headers,
                     max_msg_size=MAX_FRAME_BYTES,
                     compress=0,
+                    protocols=(SUBPROTOCOL,),
                     timeout=aiohttp.ClientWSTimeout(ws_close=0.5),
                     ssl=verifying(self._trust),
                 )
+            if socket.protocol is None:
+                await socket.close()
+                self._problems[url] = f"it is of an earlier release than this agent ({__version__}); upgrade it first"
+                return None, ""
             self._problems.pop(url, None)
             return socket, ""
         except aiohttp.ClientResponseError as error:

@@ -20,9 +20,10 @@ from depalma.deploy import draining, plan, release_upload, secret_upkeep
 from depalma.deploy.fleet import Fleet, MachineOutcome, Options, Placed
 from depalma.deploy.messages import Action
 from depalma.deploy.plan import Machine
+from depalma.deploy.rehearsal import NotUpgraded, rehearse
 from depalma.deploy.ssh import HostFailed, SshResult
 from depalma.deploy.unlisted import Unlisted
-from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents, handing_over
+from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents, handing_over, in_upgrade_order
 from depalma.errors import DepalmaError, Rejected
 from depalma.files import whole_files
 from depalma.model import saved_text
@@ -120,19 +121,28 @@ class Deployment:
     def up(self) -> list[MachineOutcome]:
         """Installs and starts what the cluster file says, and waits until it works.
 
-        Daemons that are up to date are left alone. An upgrade that fails is rolled back.
+        Daemons that are up to date are left alone. An upgrade is rehearsed first. If it fails before the new
+        masters serve, it is rolled back.
         """
         fleet = self.fleet
         self._refresh_secrets()
         fleet.prepare(self._survey(fleet.look))
         upgrade = Upgrade(fleet)
         try:
+            self._rehearse(upgrade)
             self._start_masters(upgrade)
             self._start_agents(upgrade)
+        except NotUpgraded as error:
+            self.cluster_problem = f"nothing was changed: {error}"
         except ReleaseFailed as error:
             self._tell(f"release {self.release} does not come up: {error}")
-            result = "was rolled back" if upgrade.roll_back() else "could not be rolled back everywhere"
-            self.cluster_problem = f"the upgrade to {self.release} failed and {result}"
+            if upgrade.is_final:
+                result = (
+                    "is incomplete: hosts get new tasks only once their agents run it; mend that, and run this again"
+                )
+            else:
+                result = "failed and " + ("was rolled back" if upgrade.roll_back() else "could not be rolled back")
+            self.cluster_problem = f"the upgrade to {self.release} {result}"
         finally:
             self._unlisted.remember()
         if not self.cluster_problem:
@@ -182,7 +192,7 @@ class Deployment:
         """Runs a module of this release on a master's machine. Call `install_for` first. Errors: HostFailed."""
         machine = self._masters[master_id].machine
         try:
-            return self.fleet.run_module(machine, module, stdin, timeout_s)
+            return self.fleet.run_module(machine, module, stdin=stdin, timeout_s=timeout_s)
         except HostFailed as error:
             raise HostFailed(f"{machine.target}: {error}") from None
 
@@ -217,10 +227,19 @@ class Deployment:
     def _a_master_runs(self) -> bool:
         return any(r.running and r.role == "master" for outcome in self.outcomes.values() for r in outcome.reports)
 
+    def _rehearse(self, upgrade: Upgrade) -> None:
+        """Rehearses the upgrade on the leader, if there is one to do and it can still go back. Errors: NotUpgraded."""
+        fleet = self.fleet
+        old = [master for master in fleet.placed("master") if fleet.report(*master).other_release]
+        if old and not upgrade.is_final:
+            running = [master for master in old if fleet.report(*master).running]
+            master = in_upgrade_order(running, self._roles())[-1] if running else old[0]
+            rehearse(fleet, master, self._those([*fleet.placed("agent"), *self._unlisted.agents()], "upgrade"))
+
     def _start_masters(self, upgrade: Upgrade) -> None:
         """Starts the stopped masters all at once, and then restarts or upgrades the outdated ones.
 
-        Restarts go one at a time, each when the previous master serves again, so that a majority always runs.
+        Restarts go one at a time, each when the previous master has come up again.
         """
         fleet = self.fleet
         masters = fleet.placed("master")
@@ -232,10 +251,10 @@ class Deployment:
             if self._may_restart([master]):
                 self._start([master])
         if outdated:
-            if len(self._masters) > 1:  # The other masters have to serve while one restarts.
-                fleet.send("verify", [m for m in masters if m not in outdated and not fleet.problem(*m)])
-            if self._may_restart(outdated):
-                upgrade.masters(self._in_upgrade_order(outdated))
+            if not upgrade.verify():
+                upgrade.is_final = upgrade.has_majority()
+            if upgrade.is_final or self._may_restart(outdated):
+                upgrade.masters(outdated, self._roles)
 
     def _may_restart(self, masters: Sequence[Placed]) -> bool:
         """Returns whether these masters may be restarted, which could cost the majority while any master has a problem.
@@ -247,22 +266,17 @@ class Deployment:
             self.fleet.amend(*master, problem=f"was not restarted: another master does not work ({', '.join(unwell)})")
         return not unwell
 
-    def _in_upgrade_order(self, masters: Sequence[Placed]) -> list[Placed]:
-        """Sorts masters for an upgrade: first those that are not part of the working majority, then the followers.
-
-        The leader comes last, so that the leadership changes only once. If the masters do not answer, the order of the
-        cluster file stays.
-        """
-        ranks: dict[str, int] = {}
+    def _roles(self) -> dict[str, str]:
+        """Returns the role of each master by its id; nothing if the masters do not answer."""
         with contextlib.suppress(DepalmaError), self.client(BRIEFLY_S) as client:
-            ranks = {master.id: {"follower": 1, "leader": 2}.get(master.role, 0) for master in client.masters()}
-        return sorted(masters, key=lambda master: ranks.get(master.daemon.id, 0))
+            return {master.id: master.role for master in client.masters()}
+        return {}
 
     def _start_agents(self, upgrade: Upgrade) -> None:
         """Brings the agents in line with the cluster file.
 
         It retires replaced agents, adds new hosts, starts the agents that are due, and then upgrades those of another
-        release. No agent is upgraded while a master has a problem.
+        release. No agent is upgraded before a majority of the masters is.
         """
         fleet, unlisted = self.fleet, self._unlisted
         due = self._those(fleet.placed("agent"), "start", "restart", "update")
@@ -279,9 +293,10 @@ class Deployment:
         awaited = [agent for agent in starts if fleet.report(*agent).did in ("started", "restarted")]
         outdated = self._those([*fleet.placed("agent"), *unlisted.agents()], "upgrade")
         outdated = [agent for agent in outdated if not fleet.problem(*agent)]
-        if any(fleet.problem(*master) for master in self._masters.values()):
+        upgrade.is_final = upgrade.has_majority()
+        if not upgrade.is_final:
             for agent in outdated:
-                fleet.amend(*agent, problem="keeps its release until all masters run the new one")
+                fleet.amend(*agent, problem="keeps its release until a majority of the masters runs the new one")
             outdated = []
         if not self.cluster_problem:
             with self._asking() as client:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Generator, Iterable
 from depalma.client.client import Client
 from depalma.errors import DepalmaError
 from depalma.model import HostView
+from depalma.model.releases import RELEASE, release_of
 
 #: The reason of our own drains. It tells them from those of administrators, which must not be undone.
 REASON = "cluster up replaces its agent"
@@ -28,8 +29,9 @@ def emptied(
     A batch maps each host to its number of running tasks, which is 0 unless `limit_s` has passed since its drain. Each
     host is yielded once, and stays drained until the next batch is asked for or the generator is closed.
 
-    At most a third of the cluster is drained at a time, the least busy hosts first. On the hosts in `handing_over`,
-    commands that outlive their agent are not counted. Errors: those of the client.
+    At most a third of the cluster is drained at a time, the least busy hosts first. A host whose agent is of an earlier
+    release gets no tasks anyway, so it does not wait for its turn. On the hosts in `handing_over`, commands that
+    outlive their agent are not counted. Errors: those of the client.
     """
     waiting = set(names)
     deadlines: dict[str, float] = {}
@@ -45,7 +47,9 @@ def emptied(
                 deadlines = {name: at for name, at in deadlines.items() if name not in batch}
                 continue
             at_once = math.ceil(max(len(names), sum(map(is_connected, hosts.values()))) / 3)
-            for name in sorted(waiting, key=lambda name: (tasks[name], name))[: max(0, at_once - len(deadlines))]:
+            due = sorted(waiting, key=lambda name: (tasks[name], name))[: max(0, at_once - len(deadlines))]
+            outdated = [name for name in sorted(waiting & hosts.keys()) if release_of(hosts[name].version) < RELEASE]
+            for name in dict.fromkeys((*due, *outdated)):
                 waiting.remove(name)
                 deadlines[name] = time.monotonic() + limit_s
                 if name in hosts and not _is_drained(hosts[name]):

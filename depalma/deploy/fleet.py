@@ -20,6 +20,7 @@ from depalma.deploy.messages import (
     DaemonReport,
     DaemonSpec,
     Findings,
+    HelperReply,
     HelperRequest,
     Needs,
     Role,
@@ -104,7 +105,7 @@ class Fleet:
         self.outcomes: dict[str, MachineOutcome] = {}
         #: the machines that must not be contacted, each with the id of its revoked daemon
         self.revoked: dict[str, str] = {}
-        self._config = config
+        self.config = config
         self._connections: dict[str, Ssh] = {}
 
     def __enter__(self) -> Fleet:
@@ -193,12 +194,12 @@ class Fleet:
         patience_s = self.options.wait_s if action == "verify" else self.options.patience_s
         request = HelperRequest(
             action=action,
-            cluster=self._config.cluster,
+            cluster=self.config.cluster,
             daemons=tuple(daemons),
             patience_s=patience_s,
             only=only,
             named_only=named_only,
-            hosts=tuple(host.name for host in self._config.hosts) if action == "start" else (),
+            hosts=tuple(host.name for host in self.config.hosts) if action == "start" else (),
         )
         timeout_s = LOOK_S if action == "look" else max(1, len(daemons)) * (patience_s + SPARE_S) + SPARE_S
         words = (self.release, self.options.python, "any" if any_release else "")
@@ -206,17 +207,20 @@ class Fleet:
         if bare_python := release_upload.bare_python(done):
             outcome.bare_python = bare_python
             return
-        reply = decode_reply(done.output)
+        reply = decode_reply(done.output, HelperReply)
         if reply is None or done.code:
             raise HostFailed(f"the remote helper failed: {done.last_error()}")
         outcome.version, outcome.executable = reply.version, reply.executable
         in_file = {daemon.name for daemon in machine.daemons}
         outcome.take(replace(report, asked_for=report.name in in_file) for report in reply.reports)
 
-    def run_module(self, machine: Machine, module: str, stdin: bytes | IO[bytes], timeout_s: float) -> SshResult:
+    def run_module(
+        self, machine: Machine, module: str, *arguments: str, stdin: bytes | IO[bytes] = b"", timeout_s: float
+    ) -> SshResult:
         """Runs a module of this release on a prepared machine. Errors: HostFailed."""
         python = self.outcomes[machine.target].executable
-        return self._ssh(machine).run('cd && exec "$1" -I -m "$2"', python, module, stdin=stdin, timeout_s=timeout_s)
+        words = python, "-I", "-m", module, *arguments
+        return self._ssh(machine).run('cd && exec "$@"', *words, stdin=stdin, timeout_s=timeout_s)
 
     def _ssh(self, machine: Machine) -> Ssh:
         """Returns the connection to a machine. Errors: HostFailed if it has a revoked daemon, and so may be stolen."""
@@ -277,7 +281,7 @@ class Fleet:
 
     def _needs(self, machine: Machine) -> Needs:
         """Returns what preflight.py has to check on a machine: its clock, names, directories and ports."""
-        config, outcome = self._config, self.outcomes[machine.target]
+        config, outcome = self.config, self.outcomes[machine.target]
         masters = [config.master(daemon.id) for daemon in machine.only("master")]
         hosts = [config.host(daemon.id) for daemon in machine.only("agent")]
         ports = [(master.host, port) for master in masters for port in (master.port, master.raft_port)]

@@ -196,7 +196,7 @@ class RecordedDaemon:
             control.start(self._service, definition)
             # A restarted master must be ready before the next one restarts. A master that was down only has to be
             # alive, since it may have no majority yet.
-            problem = self._await_start(spec, "readyz" if restarted else "healthz")
+            problem = self._await_start(spec, spec.ready_page if restarted else "healthz")
             # A new master has made its directory by now.
             self._service.define(dataclasses.replace(definition, state=self._definition(spec).state))
             if problem:

@@ -152,21 +152,21 @@ def _verified(request: HelperRequest, master: DaemonSpec) -> DaemonReport:
     while not problem and time.monotonic() < since + STEADY_S:
         if not daemon.identity:
             problem = daemon.look(master).problem or "ended"
-        elif not _serves(daemon.directory, master.url):
+        elif not _serves(daemon.directory, master):
             since = time.monotonic()
             if since > deadline:
-                problem = f"does not serve at {master.url}/readyz after {request.patience_s:g} s"
+                problem = f"does not serve at {master.url}/{master.ready_page} after {request.patience_s:g} s"
         time.sleep(0.1)
     directory = daemon.directory.parent
     return _with_release(replace(daemon.look(master), problem=problem), directory, _records(directory))
 
 
-def _serves(directory: Path, url: str) -> bool:
-    """Returns whether the master at `url` says that it is ready."""
-    trust = Trust(directory / "secrets" / CA_FILE) if url.startswith("https:") else None
-    connection = HttpConnection.to(url, trust, timeout_s=5.0)
+def _serves(directory: Path, master: DaemonSpec) -> bool:
+    """Returns whether a master says that it has come up."""
+    trust = Trust(directory / "secrets" / CA_FILE) if master.url.startswith("https:") else None
+    connection = HttpConnection.to(master.url, trust, timeout_s=5.0)
     try:
-        connection.request("GET", "/readyz")
+        connection.request("GET", f"/{master.ready_page}")
         return connection.getresponse().status == 200
     except FAILURES:
         return False

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Literal
+from typing import Literal, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -11,6 +11,7 @@ from msgspec import Struct
 Role = Literal["master", "agent"]
 #: verify: wait until masters serve steadily; prune: remove the releases that nothing uses.
 Action = Literal["look", "start", "stop", "kill", "verify", "prune"]
+Reply = TypeVar("Reply", bound=Struct)
 #: Marks the line with the reply, as login scripts may print other lines.
 REPLY_MARK = "depalma-answer "
 
@@ -25,6 +26,7 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
     files_digest: str = ""
     url: str = ""  #: base URL of a master
     join: bool = False  #: a master that has no state yet waits to be added to the running cluster
+    must_serve: bool = True  #: False: a master has come up when it answers, since its release has no majority yet
     python: str = ""  #: the interpreter of the release to run; empty: the remote helper's own
     config: str = ""  #: its cluster file, if that is not in its directory: it joined with an invitation
     autostart: bool = False  #: start it when the machine boots
@@ -34,6 +36,11 @@ class DaemonSpec(Struct, frozen=True, kw_only=True):
     def name(self) -> str:
         """The name of the daemon's directory, such as `agent-h1`."""
         return f"{self.role}-{self.id}"
+
+    @property
+    def ready_page(self) -> str:
+        """The page at which a master answers with 200 once it has come up."""
+        return "readyz" if self.must_serve else "healthz"
 
 
 class HelperRequest(Struct, frozen=True, kw_only=True):
@@ -85,6 +92,17 @@ class HelperReply(Struct, frozen=True, kw_only=True):
     executable: str = ""  #: the interpreter of the remote helper's release
 
 
+class Rehearsal(Struct, frozen=True, kw_only=True):
+    """What the new release has found when it opened the data of a master before an upgrade."""
+
+    problem: str = ""
+    backup: str = ""  #: its directory; empty if the master has no state
+    backup_lacks: tuple[str, ...] = ()
+    open_s: float = 0.0  #: how long the new release takes to read a snapshot of the state
+    lease_s: float = 0.0  #: the shortest lease of an agent; 0 if there is none
+    busy_old_hosts: tuple[str, ...] = ()  #: they run tasks, and the new masters will refuse their agents
+
+
 class Needs(Struct, frozen=True, kw_only=True):
     """What preflight.py checks on a machine."""
 
@@ -114,11 +132,11 @@ def decode_request(data: bytes) -> HelperRequest:
     return msgspec.json.decode(data, type=HelperRequest)
 
 
-def decode_reply(output: bytes) -> HelperReply | None:
+def decode_reply(output: bytes, kind: type[Reply]) -> Reply | None:
     """Finds the reply in the output of a machine; returns None if there is none."""
     for line in reversed(output.splitlines()):
         if line.startswith(REPLY_MARK.encode()):
-            return msgspec.json.decode(line.removeprefix(REPLY_MARK.encode()), type=HelperReply)
+            return msgspec.json.decode(line.removeprefix(REPLY_MARK.encode()), type=kind)
     return None
 
 

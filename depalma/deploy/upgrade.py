@@ -1,11 +1,13 @@
-"""Upgrades running daemons to a new release, and rolls them back if that release does not come up.
+"""Upgrades running daemons to a new release, and puts back those on which that release does not come up.
 
-An upgrade must keep a majority of masters serving and must not end tasks, although the new release may be broken. A
-crash is easy to miss, because the supervisor restarts the daemon.
+Masters of two releases never share a log. So the old majority serves while a minority is upgraded, and the new one
+begins when one more master is back. That master is the leader: it has the whole log, and can be asked for a snapshot
+just before, so that the pause does not grow with the log. Until then all masters can go back. Afterwards none can,
+since the log has entries that the old release cannot read.
 
-So masters go one at a time, and after each one all upgraded masters must serve steadily under the same pid. Agents
-follow when their hosts are drained of all but the commands that can outlive an agent, singly until the release has
-worked on one, and then in batches. A drain has a time limit, or one endless task would keep its host empty for ever.
+A crash is easy to miss, because the supervisor restarts the daemon. So after each master, all upgraded ones must run
+steadily under the same pid. Agents follow when their hosts are drained of all but the commands that can outlive an
+agent, singly until the release has worked on one, and then in batches.
 
 A rollback starts the old release with its old cluster file, since old daemons refuse new keys. It goes through the new
 remote helper and not the old one, which knows nothing of newer services.
@@ -15,12 +17,13 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
+from depalma import __version__
 from depalma.client.client import Client
-from depalma.deploy import draining
+from depalma.deploy import draining, rehearsal
 from depalma.deploy.fleet import Fleet, Placed
 from depalma.deploy.messages import DaemonReport, DaemonSpec, digest
 from depalma.model import HostView
@@ -38,20 +41,50 @@ class Upgrade:
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
+        self._majority = len(fleet.config.masters) // 2 + 1
+        self.is_final = self.has_majority()  #: the new masters serve, so none can go back
         self._before = {placed.daemon.name: fleet.report(*placed) for placed in fleet.placed("master")}
         self._masters: list[Placed] = []  #: those that were changed, in that order
         self._failures: dict[str, str] = {}  #: by the name of a daemon, why the new release has failed there
         self._proven = False  #: some agent works with the new release, so the others may be upgraded in batches
 
-    def masters(self, outdated: Sequence[Placed]) -> None:
-        """Restarts these masters with the new release, each when the previous one serves. Errors: ReleaseFailed."""
-        fleet = self._fleet
-        for master in outdated:
+    def has_majority(self) -> bool:
+        """Returns whether a majority of the masters runs the new release."""
+        return len(self._new_masters()) >= self._majority
+
+    def _new_masters(self) -> list[Placed]:
+        """Returns the masters that run the new release."""
+        reports = ((master, self._fleet.report(*master)) for master in self._fleet.placed("master"))
+        return [master for master, report in reports if report.running and not report.other_release]
+
+    def verify(self) -> dict[str, str]:
+        """Waits until the new masters run steadily, and serve if they are a majority. Returns the failures."""
+        must_serve = self.has_majority()
+        return self._unsteady([_expecting(master, must_serve) for master in self._new_masters()])
+
+    def masters(self, outdated: Sequence[Placed], roles: Callable[[], dict[str, str]]) -> None:
+        """Restarts these masters with the new release, one at a time. Errors: ReleaseFailed.
+
+        `roles` returns the role of each master by its id, as far as it is known.
+        """
+        fleet, waiting = self._fleet, list(outdated)
+        while waiting:
+            missing = self._majority - len(self._new_masters())
+            if missing > 0:
+                waiting = in_upgrade_order(waiting, roles())
+            master = waiting.pop(-1 if missing == 1 else 0)
+            if missing == 1:
+                rehearsal.shorten_log(fleet, master)
             fleet.tell(f"upgrading {master.daemon.id}")
             self._masters.append(master)
-            fleet.send("start", [master])
-            # All upgraded masters are checked again, because a master may crash only when it becomes the leader.
-            if failures := self._unsteady(self._masters):
+            fleet.send("start", [_expecting(master, missing <= 1)])
+            if problem := fleet.problem(*master):
+                failures = {master.daemon.name: problem}
+            else:  # All new masters are checked again, because a master may crash only when it becomes the leader.
+                self.is_final |= missing <= 1
+                failures = self.verify()
+            # While the new majority serves, a master that fails must not keep the hosts from their upgrade.
+            if failures and not (self.is_final and self.has_majority()):
                 self._failures |= failures
                 raise self._failure()
 
@@ -154,6 +187,16 @@ class Upgrade:
         return ReleaseFailed("; ".join(f"{name.replace('-', ' ', 1)}: {why}" for name, why in self._failures.items()))
 
 
+def in_upgrade_order(masters: Iterable[Placed], roles: dict[str, str]) -> list[Placed]:
+    """Sorts masters: first those that are not part of the working majority, then the followers, and the leader last."""
+    return sorted(masters, key=lambda master: {"follower": 1, "leader": 2}.get(roles.get(master.daemon.id, ""), 0))
+
+
+def _expecting(master: Placed, must_serve: bool) -> Placed:
+    """Returns a master with what it takes for it to count as up."""
+    return Placed(master.machine, replace(master.daemon, must_serve=must_serve))
+
+
 def as_before(daemon: DaemonSpec, before: DaemonReport) -> DaemonSpec:
     """Returns the spec that runs a daemon with its former release, and with the cluster file that it had then."""
     files = {**daemon.files, "cluster.yaml": before.cluster_file} if daemon.files and before.cluster_file else {}
@@ -192,7 +235,10 @@ def await_agents(fleet: Fleet, client: Client, agents: Sequence[Placed]) -> None
     deadline = time.monotonic() + fleet.options.wait_s
     while agents:
         hosts = client.hosts()
-        connected = {host.name for host in hosts if draining.is_connected(host)}
+        # A host shows its last agent for a while after that has gone.
+        new = {agent.daemon.id for agent in agents if not agent.daemon.python}
+        current = (host for host in hosts if host.version == __version__ or host.name not in new)
+        connected = {host.name for host in current if draining.is_connected(host)}
         fleet.send("look", agents)
         _note_crashes(fleet, agents, pids)
         agents = [a for a in agents if a.daemon.id not in connected and not fleet.problem(*a)]

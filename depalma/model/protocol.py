@@ -24,7 +24,8 @@ from depalma.model.progress import AttemptCurves, TaskSample
 from depalma.model.rendezvous import Offer, Roster, Step
 from depalma.model.task_parts import Part
 
-PROTOCOL_VERSION = 1
+#: Of the WebSocket. Masters that do not confirm it are too old to refuse an agent of a later release by themselves.
+SUBPROTOCOL = "depalma"
 MAX_FRAME_BYTES = 16 * 1024 * 1024
 #: Headers of the WebSocket request: who connects, besides the bearer token of the agents.
 HOST_HEADER = "Depalma-Host"
@@ -41,7 +42,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     """First frame. `running`: attempts that live on this host, waiting ones included; `unreported`: ended ones whose
     report is not known to be committed (the reports follow)."""
 
-    protocol: int
+    retired_0: int
     host: str
     incarnation: str
     facts: HostFacts

@@ -24,7 +24,7 @@ _UPGRADES: dict[type, Callable[[Any], Any]] = {
 def upgraded(value: T) -> T:
     """Returns a value in today's form. Of any other struct, the fields that hold such values are upgraded."""
     if not isinstance(value, Struct) or type(value) in _UPGRADES:
-        return _upgraded_field(value)
+        return cast(T, _upgraded_field(value))
     changes = {}
     for name in value.__struct_fields__:
         old = getattr(value, name)
@@ -33,9 +33,9 @@ def upgraded(value: T) -> T:
     return replace(value, **changes) if changes else value
 
 
-def _upgraded_field(value: T) -> T:
+def _upgraded_field(value: object) -> object:
     """Upgrades one value that has an old form, or a tuple of them. Anything else is returned as it is."""
     if type(value) is tuple and value and (upgrade := _UPGRADES.get(type(value[0]))):
-        return cast(T, tuple(map(upgrade, value)))
+        return tuple(map(upgrade, value))
     upgrade = _UPGRADES.get(type(value))
-    return cast(T, upgrade(value)) if upgrade else value
+    return upgrade(value) if upgrade else value

@@ -49,7 +49,7 @@ class Machine:
         order = HelperRequest(action=action, cluster="lab", daemons=self.orders(), patience_s=patience_s)
         argv = [sys.executable, "-P", "-m", "depalma.deploy.keeper"]
         done = subprocess.run(argv, input=encode(order), stdout=subprocess.PIPE, check=True, timeout=60)
-        answer = decode_reply(done.stdout)
+        answer = decode_reply(done.stdout, HelperReply)
         assert answer is not None
         return answer
 

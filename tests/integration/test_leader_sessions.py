@@ -36,8 +36,9 @@ from depalma.model.protocol import (
     Welcome,
     decode_from_agent,
 )
+from depalma.model.releases import RELEASE, release_name
 from depalma.state.commands import AddCode, AnyLogCommand, Applied, CancelJobs, HostLost
-from tests.support.one_master import agent, beating_until, eventually, running_master, submit, succeeded
+from tests.support.one_master import FACTS, agent, beating_until, eventually, running_master, submit, succeeded
 
 #: Where one is to end: who beats all the time does not lose it although all stand still for a second or two.
 LEASE_S = 3.0
@@ -153,14 +154,21 @@ async def test_a_second_agent_of_a_connected_host_is_refused_and_disturbs_nothin
         assert [task.job for task in (await one.next(Assign)).tasks] == [job]
 
 
-@pytest.mark.parametrize(
-    ("host", "version", "reason"), [("h9", 1, "depalmactl host add h9"), ("h1", 99, "protocol 99")]
-)
-async def test_strangers_are_told_to_stop(tmp_path: Path, host: str, version: int, reason: str) -> None:
-    async with running_master(tmp_path) as master, agent(master, host=host, version=version) as one:
+async def test_a_stranger_is_told_to_stop(tmp_path: Path) -> None:
+    async with running_master(tmp_path) as master, agent(master, host="h9") as one:
         refused = await one.next(Refused)
-        assert reason in refused.reason
+        assert "depalmactl host add h9" in refused.reason
         assert refused.stop
+
+
+@pytest.mark.parametrize("release", [RELEASE - 2, RELEASE + 1])
+async def test_an_agent_that_cannot_be_served_is_told_what_to_install_and_kills_nothing(tmp_path, release) -> None:
+    facts = msgspec.structs.replace(FACTS, version=f"{release_name(release)}.0")
+    async with running_master(tmp_path) as master, agent(master, facts=facts) as one:
+        refused = await one.next(Refused)
+        assert facts.version in refused.reason
+        assert f"install {release_name(RELEASE)}" in refused.reason
+        assert (refused.stop, refused.restart_incarnation) == (False, False)
 
 
 BEAT = b"\x95\xa4beat\x07\xcb" + bytes(8)

@@ -233,7 +233,9 @@ class FakeLeader:
             )
         if request.headers.get("Authorization") != f"Bearer {TOKEN}":
             return web.json_response({"title": "token"}, status=401)
-        socket = web.WebSocketResponse(max_msg_size=wire.MAX_FRAME_BYTES, compress=False, timeout=0.2)
+        socket = web.WebSocketResponse(
+            max_msg_size=wire.MAX_FRAME_BYTES, compress=False, timeout=0.2, protocols=(wire.SUBPROTOCOL,)
+        )
         await socket.prepare(request)
         hello = wire.decode_from_agent((await socket.receive()).data)
         assert isinstance(hello, wire.Hello)

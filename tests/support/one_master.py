@@ -102,7 +102,6 @@ async def agent(
     incarnation: str = "one",
     running: tuple[AttemptRef, ...] = (),
     unreported: tuple[AttemptRef, ...] = (),
-    version: int = protocol.PROTOCOL_VERSION,
     facts: HostFacts = FACTS,
     code_index: int = 0,
 ) -> AsyncIterator[ManualAgent]:
@@ -111,7 +110,7 @@ async def agent(
     url = master.config.url(master.config.master(master.master_id)) + "/v1/agent"
     async with aiohttp.ClientSession() as http, http.ws_connect(url, headers=headers) as websocket:
         one = ManualAgent(websocket, [])
-        await one.say(Hello(version, host, incarnation, facts, code_index, running, unreported))
+        await one.say(Hello(0, host, incarnation, facts, code_index, running, unreported))
         yield one
 
 

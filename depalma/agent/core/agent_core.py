@@ -34,7 +34,6 @@ from depalma.model import AttemptRef, HostFacts, Payload, Report, faults
 from depalma.model.faults import Fault
 from depalma.model.output_tail import not_kept
 from depalma.model.protocol import (
-    PROTOCOL_VERSION,
     Assign,
     CodeLog,
     EndWorkers,
@@ -169,7 +168,7 @@ class AgentCore:
     def hello(self, host: str, facts: HostFacts) -> Hello:
         """Returns the first frame of a connection."""
         return Hello(
-            protocol=PROTOCOL_VERSION,
+            retired_0=0,
             host=host,
             incarnation=self.incarnation,
             facts=facts,

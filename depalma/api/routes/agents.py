@@ -11,8 +11,9 @@ from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import AgentGone, Empty
 from depalma.model import Report
-from depalma.model.protocol import HOST_HEADER, MAX_FRAME_BYTES
+from depalma.model.protocol import HOST_HEADER, MAX_FRAME_BYTES, SUBPROTOCOL
 from depalma.state.handlers.validation import name_problem
+from depalma.upgrades.agent_reports import upgraded_report
 
 _GONE = BodyDecoder(AgentGone)
 _record = msgspec.msgpack.Decoder(tuple[Report, ...])
@@ -25,7 +26,9 @@ async def connect(api: Api, request: web.Request) -> web.StreamResponse:
         raise bad_field(HOST_HEADER, host, "the host's name, as a request header")
     api.authentication.check_host(request, host)
     # Frames are small and many: compressing them would cost the leader more than it saves on a local network.
-    websocket = web.WebSocketResponse(max_msg_size=MAX_FRAME_BYTES, compress=False, timeout=1.0)
+    websocket = web.WebSocketResponse(
+        max_msg_size=MAX_FRAME_BYTES, compress=False, timeout=1.0, protocols=(SUBPROTOCOL,)
+    )
     if not websocket.can_prepare(request):
         raise Problem("bad_field", f"{request.path} is a WebSocket: send the headers of an upgrade")
     joined = api.authentication.has_own_credentials(request)
@@ -49,7 +52,7 @@ async def gone(api: Api, request: web.Request) -> web.StreamResponse:
         if len(value) > 200:
             raise bad_field(field, value, "up to 200 characters")
     try:
-        kept = (report for record in lost.reports for report in _record.decode(record))
+        kept = (upgraded_report(report) for record in lost.reports for report in _record.decode(record))
         latest = {(report.job, report.task, report.attempt): report for report in kept}  # there may be duplicates
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Problem("bad_field", f"reports: not reports of an agent: {error}") from None

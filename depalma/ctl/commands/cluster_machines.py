@@ -85,8 +85,8 @@ def up(
     `ssh MACHINE` must work for each machine in the cluster file. Only masters and agents that have changed are
     restarted, and masters one at a time. If a machine fails, the others continue, and the exit code is 1.
 
-    With a new release this is a rolling upgrade: first the masters, then each agent when its tasks have ended. If the
-    new release does not start, the old one is put back.
+    With a new release this is an upgrade, through which tasks go on. It first opens a copy of a master's data and saves
+    a backup. Then it replaces the masters, with a pause of a few seconds, and each agent when its functions have ended.
     """
     with deployment_of(session, file, ssh_config, autostart=not no_autostart, **settings) as deployment:
         outcomes = deployment.plan() if dry_run else deployment.up()

@@ -12,6 +12,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from depalma.agent.leader_finder import LeaderFinder
+from depalma.model.protocol import SUBPROTOCOL
 from depalma.security.certificates import CA_FILE, member_file
 from depalma.security.trust import Trust
 from tests.support.certificates import throwaway_secrets
@@ -27,7 +28,7 @@ async def test_an_election_costs_a_master_one_handshake_for_each_agent(tmp_path:
         connections.append(request.transport)
         if len(connections) < 3:
             return web.Response(status=421)
-        socket = web.WebSocketResponse()
+        socket = web.WebSocketResponse(protocols=(SUBPROTOCOL,))
         await socket.prepare(request)
         await socket.receive()
         return socket

@@ -320,7 +320,7 @@ async def connect(bench: Bench, host: str = "h1") -> AsyncIterator[Agent]:
     """An agent that the master has welcomed."""
     headers = {"Authorization": f"Bearer {SECRETS.agent_token}", protocol.HOST_HEADER: host}
     async with bench.http.ws_connect(f"{bench.url}/v1/agent", headers=headers) as websocket:
-        hello = Hello(protocol.PROTOCOL_VERSION, host, f"{host}-1", FACTS, 0, (), ())
+        hello = Hello(0, host, f"{host}-1", FACTS, 0, (), ())
         await websocket.send_bytes(protocol.encode(hello))
         welcome = protocol.decode_to_agent((await websocket.receive()).data)
         assert isinstance(welcome, protocol.Welcome), welcome

@@ -130,7 +130,7 @@ async def test_an_agent_of_a_host_that_is_removed_is_not_admitted(bench: Bench, 
 
     async def hello() -> Welcome | Refused:
         async with bench.http.ws_connect(f"{bench.url}/v1/agent", headers=headers) as websocket:
-            said = Hello(protocol.PROTOCOL_VERSION, "h1", "h1-1", facts, 0, (), ())
+            said = Hello(0, "h1", "h1-1", facts, 0, (), ())
             await websocket.send_bytes(protocol.encode(said))
             answer = protocol.decode_to_agent((await websocket.receive()).data)
             assert isinstance(answer, Welcome | Refused)

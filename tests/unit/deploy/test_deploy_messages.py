@@ -18,8 +18,8 @@ def test_an_answer_is_found_among_what_login_scripts_print() -> None:
     )
     output = b"Welcome!\nno newline at the end\n" + REPLY_MARK.encode() + encode(answer) + b"\nbye\n"
 
-    assert decode_reply(output) == answer
-    assert decode_reply(b"Welcome!\n") is None
+    assert decode_reply(output, HelperReply) == answer
+    assert decode_reply(b"Welcome!\n", HelperReply) is None
 
 
 def test_the_python_of_a_machine_may_have_spaces_in_its_path() -> None:

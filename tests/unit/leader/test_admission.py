@@ -15,13 +15,12 @@ from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.leases import Leases
 from depalma.leader.rates import Rates
-from depalma.model import protocol
 from depalma.model.protocol import Hello
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine
 from tests.unit.leader.test_dispatching import FACTS, StubLeader
 
-HELLO = Hello(protocol.PROTOCOL_VERSION, "h1", "i2", FACTS, 0, (), ())
+HELLO = Hello(0, "h1", "i2", FACTS, 0, (), ())
 
 
 async def one_is_up(now_s: list[float], *, connected: bool) -> tuple[StubLeader, AgentSessions]:

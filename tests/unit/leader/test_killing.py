@@ -51,7 +51,7 @@ async def test_a_cancelled_job_is_looked_through_once() -> None:
 
     await do(c.FinishTasks("h1", "i1", (Report(1, 0, 1, "cancelled"),), 5.0))
     later = AgentSession("h2", "i1", FACTS, web.WebSocketResponse())
-    leader_services.sessions._reconcile(later, Hello(protocol.PROTOCOL_VERSION, "h2", "i1", FACTS, 0, ((1, 2, 1),), ()))
+    leader_services.sessions._reconcile(later, Hello(0, "h2", "i1", FACTS, 0, ((1, 2, 1),), ()))
     assert killed(later) == [(1, 2, 1)]
     assert looked == [1]
 
