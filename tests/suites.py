@@ -64,6 +64,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Keeps a suite from importing other files, which may need packages that are not installed."""
+    if not collection_path.is_relative_to(config.rootpath / "tests"):
+        return None
     # Entering a directory imports its conftest.py.
     files = collection_path.rglob("test_*.py") if collection_path.is_dir() else [collection_path]
     names = (file.relative_to(config.rootpath).as_posix() for file in files if file.match("test_*.py"))

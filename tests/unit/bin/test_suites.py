@@ -68,6 +68,7 @@ def test_pytest_runs_one_suite_and_imports_no_file_of_another(tmp_path: Path) ->
     files = {
         "pytest.ini": "[pytest]\nmarkers = long\naddopts = --disable-plugin-autoload\n",
         "tests/unit/part/test_a.py": "import pytest\ndef test_fast(): ...\n@pytest.mark.long\ndef test_slow(): ...\n",
+        ".venv/library/test_foreign.py": "def test_foreign(): ...\n",
         "tests/system/test_b.py": "def test_cluster(): ...\n",
         "tests/browser/test_c.py": "def test_page(): ...\n",
     }
