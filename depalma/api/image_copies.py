@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from depalma.api.problems import Problem
 from depalma.model import JobSpec
-from depalma.model.images import HOST_CWD
+from depalma.model.job_paths import HostCwd
 
 
 def completed_changes(earlier: JobSpec, changes: dict[str, Any]) -> dict[str, Any]:
@@ -26,7 +26,7 @@ def completed_changes(earlier: JobSpec, changes: dict[str, Any]) -> dict[str, An
     if earlier.image is None:
         # The earlier job ran in the host's directory, which one of the same path in the image must not hide.
         keeps_cwd = earlier.cwd not in ("", "/") and "cwd" not in changes
-        return changes | {"env": {HOST_CWD: earlier.cwd} | changes.get("env", {})} if keeps_cwd else changes
+        return {"host_cwd": HostCwd(earlier.cwd)} | changes if keeps_cwd else changes
     if image.digest and image.digest == earlier.image.digest and not image.platforms:
         image = replace(image, reference=earlier.image.reference, platforms=earlier.image.platforms)
     if changes.keys().isdisjoint({"kind", "function"}):  # The stored function needs the same version of Python.

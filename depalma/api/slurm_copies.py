@@ -19,7 +19,7 @@ from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG, TAGGED_OPTIONS
 from depalma.model.typed_commands import has_script
 from depalma.state.jobs import Job
 
-#: Every job of a Slurm script has this variable.
+#: By this variable, the launcher of images knows the task of a Slurm script.
 _SIGN_OF_SLURM = "SLURM_TASKS_PER_NODE"
 #: Begins the tags that the client makes of a script's #SBATCH lines.
 _TAG_PREFIX = "slurm-"
@@ -48,19 +48,20 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
     Errors: Problem.
     """
     earlier, has_new_array = job.spec, not _ARRAY_FIELDS.isdisjoint(asked)
-    if "argv" in asked and has_script(copy) and _SIGN_OF_SLURM in asked.get("env", ()):
+    if "argv" in asked and has_script(copy) and asked.get("slurm_script"):
         if not has_new_array and _is_array(earlier) and earlier.arguments is None:
             why = f"this Slurm script does not state the array or the nodes of job {job.id}"
             raise Problem("bad_field", f"{why}; add them to it, or give --like {job.id} with --array or --hosts")
         copy = _with_inherited_options(earlier, copy, asked)
         return copy, _warning_of_fewer_tasks(job, copy)
-    if _SIGN_OF_SLURM not in earlier.env:
+    if earlier.slurm_script is None:
         return copy, ""
 
     layout = [tag for tag in earlier.tags if tag.startswith((ARRAY_TAG, NODES_TAG))]
     if "argv" in asked or not has_script(copy):  # Without the prologue, no task gets the indices that these tags name.
-        if "inputs" in asked:  # A copy of this copy must not take the new script for one of Slurm.
-            copy = replace(copy, env={name: value for name, value in copy.env.items() if name != _SIGN_OF_SLURM})
+        if "inputs" in asked:  # They replace the Slurm script.
+            env = {name: value for name, value in copy.env.items() if name != _SIGN_OF_SLURM}
+            copy = replace(copy, slurm_script=None, env=env)
         return replace(copy, tags=tuple(tag for tag in copy.tags if tag not in layout)), ""
     if copy.hosts != earlier.hosts or (has_new_array and (layout or not _is_part_of(earlier, copy))):
         why = f"the Slurm script of job {job.id} was stored with its array and its nodes"
@@ -77,7 +78,7 @@ def fitted_to_image(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -
 
     The image's variables win over inherited ones, and its entry point runs only if that of the earlier job did.
     """
-    if _SIGN_OF_SLURM not in earlier.env or "image" not in asked:
+    if earlier.slurm_script is None or "image" not in asked:
         return copy, ""
     image, warnings = copy.image, []
     keeps_script = "argv" not in asked and has_script(copy)
@@ -106,7 +107,7 @@ def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str,
     The client makes them as for a new job, and does not know what the copy inherits. Inherited variables that the new
     options contradict are dropped, and the earlier job's own tags are kept.
     """
-    stated = {*asked, *asked["env"]}
+    stated = {*asked, *asked.get("env", ())}
     outdated = {name for cause in stated for name in _OUTDATED_BY.get(cause, ())} - stated
     env, tags = {name: value for name, value in copy.env.items() if name not in outdated}, copy.tags
     if "cpus" not in asked and copy.hosts == earlier.hosts:

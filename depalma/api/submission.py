@@ -11,6 +11,7 @@ import msgspec
 
 from depalma import items
 from depalma.api.caller import CALLER
+from depalma.api.option_checks import check_options
 from depalma.api.plain_uploads import store_inline
 from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
@@ -19,6 +20,7 @@ from depalma.model.attachments import digests_in, table_of
 from depalma.model.digests import is_chunked
 from depalma.model.path_claims import claims_problem
 from depalma.state.handlers.validation import spec_problem
+from depalma.upgrades.job_variables import without_passed_on
 
 
 async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
@@ -29,7 +31,9 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
     if spec.sources and spec.hosts:
         # The state refuses this too, but speaks of a gang, which the user has not asked for.
         raise Problem("bad_field", "a job with `hosts` cannot take futures as arguments: pass their result() instead")
+    spec = without_passed_on(spec)
     if _is_ready(spec) and spec_problem(spec) is None and not claims_problem(spec):
+        check_options(spec)
         return spec
     arguments = spec.arguments
     if arguments is not None:
@@ -57,11 +61,12 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
 
 
 def check_spec(spec: JobSpec) -> None:
-    """Refuses a spec that the state would refuse, or that makes two conflicting claims on one path. Errors: Problem."""
+    """Refuses a spec that the state would refuse, has a bad option, or claims one path twice. Errors: Problem."""
     if wrong := spec_problem(spec):
         raise Problem(wrong.code, wrong.message)
     if problem := claims_problem(spec):
         raise Problem("bad_field", problem)
+    check_options(spec)
 
 
 def _is_ready(spec: JobSpec) -> bool:

@@ -14,7 +14,7 @@ from depalma.client.routes import jobs as job_routes
 from depalma.errors import DepalmaError
 from depalma.model import JobSpec
 from depalma.model.jobs import wants_gpus
-from depalma.model.nesting import DEADLOCK, PARENT
+from depalma.model.nesting import DEADLOCK
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.5, 60.0
 #: The latest jobs that this process has submitted from a task, and that need resources which the task may hold.
@@ -23,7 +23,7 @@ at_risk: deque[int] = deque(maxlen=1000)
 
 def note(job: int, spec: JobSpec) -> None:
     """Remembers a job that was just submitted if it can deadlock: it is nested, and needs memory, GPUs or resources."""
-    if PARENT in spec.env and (spec.memory_bytes or wants_gpus(spec) or spec.resources or spec.alternatives):
+    if spec.parent and (spec.memory_bytes or wants_gpus(spec) or spec.resources or spec.alternatives):
         at_risk.append(job)
 
 

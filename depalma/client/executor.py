@@ -277,7 +277,7 @@ class Executor(StandardExecutor):
                     options.setdefault("name", functions.display_name(fn))
                 prepared = self._core.with_project(specs.function_job(own, [], is_open=True, options=options))
                 if self._initializer is not None:
-                    spec = replace(prepared.spec, env=prepared.spec.env | self._initializer.env)
+                    spec = replace(prepared.spec, private_workers=self._initializer.private_workers)
                     prepared = replace(prepared, spec=spec)
                 if not isinstance(fn, types.FunctionType) or sources.futures_in([prepared.function]):
                     prepared = replace(prepared, function=b"")

@@ -207,7 +207,7 @@ class Initializer(_Unopened):
         except Exception as error:
             _explain(error, {"initializer": function, "initargs": arguments})
             raise
-        self.env = private_workers()
+        self.private_workers = private_workers()
 
     def before(self, function: Function) -> Callable[..., Any]:
         """Returns what a task calls to run the function after this initializer."""

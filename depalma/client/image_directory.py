@@ -6,28 +6,28 @@ import os
 from pathlib import Path
 
 from depalma.model.images import HOST_CWD, REQUIRED_CWD
+from depalma.model.job_paths import HostCwd
 from depalma.model.nesting import JOB_IMAGE
 
 
-def host_cwd_variables(cwd: str, *, was_relative: bool) -> dict[str, str]:
-    """Returns the variable that makes a job with an image use the host's directory `cwd`, and not the image's.
+def host_cwd(cwd: str, *, was_relative: bool) -> HostCwd | None:
+    """Returns the option that makes a job with an image use the host's directory `cwd`, and not the image's.
 
-    That is the case for a directory of the user, but not for a path such as `/app`, for which the result is empty. A
-    `cwd` that was given as a relative path also gets the ending REQUIRED_CWD, so that the task fails on a host that
-    lacks it.
+    That is the case for a directory of the user, but not for a path such as `/app`, for which the result is None. A
+    `cwd` that was given as a relative path is required, so that the task fails on a host that lacks it.
     """
     if not cwd or cwd == "/":
-        return {}
-    ending = ""
+        return None
+    is_required = False
     if JOB_IMAGE in os.environ:  # The directories of a caller that runs in an image may be those of its image.
         own_directories = [os.environ.get(HOST_CWD, "/")]
-        ending = REQUIRED_CWD if own_directories[0].endswith(REQUIRED_CWD) else ""
+        is_required = own_directories[0].endswith(REQUIRED_CWD)
     elif was_relative:
-        return {HOST_CWD: cwd + REQUIRED_CWD}
+        return HostCwd(cwd, is_required=True)
     else:  # A shell has already made absolute paths of `$PWD` and `~`.
         own_directories = [os.getcwd(), os.path.expanduser("~")]
     is_own = any(top != "/" and Path(cwd).resolve().is_relative_to(Path(top).resolve()) for top in own_directories)
-    return {HOST_CWD: cwd + ending} if is_own and os.path.isdir(cwd) else {}
+    return HostCwd(cwd, is_required) if is_own and os.path.isdir(cwd) else None
 
 
 def image_cwd_warning(cwd: str, *, was_relative: bool) -> str:

@@ -20,8 +20,9 @@ from depalma.client.job_inputs import data_version, is_job_or_task, split_inputs
 from depalma.client.login import login_name
 from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
 from depalma.model.job_names import is_job_name
-from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, Dependency
-from depalma.model.nesting import JOB_USER, parent_variables
+from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, Dependency, Parent
+from depalma.model.mail import checked_types, recipients_of
+from depalma.model.nesting import AGENT_SOCKET, JOB_USER, own_attempt
 from depalma.model.quantities import Ambiguous, SizeRange, parse_size, parse_size_range
 from depalma.model.signals import SignalOption, parse_signal_option
 
@@ -60,8 +61,9 @@ class OptionError(ValueError):
 def new_job_fields(options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the spec's fields for these options, with the job's user and its parent task. Errors: OptionError."""
     fields = fields_of(options) if options else {}
-    if parent := parent_variables(os.environ):
-        fields["env"] = fields.get("env", {}) | parent
+    if AGENT_SOCKET in os.environ:  # Only tasks have it.
+        numbers = *own_attempt(os.environ), os.environ.get("DEPALMA_FENCE", "")
+        fields["parent"] = Parent(*(int(text) if text.isdecimal() else 0 for text in numbers))
     fields.setdefault("user", os.environ.get(JOB_USER, login_name()))
     return fields
 
@@ -215,6 +217,17 @@ def _checkpoint(name: str, given: Any) -> tuple[str, Dependency | None]:
     return posixpath.normpath(directory.replace(os.sep, "/")), origin
 
 
+def _mail_type(name: str, given: Any) -> tuple[str, ...]:
+    """Reads the events for mail: a list, or a text with commas."""
+    return _named(name, checked_types, texts(name, given))
+
+
+def _mail_user(name: str, given: Any) -> tuple[str, ...]:
+    """Reads the addresses for mail: a list, or a text with commas."""
+    text = ",".join(texts(name, given))
+    return tuple(_named(name, recipients_of, text)) if text else ()
+
+
 def _hosts(name: str, given: Any) -> int:
     if type(given) is not int or not 1 <= given <= MAX_HOSTS:
         raise bad_option(name, given, f"a number of hosts, 1 to {MAX_HOSTS}")
@@ -294,7 +307,7 @@ _BY_KIND: dict[str | None, Callable[[str, Any], Any]] = {
 _BY_KEYWORD: dict[str, Callable[[str, Any], Any]] = {
     "after": _dependencies, "after_each": _dependencies, "alternatives": _alternatives, "array": _array,
     "checkpoint": _checkpoint, "cwd": _absolute, "gang": _gang, "hosts": _hosts, "memory": _memory, "signal": _signal,
-    "stdout": path_text, "stderr": path_text,
+    "stdout": path_text, "stderr": path_text, "mail_type": _mail_type, "mail_user": _mail_user,
     "data": lambda name, given: tuple(dict.fromkeys(map(data_version, texts(name, given)))),
     "env": lambda name, given: {str(key): str(value) for key, value in _mapping(name, given).items()},
     "ports": lambda name, given: tuple(dict.fromkeys(texts(name, given))),

@@ -62,6 +62,10 @@ class JobOptions(ChangeOptions, total=False):
     """Words by which jobs can be found, limited and accounted for. Default: none."""
     env: Mapping[str, str]
     """Further environment variables. Their values are shown to nobody. Default: none."""
+    mail_type: str | Sequence[str]
+    """The events at which mail is sent, as in Slurm, such as `["end", "fail"]` or `"end,fail"`. Default: none."""
+    mail_user: str | Sequence[str]
+    """The addresses that get the mail. Default: the job's user."""
     code_index: int
     """The version of the code log that tasks import from. Default: the newest at submission."""
 
@@ -201,8 +205,9 @@ class FunctionOptions(JobOptions, total=False):
     """The directory in which tasks run. `"."` is the caller's. Default: a scratch directory."""
     echo: bool | None
     """Whether what tasks print is shown here. Default: the client's `echo` decides."""
-    keep_state: bool
-    """Whether calls find their worker as earlier calls have left it, with its GPUs. Default: False."""
+    keep_state: bool | str
+    """Whether calls find their worker as earlier calls have left it, with its GPUs. With a name, only the
+    jobs that give the same name share workers. Default: False."""
     durable: bool
     """Whether results are stored so that they outlive their host. If not, a large result stays where it was made until
     a task or the client asks for it, and is computed again if it is lost. Default: True."""

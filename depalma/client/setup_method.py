@@ -6,12 +6,10 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from depalma.model.kept_state import KEEP_STATE, PRIVATE
 
-
-def private_workers() -> dict[str, str]:
-    """Returns the environment variables that give a job workers of its own, which keep their state between tasks."""
-    return {KEEP_STATE: PRIVATE + os.urandom(8).hex()}
+def private_workers() -> str:
+    """Returns a new name, which gives a job workers of its own that keep their state between tasks."""
+    return os.urandom(8).hex()
 
 
 def has_setup(function: Any) -> bool:

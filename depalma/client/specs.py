@@ -23,7 +23,6 @@ from depalma.files import whole_files
 from depalma.model import JobSpec, hash_seeds
 from depalma.model.function_names import name_of
 from depalma.model.job_names import default_name
-from depalma.model.kept_state import KEEP_STATE
 from depalma.shipping import log_levels
 from depalma.shipping.pickling import FutureArgument, Nested, Packed
 
@@ -84,17 +83,24 @@ def _own_hash_seed() -> dict[str, str]:
 
 
 def function_fields(options: Mapping[str, Any], also: Iterable[str] = ()) -> dict[str, Any]:
-    """Returns `FunctionOptions` as fields of a JobSpec, with the caller's log levels and hash seed as variables."""
+    """Returns `FunctionOptions` as fields of a JobSpec, with the caller's log levels and hash seed."""
     of_any_job = dict(options)
     own = {name: of_any_job.pop(name) for name in options if name in _OF_FUNCTIONS}
-    for name in ("durable", "echo", "keep_state"):
+    for name in ("durable", "echo"):
         if name in own and not isinstance(own[name], bool | None):
             raise bad_option(name, own[name], "True, False or None" if name == "echo" else "True or False")
     own.pop("echo", None)  # It concerns only this client.
-    variables = log_levels.variables() | _own_hash_seed() | ({KEEP_STATE: "1"} if own.pop("keep_state", None) else {})
+    keep_state = own.pop("keep_state", None)
+    if not isinstance(keep_state, bool | str | None):
+        raise bad_option("keep_state", keep_state, "True, False or a name")
     values = fields(of_any_job, (*_OF_FUNCTIONS, *also), **own)
-    if variables:
-        values["env"] = variables | values.get("env", {})
+    if keep_state:
+        _sendable("keep_state", keep_state)
+        values["keep_state"] = keep_state
+    if levels := log_levels.of_caller():
+        values["log_levels"] = levels
+    if seed := _own_hash_seed():
+        values["env"] = seed | values.get("env", {})
     return values
 
 
@@ -301,7 +307,7 @@ def function_job(
     by_reference = by_reference or isinstance(function, str)
     if is_map and not by_reference and setup_method.has_setup(function):
         function = setup_method.after_setup(function)
-        values["env"] = values.get("env", {}) | setup_method.private_workers()
+        values["private_workers"] = setup_method.private_workers()
     # The function comes first: a map has the values of its start, whatever a generator of its items changes.
     pickled = b"" if by_reference else functions.dumps(function)
     arguments = [functions.pack_call(None, args, kwargs, pickled) for args, kwargs in calls]

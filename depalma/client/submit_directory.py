@@ -6,9 +6,10 @@ import os
 import re
 from collections.abc import Sequence
 
+from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import JobSpec
 from depalma.model.map_preambles import without_preamble
-from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID, needs_other_directory
+from depalma.model.submit_directory import needs_other_directory
 
 
 def runs_here(spec: JobSpec, *, needs_scratch: bool, is_script: bool = False) -> bool:
@@ -23,20 +24,14 @@ def runs_here(spec: JobSpec, *, needs_scratch: bool, is_script: bool = False) ->
     return is_script or _is_program_here(spec.argv)
 
 
-def variables() -> dict[str, str]:
-    """Returns the environment variables that ask a host to run a job in the current directory.
-
-    They hold the path, and the inode and ctime by which the host checks that it sees the same directory there. The
-    result is empty if no host could find the directory.
-    """
+def current() -> SubmitDirectory | None:
+    """Returns the current directory, as a job names it to run there; None if no host could find it."""
     try:
         directory, found = os.getcwd(), os.stat(".")
         directory.encode()
     except (OSError, UnicodeEncodeError):
-        return {}
-    return (
-        {SUBMIT_DIR: directory, SUBMIT_DIR_ID: f"{found.st_ino}:{int(found.st_ctime)}"} if directory[0] == "/" else {}
-    )
+        return None
+    return SubmitDirectory(directory, found.st_ino, int(found.st_ctime)) if directory[0] == "/" else None
 
 
 def _is_program_here(argv: Sequence[str]) -> bool:

@@ -25,7 +25,7 @@ from depalma.client.http.transport import Endpoints
 from depalma.client.routes import submissions
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import JobSpec
-from depalma.model.kept_state import END_SPARE_S, private_name
+from depalma.model.kept_state import END_SPARE_S
 from depalma.model.wire import TaskResult
 
 if TYPE_CHECKING:
@@ -139,9 +139,9 @@ _remembered: deque[PrivateWorkers] = deque(maxlen=_REMEMBERED_JOBS)
 
 def remember(connections: ConnectionPool, job: int, spec: JobSpec) -> PrivateWorkers | None:
     """Notes a job that was just submitted, if it has private workers."""
-    if not private_name(spec.env):
+    if not spec.private_workers:
         return None
-    workers = PrivateWorkers(connections, job, private_name(spec.env), spec.grace_s, spec.count)
+    workers = PrivateWorkers(connections, job, spec.private_workers, spec.grace_s, spec.count)
     _remembered.append(workers)
     return workers
 

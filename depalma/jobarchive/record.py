@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Generator, Iterable, Iterator
+from typing import Any
 
 import msgspec
 from msgspec import Struct
@@ -22,7 +23,6 @@ from depalma.model.accounting import JobUse
 from depalma.model.job_changes import requests_of
 from depalma.model.jobs import Alternative, fixed_gpus
 from depalma.model.quotes import ALL_QUOTES
-from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.completions import Completions, CompletionsRecord, SharedOutcome
@@ -31,6 +31,7 @@ from depalma.state.queries.task_results import task_results
 from depalma.state.queries.views import command_of, job_cause, job_reason
 from depalma.state.snapshot.records import JobRecord, job_of, job_record
 from depalma.state.task_states import CANCELLED, FAILED, FINAL_CODES, LOST, SUCCEEDED, TIMED_OUT, WORDS
+from depalma.upgrades.job_variables import archived_with_fields
 
 #: The last characters of an error that are kept, for the first LONG_ERRORS tasks; the others keep LINE_CHARACTERS.
 ERROR_CHARACTERS = 1_000
@@ -40,6 +41,12 @@ LINE_CHARACTERS = 200
 TASKS_AT_ONCE = 100_000
 _ROWS = 50_000
 _HISTORIES = 1_000
+#: The fields of a spec that the archive leaves out, since they may hold secrets or serve only to run the job.
+_NOT_ARCHIVED: dict[str, Any] = {
+    "arguments": None, "function_pickle": None, "inputs": None, "sources": (), "env": {}, "mail_type": (),
+    "mail_user": (), "parent": None, "log_levels": None, "keep_state": False, "private_workers": "", "host_cwd": None,
+    "outside_image": None, "slurm_script": None,
+}  # fmt: skip
 _TALLIED = (SUCCEEDED, FAILED, TIMED_OUT, CANCELLED, LOST)
 
 
@@ -146,8 +153,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         job.paused_s, job_cause(job), job.removed,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
-    env = {SUBMIT_DIR: spec.env[SUBMIT_DIR]} if SUBMIT_DIR in spec.env else {}
-    stored.spec = replace(spec, arguments=None, function_pickle=None, inputs=None, sources=(), env=env)
+    stored.spec = replace(spec, **_NOT_ARCHIVED)
     stored.masks, stored.requeued = b"", []
     stored.sources = None
     stored.resumption = None  # checkpoints are deleted with the job
@@ -238,7 +244,7 @@ def unpack(detail: bytes) -> Job:
     """Returns the job for the views of the state, without its arguments and results. Errors: BadRecord."""
     try:
         stored = details.decode(detail)
-        job = job_of(replace(stored, done=None), {})
+        job = job_of(replace(stored, spec=archived_with_fields(stored.spec), done=None), {})
         if stored.done is not None:
             job.done = _completions(stored.done, job.first)
         if len(job.done) != sum(job.tally):

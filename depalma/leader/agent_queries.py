@@ -11,7 +11,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef, LoadHistory, ProcessView
 from depalma.model.jobs import JobSpec
-from depalma.model.kept_state import END_SPARE_S, private_name
+from depalma.model.kept_state import END_SPARE_S
 from depalma.model.output_lines import Search
 from depalma.model.progress import AttemptCurves
 from depalma.model.protocol import (
@@ -75,7 +75,7 @@ class AgentQueries:
         asked = {name for name in names if name in hosts and hosts[name].state in ("up", "suspect")}
         answers, missing = await self._ask_all(
             asked,
-            lambda number: EndPrivateWorkers(number, spec.user, private_name(spec.env), kill_late),
+            lambda number: EndPrivateWorkers(number, spec.user, spec.private_workers, kill_late),
             spec.grace_s + END_SPARE_S,
         )
         lines = [f"{host} has not answered" for host in missing]

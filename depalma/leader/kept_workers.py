@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 
 from depalma.leader.agent_session import AgentSession
 from depalma.model import AttemptRef
-from depalma.model.kept_state import private_name
 from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, EndWorkers, JobTemplate
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import RetireWorkers
@@ -74,7 +73,7 @@ def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float
     if host.presence is not None or host.drain is not None or not set(worker.gpus).issubset(host.offered_gpus):
         return True
     job = state.jobs.get(worker.job)
-    if job is not None and job.is_final and private_name(job.spec.env):
+    if job is not None and job.is_final and job.spec.private_workers:
         return True
     return now >= worker.used_at + max(IDLE_S, worker.hold_s)
 
@@ -90,7 +89,7 @@ def end_retired(session: AgentSession, host: Host) -> None:
 def note_private_workers(session: AgentSession, templates: Iterable[JobTemplate]) -> None:
     """Remembers which of the jobs sent to an agent have private workers, to end these when the job ends."""
     for template in templates:
-        if private_name(template.spec.env):
+        if template.spec.private_workers:
             session.with_private_workers[template.job] = template.spec
 
 
@@ -102,11 +101,11 @@ def end_private_workers(session: AgentSession, state: ClusterState) -> None:
     noted = session.with_private_workers
     ended = [noted.pop(job) for job in list(noted) if job not in state.jobs or state.jobs[job].is_final]
     for spec in ended:
-        name = private_name(spec.env)
+        name = spec.private_workers
         # The executors of `with_options` have jobs of their own, and share their workers.
-        if all(private_name(other.env) != name for other in noted.values()):
+        if all(other.private_workers != name for other in noted.values()):
             session.send(EndPrivateWorkers(UNAWAITED, spec.user, name))
     host = state.hosts.get(session.host)
     if host is not None and host.drain is not None:  # Its agent may soon be stopped, which would kill them.
         for spec in noted.values():
-            session.send(EndPrivateWorkers(UNAWAITED, spec.user, private_name(spec.env)))
+            session.send(EndPrivateWorkers(UNAWAITED, spec.user, spec.private_workers))

@@ -16,15 +16,10 @@ MAX_LAYER_BYTES = 64 << 30
 #: The limit for the JSON of an `Image`, which is part of its job and has to fit into one environment variable.
 MAX_DESCRIPTION_BYTES = 96 << 10
 DIGEST = r"sha256:[0-9a-f]{64}"
-#: If this variable of a job equals its `cwd`, the host's directory is preferred to the image's of the same path.
-#: It is no field of the job, so that masters and agents of 0.5 still take the job.
+#: Of a task whose job has a `host_cwd`: its path, by which the jobs that the task submits can get that directory too.
 HOST_CWD = "DEPALMA_HOST_CWD"
-#: With this ending of that variable, the task fails on a host that lacks the directory.
+#: That variable has this ending if the directory is required.
 REQUIRED_CWD = "/."
-#: A variable of the job: the host's directories, one on each line, that a Slurm script's prologue has to reach.
-OUTSIDE_DIRECTORIES = "DEPALMA_OUTSIDE_DIRECTORIES"
-#: Set together with OUTSIDE_DIRECTORIES: the id of the submit directory (submit_directory.py), a space, and its path.
-OUTSIDE_SUBMIT_DIR = "DEPALMA_OUTSIDE_SUBMIT_DIR"
 #: The files of Apptainer and Enroot, which are recognised only to say that they cannot be used.
 FOREIGN_IMAGE_ENDINGS = (".sif", ".sqsh")
 #: The Python of an image, unless the user names another one.
@@ -127,7 +122,7 @@ def package_name(requirement: str) -> str:
 
 
 def outside_prefix(directory: str) -> str:
-    """Returns the directory in the image below which one of the host's `OUTSIDE_DIRECTORIES` is mounted.
+    """Returns the directory in the image below which one of the host's directories of an `OutsideImage` is mounted.
 
     Each depth has its own prefix, so that no directory is mounted within another, whose links might lead anywhere.
     """

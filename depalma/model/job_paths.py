@@ -33,7 +33,7 @@ class OutsideImage(Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 
 
 class SlurmScript(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Where the file of a Slurm script was, which scripts ask `scontrol` to find the files beside them."""
+    """Where the file of a job's Slurm script was."""
 
     #: Below `submit_dir` it is relative, since a host may replace that. It is empty if the script was no file.
     path: str = ""

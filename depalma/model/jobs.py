@@ -188,12 +188,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
             "if the host shares it, and all else in a scratch directory."),
         Option("--in-scratch", "switch", "files", keyword="in_scratch",
             hidden_in=("notebook",), help="Run a script in a scratch directory, even if the host shares yours.")] = ""
-    env: Annotated[dict[str, str],
-        Option("--env K=V", "texts", "packages", help="Set an environment variable. Without =V, it gets your value."),
-        Option("--mail-type WHEN[,…]", "text", keyword="mail_type",
-            help="Send mail at these events, as in Slurm: begin, end, fail, requeue, time_limit or all."),
-        Option("--mail-user ADDRESS[,…]", "text", keyword="mail_user",
-            help="Who gets the mail.", unset="the job's user")] = {}
+    env: Annotated[dict[str, str], Option("--env K=V", "texts", "packages",
+        help="Set an environment variable. Without =V, it gets your value.")] = {}
     function: str = ""
     function_pickle: Payload | None = None
     #: the number of tasks; for an open job, those known at submission
@@ -366,8 +362,11 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     keep: Annotated[bool, Option("--keep", "switch", "files", label="Kept",
         changeable=True, copied=False, scheduled=False, nested=False,
         help="Keep the job with its outputs, checkpoint and code, even when the store needs room.")] = False
-    mail_type: tuple[str, ...] = ()
-    mail_user: tuple[str, ...] = ()
+    mail_type: Annotated[tuple[str, ...], Option("--mail-type WHEN[,…]", "text", label="Mail at",
+        form="Such as end,fail",
+        help="Send mail at these events, as in Slurm: begin, end, fail, requeue, time_limit or all.")] = ()
+    mail_user: Annotated[tuple[str, ...], Option("--mail-user ADDRESS[,…]", "text", label="Mail to",
+        form="The job's user", help="Who gets the mail.", unset="the job's user")] = ()
     #: None = no task has submitted the job
     parent: Annotated[Parent | None, Option(copied=False)] = None
     log_levels: dict[str, int] | None = None  #: of the caller's loggers, by their names; they hold in its functions

@@ -1,15 +1,12 @@
-"""How a job asks for mail. [pure]
-
-It does so by variables and not by fields of its spec: masters and agents of every release can read those.
-"""
+"""The events at which a job may ask for mail, and the addresses that it may name. [pure]"""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 from depalma.model.characters import ascii_lower
 
-MAIL_TYPE, MAIL_USER = "DEPALMA_MAIL_TYPE", "DEPALMA_MAIL_USER"
 #: The webhook whose outbox holds the mail. Users cannot give such a name.
 MAIL_WEBHOOK = "@mail"
 MAX_RECIPIENTS = 10
@@ -26,10 +23,22 @@ def is_address(text: str) -> bool:
     return bool(re.fullmatch(r"[\w+'-]+(\.[\w+'-]+)*(@[\w-]+(\.[\w-]+)*)?", text, re.ASCII))
 
 
-def types_of(text: str) -> frozenset[str]:
-    """Parses a value of `--mail-type` into its words in lower case, and adds those that `all` stands for."""
-    words = frozenset(ascii_lower(text).replace(",", " ").split())
+def _words(mail_type: Iterable[str]) -> list[str]:
+    return ascii_lower(" ".join(mail_type)).replace(",", " ").split()
+
+
+def types_of(mail_type: Iterable[str]) -> frozenset[str]:
+    """Returns the events of a job's `mail_type` in lower case, with those that `all` stands for."""
+    words = frozenset(_words(mail_type))
     return words.union(_OF_ALL) if "all" in words else words
+
+
+def checked_types(given: Iterable[str]) -> tuple[str, ...]:
+    """Returns the `mail_type` for texts such as `END,fail`. The word `none` adds nothing. Errors: ValueError."""
+    words = _words(given)
+    if unknown := set(words).difference(TYPES):
+        raise ValueError(f"{min(unknown)[:200]!r} given; allowed: {', '.join(TYPES)}")
+    return tuple(word for word in dict.fromkeys(words) if word != "none")
 
 
 def recipients_of(text: str) -> list[str]:

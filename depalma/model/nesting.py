@@ -1,20 +1,10 @@
-"""How a job says that a task has submitted it, and how a task finds its cluster. [pure]
-
-The parent is a variable of the job and no field of its spec: masters and agents of every release can read that.
-"""
+"""The variables by which a task knows itself and finds its cluster, so that it can submit jobs. [pure]"""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
-from depalma.model.characters import ascii_int
-
-if TYPE_CHECKING:
-    from depalma.model.jobs import AttemptRef
-
-#: Of a job: `JOB.TASK.ATTEMPT.FENCE` of the task that submitted it. The fence tells it from one of another cluster.
+#: Of a task whose job has a `parent`: `JOB.TASK.ATTEMPT.FENCE` of that.
 PARENT = "DEPALMA_PARENT"
 #: Of a task: whose job it is.
 JOB_USER = "DEPALMA_JOB_USER"
@@ -39,18 +29,3 @@ def own_attempt(environ: Mapping[str, str]) -> list[str]:
     if job_of_id != job:  # It is not set, or came with the environment of the task that submitted this one.
         task = environ.get("DEPALMA_TASK_INDEX", "")
     return [job, task, environ.get("DEPALMA_ATTEMPT", "")]
-
-
-def parent_variables(environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns the variable that marks a job as submitted by the task with this environment; none outside of a task."""
-    if AGENT_SOCKET not in environ:
-        return {}
-    return {PARENT: ".".join([*own_attempt(environ), environ.get("DEPALMA_FENCE", "")])}
-
-
-def parent_of(text: str) -> tuple[AttemptRef, int] | None:
-    """Returns the attempt and the fence that a value of PARENT names; None if it is anything else."""
-    if not re.fullmatch(r"([0-9]{1,20}\.){3}[0-9]{1,20}", text):
-        return None
-    job, task, attempt, fence = map(ascii_int, text.split("."))
-    return (job, task, attempt), fence

@@ -5,11 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import PurePosixPath
 
-#: A variable of the job: the path, or nothing. Below SLURM_SUBMIT_DIR it is relative, since a host may replace that.
+from depalma.model.job_paths import SlurmScript
+
+#: Of a task: the `path` of its job's `SlurmScript`.
 SCRIPT_PATH = "SLURM_DEPALMA_SCRIPT"
 
 
-def script_path(variables: Mapping[str, str]) -> str:
-    """Returns the absolute path by the variables of a job or of its task; empty if the script was no file."""
-    path = variables.get(SCRIPT_PATH, "")
-    return path and str(PurePosixPath(variables.get("SLURM_SUBMIT_DIR", ""), path))
+def script_path(script: SlurmScript) -> str:
+    """Returns the absolute path of a script; empty if it was no file."""
+    return script.path and str(PurePosixPath(script.submit_dir, script.path))
+
+
+def own_script(environ: Mapping[str, str]) -> SlurmScript:
+    """Returns where the script of the task with this environment is on its host."""
+    return SlurmScript(environ.get(SCRIPT_PATH, ""), environ.get("SLURM_SUBMIT_DIR", ""))

@@ -1,13 +1,10 @@
-"""Which jobs may run where they were submitted, on hosts that share that directory, and how they ask for it. [pure]
-
-They ask by variables, not by fields of the spec, so that masters and agents of every release take the job. See
-agent/monitor/submit_directory.py.
-"""
+"""Which jobs may run where they were submitted, on hosts that share that directory. [pure]"""
 
 from __future__ import annotations
 
 from depalma.model.jobs import JobSpec, has_staged_files
 
+#: Variables of a task. The monitor takes the id out when it chooses the directory (agent/monitor/submit_directory.py).
 SUBMIT_DIR, SUBMIT_DIR_ID = "DEPALMA_SUBMIT_DIR", "DEPALMA_SUBMIT_DIR_ID"
 
 
@@ -21,4 +18,4 @@ def needs_other_directory(spec: JobSpec) -> bool:
 
 def starts_beside_files(spec: JobSpec) -> bool:
     """Returns whether a job without a `cwd` starts where its own files are, and not where its image would have it."""
-    return bool(spec.kind == "function" or spec.outputs or SUBMIT_DIR_ID in spec.env) or has_staged_files(spec)
+    return bool(spec.kind == "function" or spec.outputs or spec.submit_directory) or has_staged_files(spec)

@@ -10,7 +10,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from depalma.model import JobSpec
-from depalma.model.nesting import PARENT
 
 #: Nothing is assumed of a series before so many of its calls have ended.
 LEAST_CALLS = 8
@@ -28,7 +27,7 @@ class SeriesKey(NamedTuple):
 
 def series_of(spec: JobSpec) -> SeriesKey | None:
     """Returns the series that a job may belong to; None unless it is a single call from outside the cluster."""
-    is_single_call = spec.kind == "function" and spec.count == 1 and not spec.open and PARENT not in spec.env
+    is_single_call = spec.kind == "function" and spec.count == 1 and not spec.open and spec.parent is None
     return SeriesKey(spec.user, spec.name) if is_single_call else None
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from depalma.model import JobSpec
 from depalma.model.attachments import attached_to, table_of
-from depalma.model.kept_state import private_name
 from depalma.state.jobs import Job
 
 #: Smaller files are not worth filling hosts unevenly.
@@ -37,7 +36,7 @@ def hosts_with_workers(job: Job) -> set[str]:
     A call on any other host would start one more worker, whose state begins anew. Workers that hold GPUs or memory are
     left out: the state knows each of them, and `scheduler/kept_workers.py` gives them their calls.
     """
-    if not job.spec.max_running or job.request.pool or not private_name(job.spec.env):
+    if not job.spec.max_running or job.request.pool or not job.spec.private_workers:
         return set()
     recent = job.done.outcomes_in(max(0, job.done.rows - _RECENT_CALLS), job.done.rows)
     return {outcome.host for outcome in recent if outcome.host}

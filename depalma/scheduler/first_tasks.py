@@ -14,7 +14,6 @@ from itertools import islice
 
 from depalma.model import JobSpec, Report
 from depalma.model.environments import environment_key
-from depalma.model.nesting import PARENT
 from depalma.model.sources import SourceGroup
 from depalma.scheduler.data_locality import LEAST_BYTES, data_of, hosts_with_workers
 from depalma.scheduler.kept_workers import idle_workers
@@ -145,4 +144,4 @@ def _released_by(state: ClusterState, report: Report) -> tuple[Job, SourceGroup]
 
 def _is_plain(spec: JobSpec) -> bool:
     """Returns whether a job can be placed without the rules for gangs, alternatives, nested jobs and data locality."""
-    return not (spec.gang or spec.alternatives or PARENT in spec.env or data_of(spec))
+    return not (spec.gang or spec.alternatives or spec.parent or data_of(spec))

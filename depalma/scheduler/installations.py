@@ -16,7 +16,6 @@ from itertools import islice
 from typing import NamedTuple
 
 from depalma.model.environments import FailureKind, Platform, user_of
-from depalma.model.nesting import PARENT
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
@@ -193,7 +192,7 @@ class InstallationPlanner:
         jobs = [state.jobs[job] for job in islice(self._queue.jobs, _COUNTED_JOBS)]
         by_quota = max(state.quotas.room(holders_of(jobs[0]), request) for request in self._request.variants)
         allowed = min(by_quota, state.limits.room_of(jobs[0], self._queue.usage))
-        if PARENT in jobs[0].spec.env:  # A child may run in the place of a parent that waits for it.
+        if jobs[0].spec.parent:  # A child may run in the place of a parent that waits for it.
             allowed = max(allowed, 1)
         return min(sum(map(_startable, jobs)), allowed)
 

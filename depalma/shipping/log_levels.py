@@ -5,44 +5,43 @@
 
 from __future__ import annotations
 
-from depalma.model.log_levels import LOG_LEVELS, format_levels, parse_levels
+from itertools import islice
+
+_MOST_LOGGERS = 100
 
 
-def variables() -> dict[str, str]:
-    """In the caller: returns the environment variable that carries the levels of its loggers to its jobs; empty if it
-    has set none.
-    """
+def of_caller() -> dict[str, int]:
+    """In the caller: returns the levels that it has set, by the names of their loggers, if those are printable."""
     import logging
 
     levels = {}
     if logging.root.level != logging.WARNING:
-        levels["root"] = logging.root.level
+        levels["root"] = int(logging.root.level)
     for logger in list(logging.root.manager.loggerDict.values()):
-        if isinstance(logger, logging.Logger) and logger.level:
-            levels[logger.name] = logger.level
-    return {LOG_LEVELS: format_levels(levels)} if levels else {}
+        if isinstance(logger, logging.Logger) and logger.level and logger.name.isprintable():
+            levels[logger.name] = int(logger.level)
+    return levels if len(levels) <= _MOST_LOGGERS else dict(islice(levels.items(), _MOST_LOGGERS))
 
 
 class CallerLevels:
     """In a worker: the levels of the job that runs."""
 
     def __init__(self) -> None:
-        self.applied = ""  #: the value of the variable
+        self.applied: dict[str, int] = {}
         self._replaced: dict[str, int] = {}  #: the levels that these loggers had before
 
-    def apply(self, text: str) -> None:
-        """Sets the levels of a job in the place of those of the job before. Errors: ValueError."""
+    def apply(self, levels: dict[str, int]) -> None:
+        """Sets the levels of a job in the place of those of the job before."""
         import logging
 
-        levels = parse_levels(text)
-        for name, level in parse_levels(self.applied).items():
+        for name, level in self.applied.items():
             logger = logging.getLogger(name)
             if logger.level == level:  # Otherwise a module has chosen its own since.
                 logger.setLevel(self._replaced[name])
         self._replaced = {name: logging.getLogger(name).level for name in levels}
         for name, level in levels.items():
             logging.getLogger(name).setLevel(level)
-        self.applied = text
+        self.applied = levels
 
         # Records go to stderr through the handler of last resort. A handler on the root logger would turn a task's
         # own call of `basicConfig` into one that does nothing.

@@ -13,9 +13,8 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, JobSpec
 from depalma.model.jobs import wants_gpus
-from depalma.model.kept_state import KEEP_STATE
-from depalma.model.log_levels import LOG_LEVELS
-from depalma.model.nesting import PARENT
+from depalma.model.kept_state import state_name
+from depalma.upgrades.job_variables import variables_in_pool_name
 
 #: The holding time is so many times that of the first call, which includes the loading, within these bounds.
 HOLD_FACTOR = 5
@@ -62,11 +61,11 @@ class KeptWorker(Struct, array_like=True):
 
 def pool_of(spec: JobSpec, code_index: int) -> str:
     """Returns a hash that is equal for jobs that may share kept workers; empty for a job that does not keep any."""
-    if spec.kind != "function" or not spec.env.get(KEEP_STATE) or not (spec.memory_bytes or wants_gpus(spec)):
+    if spec.kind != "function" or not state_name(spec) or not (spec.memory_bytes or wants_gpus(spec)):
         return ""
     if _needs_a_process_for_each_call(spec):
         return ""
-    variables = {name: value for name, value in spec.env.items() if name not in (PARENT, LOG_LEVELS)}
+    variables = variables_in_pool_name(spec)
     resources = spec.cpus, spec.memory_bytes, spec.gpus, spec.gpu_memory_bytes, spec.gpu_model, spec.resources
     shared = spec.user, code_index, spec.project, variables, resources, spec.max_processes, spec.max_files
     with_image = shared if spec.image is None else (*shared, spec.image, spec.cwd)  # Pools of 0.4 keep their names.

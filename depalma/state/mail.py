@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from depalma.model.mail import MAIL_TYPE, MAIL_USER, MAIL_WEBHOOK, types_of
+from depalma.model.mail import MAIL_WEBHOOK, types_of
 from depalma.state.event_log import Detail, EventRecord
 from depalma.state.jobs import Job
 
@@ -27,7 +27,7 @@ def collect_mail(state: ClusterState, record: EventRecord) -> None:
         return
     for place, (job_id, index, _) in enumerate(record.refs or ((record.job, WHOLE_JOB, 0),)):
         job = state.jobs.get(job_id)
-        if job is not None and MAIL_TYPE in job.spec.env:
+        if job is not None and job.spec.mail_type:
             word = str(record.event(place, 0).detail.get("state", "lost"))
             if word != "returned":
                 _collect(state, record, job, index, word)
@@ -38,7 +38,7 @@ def _collect(state: ClusterState, record: EventRecord, job: Job, index: int, wor
 
     A task that ends before its start was announced still gets its `began` mail here, once.
     """
-    types, begun = types_of(job.spec.env[MAIL_TYPE]), state.webhooks.by_name[MAIL_WEBHOOK].begun
+    types, begun = types_of(job.spec.mail_type), state.webhooks.by_name[MAIL_WEBHOOK].begun
     about = index if "array_tasks" in types and job.total > 1 else WHOLE_JOB
     if index != WHOLE_JOB and about not in begun.setdefault(job.id, {}):
         begun[job.id][about] = 0
@@ -74,7 +74,7 @@ def due_warnings(state: ClusterState, at: float) -> Iterator[tuple[Job, int, int
         job = state.jobs.get(job_id)
         if job is None or not job.spec.timeout_s or job.suspension is not None:
             continue
-        types = types_of(job.spec.env.get(MAIL_TYPE, ""))
+        types = types_of(job.spec.mail_type)
         steps = [step for step in (50, 80, 90) if f"time_limit_{step}" in types]
         for index, last in told.items() if steps else ():
             attempts = job.running.values() if index == WHOLE_JOB else [job.running.get(index)]
@@ -86,7 +86,7 @@ def due_warnings(state: ClusterState, at: float) -> Iterator[tuple[Job, int, int
 
 def queue(state: ClusterState, job: Job, index: int, what: str, at: float) -> None:
     """Puts one mail into the outbox, with all that it needs even if the job is forgotten by the time it is sent."""
-    to = job.spec.env.get(MAIL_USER) or job.spec.user
+    to = ",".join(job.spec.mail_user) or job.spec.user
     detail: Detail = {"task": index, "what": what, "name": job.spec.name, "to": to[:3000]}
     state.webhooks.put(MAIL_WEBHOOK, EventRecord(0, "mail", at, job.id, detail=detail))
     state.changes.webhooks.add(MAIL_WEBHOOK)

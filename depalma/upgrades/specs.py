@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from depalma.model import JobSpec
+from depalma.upgrades import job_variables
 
 
 def upgraded_spec(spec: JobSpec) -> JobSpec:
     """Returns a specification in today's form. One that has that form already is returned as it is."""
-    return spec
+    return job_variables.with_fields(spec)

@@ -201,7 +201,7 @@ async def test_a_file_that_a_cache_holds_is_closed_before_its_task_is_reported(s
 
 async def test_a_job_may_ask_to_keep_its_state(slot: Slot) -> None:
     counts = "import stateful; stateful.NUMBER += 1; it = stateful.NUMBER"
-    assert await slot.run(counts, counts, env={"DEPALMA_KEEP_STATE": "1"}) == [1, 2]
+    assert await slot.run(counts, counts, keep_state=True) == [1, 2]
     assert await slot.run(counts) == [1]
 
 

@@ -163,7 +163,7 @@ async def test_log_levels_hold_for_their_job_only_and_cost_no_worker(slot: Slot)
     logs = "import logging; [logging.getLogger(name).info('loaded') for name in ('study', 'noisy')]; it = os.getpid()"
     before = await slot.run(logs, logs)
 
-    during = await slot.run(logs, logs, env={"DEPALMA_LOG_LEVELS": "root=20,noisy=40"})
+    during = await slot.run(logs, logs, log_levels={"root": 20, "noisy": 40})
     assert await slot.output(1, "stderr") == b"INFO:study:loaded\n"
 
     after = await slot.run(logs, logs)
@@ -173,7 +173,7 @@ async def test_log_levels_hold_for_their_job_only_and_cost_no_worker(slot: Slot)
 
 async def test_a_task_can_still_configure_logging_itself(slot: Slot) -> None:
     logs = "import logging; logging.basicConfig(stream=sys.stdout, format='> %(message)s'); logging.info('mine')"
-    await slot.run(logs, env={"DEPALMA_LOG_LEVELS": "root=20"})
+    await slot.run(logs, log_levels={"root": 20})
 
     assert (await slot.output(), await slot.output(0, "stderr")) == (b"> mine\n", b"")
 

@@ -11,7 +11,7 @@ import pytest
 
 from depalma.leader import mail, webhook_requests
 from depalma.master import Master
-from depalma.model.mail import MAIL_TYPE, MAIL_USER, MAIL_WEBHOOK
+from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.commands import CancelJobs
 from tests.mail_server import MailServer, running_mail_server
 from tests.support.one_master import COMMAND, eventually, running_master, submit
@@ -35,7 +35,7 @@ async def master(server: MailServer, tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 async def send_mail(master: Master, *, age_s: float = 0.0) -> str:
     """Ends a job that asks for mail to Ann and Bob; returns the error of the outbox once it is empty."""
-    job = await submit(master, msgspec.structs.replace(COMMAND, env={MAIL_TYPE: "end", MAIL_USER: f"{ANN},{BOB}"}))
+    job = await submit(master, msgspec.structs.replace(COMMAND, mail_type=("end",), mail_user=(ANN, BOB)))
     await master.execute(CancelJobs("", (job,), master.wall() - age_s, "ann"))
     await eventually(lambda: master.state.webhooks.undelivered(MAIL_WEBHOOK) == 0)
     return master.state.webhooks.by_name[MAIL_WEBHOOK].error

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model import AttemptRef, JobSpec
-from depalma.model.kept_state import KEEP_STATE
 from depalma.model.lease import CONFIRM_WITHIN_S
 from depalma.state.commands import SubmitJob
 from depalma.state.machine import ClusterStateMachine
@@ -96,8 +95,8 @@ class SimHosts:
         for master in self.masters.leaders():
             state = master.state
             if sum(job.spec.tags == _GPU_CALLS.tags and not job.is_final for job in state.jobs.values()) < _GPU_JOBS:
-                variables = {KEEP_STATE: choice(["1", "1", "2", ""])}
-                spec = replace(_GPU_CALLS, count=choice([1, 3, 6]), gpus=choice([0.5, 1]), env=variables)
+                state = choice(["1", "1", "2", ""])
+                spec = replace(_GPU_CALLS, count=choice([1, 3, 6]), gpus=choice([0.5, 1]), keep_state=state)
                 master.propose(SubmitJob("", spec, master.wall()))
 
     def _submit_long_task(self) -> None:

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from depalma import LocalCluster
-from depalma.model.mail import MAIL_TYPE, MAIL_USER
 from depalma.security.certificates import CertificateAuthority
 from tests.compat.command_surface import run
 from tests.mail_server import MailServer, running_mail_server
@@ -32,10 +31,10 @@ def test_mail_outlives_the_leader(server: Any, fresh_cluster: Callable[..., Loca
     cluster = fresh_cluster(masters=3, agents=1, settings=settings)
     with cluster.client() as client:
         wait_until(client.webhooks)
-        for to in ("nobody@lab.example", "ann@lab.example\nBcc: bob@lab.example"):  # they hold up nothing
-            client.command(["true"], env={MAIL_TYPE: "end", MAIL_USER: to}).wait(60)
+        for to in ("nobody@lab.example", ""):  # They hold up nothing. The name of this user is no address.
+            client.command(["true"], user="no body", mail_type="end", mail_user=to).wait(60)
         failing = ["sh", "-c", "echo no font >&2; exit 3"]
-        client.command(failing, name="grün", user="ann", env={MAIL_TYPE: "ALL"}).wait(60)
+        client.command(failing, name="grün", user="ann", mail_type="ALL").wait(60)
         assert "421" in wait_until(lambda: client.webhook("@mail").error)
 
         cluster.kill(cluster.leader())

@@ -65,7 +65,7 @@ def test_each_submit_has_the_values_of_its_moment(run: Run) -> None:
 
         factor, seen = 0, []
         stored = client.put(Scale())
-        keeping = client.executor(env={"DEPALMA_KEEP_STATE": "yes"})
+        keeping = client.executor(keep_state="yes")
         for one in (client, executor, keeping, client.executor(initializer=int)):
             found = []
             for factor in (1, 2, 1):

@@ -15,10 +15,14 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
+from msgspec.structs import replace
 
-from depalma import Client, LocalCluster
+from depalma import Client, JobHandle, LocalCluster
 from depalma.client import submit_directory
+from depalma.client.specs import PreparedJob
 from depalma.ctl.main import cli
+from depalma.model import JobSpec
+from depalma.model.job_paths import SubmitDirectory
 from tests.system.calm import START_S, STEADY
 
 Call = Callable[..., Result]
@@ -75,11 +79,17 @@ def test_another_directory_of_the_same_path_is_left_alone(call: Call, tmp_path: 
     assert (files("got"), os.listdir(tmp_path)) == ({"model.txt": b"0.97\n"}, [])
 
 
+def submitted_from(directory: SubmitDirectory, client: Client, *argv: str) -> JobHandle:
+    """Submits a command that asks for a directory, as only `depalmactl` does otherwise."""
+    spec = JobSpec(kind="command", argv=argv, submit_directory=directory)
+    return client._start(PreparedJob(spec), watch=False)
+
+
 def test_a_directory_that_may_hang_is_found_by_the_task_itself(call: Call, client: Client, tmp_path: Path) -> None:
-    env = submit_directory.variables() | {"DEPALMA_SUBMIT_DIR": f"/proc/self/root{tmp_path}"}
-    client.command(["touch", "made"], env=env).wait(60)
+    here = replace(submit_directory.current(), path=f"/proc/self/root{tmp_path}")
+    submitted_from(here, client, "touch", "made").wait(60)
     assert Path("made").exists()
-    assert json.loads(call("-o json show last.0").stdout)["folder"] == env["DEPALMA_SUBMIT_DIR"]
+    assert json.loads(call("-o json show last.0").stdout)["folder"] == here.path
 
 
 def test_a_sandbox_hides_the_directory_and_gives_up_its_files(
@@ -87,10 +97,10 @@ def test_a_sandbox_hides_the_directory_and_gives_up_its_files(
 ) -> None:
     here = os.getcwd()
     os.chdir(Path(cluster.token_file).parent)
-    env = submit_directory.variables()
+    hidden = submit_directory.current()
     os.chdir(here)
     with Client(cluster.masters, token=client.add_user("ann").token, ca=cluster.ca) as ann:
-        command = ann.command(["sh", "-c", "echo a >mine"], env=env).wait(60)
+        command = submitted_from(hidden, ann, "sh", "-c", "echo a >mine").wait(60)
         call(f"result {command.id} --output command")
         functions = ann.map(os.system, ["echo b >mine", "echo c >mine; kill -9 $PPID"]).wait(60)
         call(f"result {functions.id} --output functions")

@@ -10,10 +10,9 @@ import msgspec
 from depalma.model import AttemptRef, JobSpec
 from depalma.model.environments import python_of
 from depalma.model.hub import JOB_REPOSITORIES
+from depalma.model.job_paths import HostCwd
 from depalma.model.jobs import hub_data, may_get_gpus, wants_gpus
-from depalma.model.kept_state import KEEP_STATE, PRIVATE
-from depalma.model.log_levels import LOG_LEVELS
-from depalma.model.nesting import PARENT
+from depalma.model.kept_state import state_name
 
 #: Libraries that start a thread for each core of the machine, unless these say otherwise when they are loaded.
 THREAD_VARIABLES = (
@@ -21,8 +20,6 @@ THREAD_VARIABLES = (
     "NUMBA_NUM_THREADS", "POLARS_MAX_THREADS", "RAYON_NUM_THREADS", "PJRT_NPROC", "TF_NUM_INTRAOP_THREADS",
     "OPENCV_FOR_THREADS_NUM",
 )  # fmt: skip
-#: Jobs that differ only in these share their workers.
-_NOT_IN_KEY = (PARENT, LOG_LEVELS)
 
 
 class WorkerImage(NamedTuple):
@@ -31,6 +28,7 @@ class WorkerImage(NamedTuple):
     description: bytes  #: the JSON of the `Image`, which itself cannot be hashed
     cwd: str
     has_gpus: bool
+    host_cwd: HostCwd | None = None
 
 
 class WorkerKey(NamedTuple):
@@ -46,16 +44,18 @@ class WorkerKey(NamedTuple):
     source: tuple[str, ...] = ()  #: the digest of a project snapshot, and its directories on `sys.path`
     kept: AttemptRef | None = None  #: the name of a kept worker (state/kept_workers.py), which has its own limits
     image: WorkerImage | None = None
+    state: str = ""  #: the `state_name` of its jobs
+    has_private_jobs: bool = False
 
     @property
     def state_name(self) -> str:
         """The name under which the worker keeps its state from task to task; empty if it does not."""
-        return "" if self.isolated else dict(self.environment).get(KEEP_STATE, "")
+        return "" if self.isolated else self.state
 
     @property
     def is_private(self) -> bool:
         """Whether the worker belongs to one executor or one map."""
-        return self.state_name.startswith(PRIVATE)
+        return self.has_private_jobs and not self.isolated
 
     @property
     def of_fork_server(self) -> WorkerKey:
@@ -75,18 +75,26 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     python = python_of(spec, authenticated=bool(user))
     project = spec.project
     source = (project.source.digest, project.directory, *project.import_paths) if project and project.source else ()
-    image = WorkerImage(msgspec.json.encode(spec.image), spec.cwd, may_get_gpus(spec)) if spec.image else None
+    image = spec.image and WorkerImage(msgspec.json.encode(spec.image), spec.cwd, may_get_gpus(spec), spec.host_cwd)
     return WorkerKey(
-        code_index, spec.user, environment, is_isolated(spec), user, python=python, source=source, image=image
+        code_index,
+        spec.user,
+        environment,
+        is_isolated(spec),
+        user,
+        python=python,
+        source=source,
+        image=image,
+        state=state_name(spec),
+        has_private_jobs=bool(spec.private_workers),
     )
 
 
 @lru_cache(maxsize=8)
 def _key_of_environment(cpus: float, variables: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-    """Returns a job's variables with the thread defaults, sorted, without those that do not separate workers."""
+    """Returns a job's variables with the thread defaults, sorted."""
     of_job = dict(variables)
-    with_threads = thread_variables(cpus, of_job) | of_job
-    return tuple(sorted(item for item in with_threads.items() if item[0] not in _NOT_IN_KEY))
+    return tuple(sorted((thread_variables(cpus, of_job) | of_job).items()))
 
 
 def thread_variables(cpus: float, variables: dict[str, str]) -> dict[str, str]:

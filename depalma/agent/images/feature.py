@@ -18,15 +18,12 @@ from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
 from depalma.agent.workers.project_copy import SOURCE_TREE
 from depalma.model.images import (
-    HOST_CWD,
     IMAGE_COMMAND,
     IMAGE_PYTHON,
-    OUTSIDE_DIRECTORIES,
-    OUTSIDE_SUBMIT_DIR,
-    REQUIRED_CWD,
     Image,
     outside_prefix,
 )
+from depalma.model.job_paths import OutsideImage
 from depalma.model.jobs import JOB_SLOT, JobSpec, may_get_gpus
 from depalma.model.map_words import words_of_task
 from depalma.model.nesting import JOB_IMAGE
@@ -73,13 +70,14 @@ class ImageFeature(Feature):
         has_files = starts_beside_files(spec)
         working_directory = for_this_host(image).working_directory
         lacks_command = process.role is Role.COMMAND and list(process.argv) == [IMAGE_COMMAND]
-        outside = spec.env.get(OUTSIDE_DIRECTORIES, "").splitlines()
-        submit_directory_id, _, submit_directory = spec.env.get(OUTSIDE_SUBMIT_DIR, "").partition(" ")
+        outside = spec.outside_image or OutsideImage()
+        mounted, submit_directory = filter(os.path.isabs, outside.directories), outside.submit_directory
+        host_cwd = spec.host_cwd if spec.cwd and spec.host_cwd and spec.host_cwd.path == spec.cwd else None
         launch = self._runtime.launch(image, plan.user, plan.scratch, passed_on)._replace(
             variables=variables_of(image) | only_inside,
             cwd=spec.cwd,
-            prefers_host_cwd=bool(spec.cwd) and spec.env.get(HOST_CWD) in (spec.cwd, spec.cwd + REQUIRED_CWD),
-            requires_host_cwd=spec.env.get(HOST_CWD) == spec.cwd + REQUIRED_CWD,
+            prefers_host_cwd=host_cwd is not None,
+            requires_host_cwd=host_cwd is not None and host_cwd.is_required,
             working_directory=os.path.join("/", working_directory),
             starts_in_image=bool(working_directory) and not has_files,
             is_command=process.role is Role.COMMAND,
@@ -90,9 +88,9 @@ class ImageFeature(Feature):
             project_snapshot=variables.get(SOURCE_TREE, ""),
             project_directory=spec.project.directory if spec.project else "",
             outputs=spec.outputs,
-            outside_directories=[(outside_prefix(path) + path, path) for path in outside if os.path.isabs(path)],
-            submit_directory=submit_directory,
-            submit_directory_id=submit_directory_id,
+            outside_directories=[(outside_prefix(path) + path, path) for path in mounted],
+            submit_directory=submit_directory.path if submit_directory else "",
+            submit_directory_id=submit_directory.identity if submit_directory else "",
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
             chosen_python="" if image.interpreter == IMAGE_PYTHON else image.interpreter,

@@ -12,11 +12,13 @@ from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.submitting_task import own_variables
 from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.process_tree import OWNER
+from depalma.model import JobSpec
+from depalma.model.images import HOST_CWD, REQUIRED_CWD
 from depalma.model.in_task import REPORT_DIRECTORY
-from depalma.model.mail import MAIL_TYPE, MAIL_USER
-from depalma.model.nesting import AGENT_SOCKET, JOB_USER, TASK_ID
+from depalma.model.nesting import AGENT_SOCKET, JOB_USER, PARENT, TASK_ID
 from depalma.model.shell_variables import FEW_PROCESSES, MOST_OF_FEW
 from depalma.model.slurm_scripts import SCRIPT_PATH
+from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 
 #: Names the agent's Python, with which scontrol and scancel run inside a Slurm script.
 AGENT_PYTHON = "DEPALMA_PYTHON"
@@ -39,7 +41,7 @@ class Basics(Feature):
         variables.set(Source.DEFAULT, {"PYTHONUNBUFFERED": "1"})
         variables.set(Source.DEFAULT, thread_variables(spec.cpus, spec.env))
         variables.set(Source.JOB, own_variables(spec))
-        variables.withhold(MAIL_TYPE, MAIL_USER)  # Jobs that a task submits with its variables must not send mail.
+        variables.set(Source.JOB, _of_options(spec))
         variables.withhold(TASK_ID, FEW_PROCESSES)  # They would be those of the task that has submitted this job.
         facts = {
             **self._of_agent,
@@ -54,8 +56,22 @@ class Basics(Feature):
         if 0 < spec.max_processes <= MOST_OF_FEW:
             facts[FEW_PROCESSES] = "1"
         variables.set(Source.TASK, facts)
-        if SCRIPT_PATH in spec.env:
+        if spec.slurm_script is not None:
             plan.attempt_variables.append((Source.TASK, _of_slurm_script))
+
+
+def _of_options(spec: JobSpec) -> dict[str, str]:
+    """Returns the variables that tell a task, and its monitor, by whom and from where its job was submitted."""
+    variables = {}
+    if (parent := spec.parent) is not None:
+        variables[PARENT] = f"{parent.job}.{parent.task}.{parent.attempt}.{parent.fence}"
+    if spec.submit_directory is not None:
+        variables |= {SUBMIT_DIR: spec.submit_directory.path, SUBMIT_DIR_ID: spec.submit_directory.identity}
+    if spec.host_cwd is not None:
+        variables[HOST_CWD] = spec.host_cwd.path + (REQUIRED_CWD if spec.host_cwd.is_required else "")
+    if spec.slurm_script is not None:
+        variables[SCRIPT_PATH] = spec.slurm_script.path
+    return variables
 
 
 def _of_slurm_script(attempt: LocalAttempt) -> dict[str, str]:

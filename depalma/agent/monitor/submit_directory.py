@@ -10,7 +10,7 @@ import os
 from depalma.agent.monitor.fork_exec import ChildMessages
 from depalma.agent.monitor.mounts import Mounts
 
-#: As in model/working_directory.py. The id is `INODE:CTIME`, as the client saw them.
+#: As in model/submit_directory.py. The id is `INODE:CTIME`, as the client saw them.
 SUBMIT_DIR, SUBMIT_DIR_ID = b"DEPALMA_SUBMIT_DIR", b"DEPALMA_SUBMIT_DIR_ID"
 
 

@@ -72,8 +72,6 @@ from depalma.agent.workers.worker_job import WorkerJob
 from depalma.model.function_names import find
 from depalma.model.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
 from depalma.model.in_task import CHECKPOINT_VARIABLE
-from depalma.model.kept_state import KEEP_STATE
-from depalma.model.log_levels import LOG_LEVELS
 from depalma.shipping import (
     coroutines,
     loaded_functions,
@@ -177,7 +175,7 @@ class Worker:
         while True:
             data = buffer[: self.sock.recv_into(buffer)]
             if not data:
-                return self._entered is not None and bool(self._entered.environment.get(KEEP_STATE))
+                return self._entered is not None and bool(self._entered.keeps_state)
             task, job = marshal.loads(data)
             if job is not None:
                 self._remember_job(*job)
@@ -220,13 +218,13 @@ class Worker:
 
     def _end_job(self, last: WorkerJob, following: WorkerJob) -> str | None:
         """Runs the checks that are due between two jobs. Returns why this worker cannot run another job, or None."""
-        if self._dropped is not None and self._dropped.are_too_many() and not last.environment.get(KEEP_STATE):
+        if self._dropped is not None and self._dropped.are_too_many() and not last.keeps_state:
             return "many files in its image"
         has_other_files = following.cwd != last.cwd or following.files_digest != last.files_digest
         if self._baseline is not None and self._baseline.knows_directory and has_other_files:
             return "a module that may have read its working directory"
         if following.checkpoint and not last.checkpoint and finalizers.exist():  # They must not run during its calls.
-            if not last.environment.get(KEEP_STATE):
+            if not last.keeps_state:
                 return _FINALIZER
             collect_garbage()
         if self._old_subclasses.free(None):
@@ -394,7 +392,7 @@ class Worker:
         if job.caller_python != results.PYTHON:
             found = f"{sys.executable} is Python {results.PYTHON}"
             return Outcome(error=f"HostMismatch: made by Python {job.caller_python}, but {found}")
-        script.begin_task(job.function, keeps_state=bool(job.environment.get(KEEP_STATE)))
+        script.begin_task(job.function, keeps_state=job.keeps_state)
         if not job.is_cleaned_up:
             preparation.watch = partial(self._preparing, task)
             preparation.warn = partial(self._warn, task, kind="warning")
@@ -538,12 +536,11 @@ class Worker:
         if self._dropped is not None:
             self._dropped.begin_job()
         self._attempt_and_fence = None
-        levels = job.environment.get(LOG_LEVELS, "")
-        if levels != self._log_levels.applied:
+        if job.log_levels != self._log_levels.applied:
             import logging  # noqa: F401 - The baseline must know the module before its settings change.
 
             with self._baseline.changing_settings() if self._baseline else nullcontext():
-                self._log_levels.apply(levels)
+                self._log_levels.apply(job.log_levels)
         with warnings.catch_warnings():
             pass  # This makes Python forget which warnings it has shown to earlier jobs.
         if self._baseline is None and job.is_cleaned_up:

@@ -85,7 +85,8 @@ class WorkerHandle:
         spec = plan.spec
         inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
         limits = tuple(limits_of(spec)) if self.worker_key.isolated else ()
-        shared = (plan.job.key, spec.function, inline, function_path, plan.variables.resolve(), plan.cwd, limits)
+        settings = plan.variables.resolve(), plan.cwd, limits, bool(self.worker_key.state), spec.log_levels or {}
+        shared = (plan.job.key, spec.function, inline, function_path, *settings)
         has_one_task = spec.count == 1 and not spec.open
         files = spec.inputs, spec.data, [dependency for dependency in spec.after if dependency.files]
         files_digest = sha256(msgspec.msgpack.encode(files)).digest()

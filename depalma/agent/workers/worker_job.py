@@ -9,7 +9,6 @@ from depalma.agent.workers.messages import CALLER_PYTHON
 from depalma.agent.workers.python_path import PythonPath
 from depalma.model.function_names import find
 from depalma.model.in_task import CHECKPOINT_VARIABLE
-from depalma.model.kept_state import KEEP_STATE
 from depalma.shipping import loaded_functions, results
 
 
@@ -17,9 +16,10 @@ class WorkerJob:
     """What the tasks of a job share in this worker."""
 
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
-        self.key, self.reference, self.pickled, self.path, self.environment, self.cwd, self.limits = shared
+        self.key, self.reference, self.pickled, self.path = shared[:4]
+        self.environment, self.cwd, self.limits, self.keeps_state, self.log_levels = shared[4:]
         self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs, self.files_digest = rest
-        self.is_cleaned_up = not self.limits and not self.environment.get(KEEP_STATE)
+        self.is_cleaned_up = not self.limits and not self.keeps_state
         self.checkpoint: str = self.environment.get(CHECKPOINT_VARIABLE, "")
         # A worker that keeps its state is like that of a pool, and a single isolated task is like a run at home.
         self.may_repeat_seeds = not self.has_one_task if self.limits else self.is_cleaned_up

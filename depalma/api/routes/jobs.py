@@ -38,7 +38,6 @@ from depalma.model import JobSpec, JobView
 from depalma.model.advice import advice_for
 from depalma.model.job_names import is_job_name
 from depalma.model.jobs import may_get_gpus
-from depalma.model.kept_state import private_name
 from depalma.model.policy_views import TrialView
 from depalma.model.quotes import Quotes
 from depalma.model.wire import SESSION_HEADER
@@ -214,7 +213,7 @@ async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
     await api.services.barrier()
     job = find_job(api, request.match_info["job"])
     check_job(api.caller, Permission.CONTROL, job)
-    hosts = wanted.hosts if private_name(job.spec.env) else ()
+    hosts = wanted.hosts if job.spec.private_workers else ()
     problems = await api.services.sessions.queries.end_private_workers(job.spec, hosts, kill_late=wanted.kill_late)
     return api.reply(request, Lines(problems))
 

@@ -36,12 +36,10 @@ from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
 from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, shown_argv
-from depalma.model.kept_state import KEEP_STATE, PRIVATE, private_name
 from depalma.model.map_copies import plain_argv
 from depalma.model.names import with_normalised_names
-from depalma.model.nesting import PARENT
 from depalma.model.policy_views import TrialView
-from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID, needs_other_directory
+from depalma.model.submit_directory import needs_other_directory
 from depalma.model.task_parameters import has_assignments
 from depalma.model.typed_commands import (
     TypedCommand,
@@ -54,6 +52,8 @@ from depalma.model.typed_commands import (
 )
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner
+from depalma.upgrades.job_variables import changes_with_fields
+from depalma.upgrades.previous_client import is_previous_client
 
 #: A JobSpec in which every field may be missing.
 SpecChanges: Any = msgspec.defstruct(
@@ -108,6 +108,8 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     if not api.caller.owns(job) or is_of_another_user:
         raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
+    if is_previous_client(request.headers):
+        changes = changes_with_fields(job.spec, changes)
     if wanted.command_line is not None and ("argv" in changes or job.spec.kind != "command"):
         raise Problem("bad_field", "command_line: allowed only for a job of commands, and not beside changes.argv")
     _check_can_be_copied(job, wanted.task, changes)
@@ -278,22 +280,21 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     """
     # Hosts prefer the directory of the submission to any other, so a copy that needs another one has to forget it.
     moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data", "scratch_bytes")))
-    dropped = (PARENT, SUBMIT_DIR, SUBMIT_DIR_ID) if moves else (PARENT,)
-    env = {name: value for name, value in earlier.env.items() if name not in dropped}
-    if private_name(env):
-        env[KEEP_STATE] = PRIVATE + os.urandom(8).hex()
     spec = replace(earlier, **_NOT_COPIED)
+    if moves:
+        spec = replace(spec, submit_directory=None)
+    if spec.private_workers:
+        spec = replace(spec, private_workers=os.urandom(8).hex())
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=())
     changes = changes | {"after": _dependencies(earlier, changes)}
     if "image" in changes:
         changes = image_copies.completed_changes(earlier, changes)
-    spec = changed_spec(spec, changes | {"env": env | changes.get("env", {})})
+    spec = changed_spec(spec, changes | {"env": earlier.env | changes.get("env", {})})
     # A client offers its directory with each script, since it does not see what the copy inherits. The inputs do
     # not count here, because the script itself is one of them.
-    if SUBMIT_DIR_ID in changes.get("env", ()) and needs_other_directory(replace(spec, inputs=None)):
-        offered = (SUBMIT_DIR, SUBMIT_DIR_ID)
-        return replace(spec, env={name: value for name, value in spec.env.items() if name not in offered})
+    if changes.get("submit_directory") and needs_other_directory(replace(spec, inputs=None)):
+        return replace(spec, submit_directory=None)
     return spec
 
 
@@ -302,7 +303,7 @@ def _warning_of_directory(job: Job, copy: JobSpec) -> str:
 
     A stored job does not say whether `--in-scratch` or its former inputs kept it out of the user's directory.
     """
-    if SUBMIT_DIR_ID not in copy.env or SUBMIT_DIR_ID in job.spec.env:
+    if copy.submit_directory is None or job.spec.submit_directory is not None:
         return ""
     return f"job {job.id} ran in a scratch directory, but this copy may run in your own; --in-scratch prevents that"
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from depalma.client import functions
 from depalma.client.api_call import ApiCall
 from depalma.client.credentials import log_warning
-from depalma.client.image_directory import host_cwd_variables, image_cwd_warning
+from depalma.client.image_directory import host_cwd, image_cwd_warning
 from depalma.client.image_packages import with_more_packages
 from depalma.client.named_jobs import spare_sources
 from depalma.client.project.request import (
@@ -260,8 +260,8 @@ def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
             raise HostMismatch(problem)
     if warning := image_cwd_warning(prepared.spec.cwd, was_relative=prepared.was_cwd_relative):
         _warn_once(warning)
-    env = prepared.spec.env | host_cwd_variables(prepared.spec.cwd, was_relative=prepared.was_cwd_relative)
-    return replace(prepared, spec=replace(prepared.spec, image=image, python="", env=env))
+    of_cwd = host_cwd(prepared.spec.cwd, was_relative=prepared.was_cwd_relative)
+    return replace(prepared, spec=replace(prepared.spec, image=image, python="", host_cwd=of_cwd))
 
 
 def _warn_of_unused_settings(request: ProjectRequest) -> None:

@@ -14,10 +14,12 @@ from pathlib import PurePosixPath
 from shlex import join, quote
 from typing import Any, NamedTuple
 
+import msgspec
+
 from depalma.client import submit_directory
 from depalma.ctl.slurm.options import STREAM_OPTIONS
-from depalma.model.images import OUTSIDE_DIRECTORIES, OUTSIDE_SUBMIT_DIR, outside_prefix
-from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
+from depalma.model.images import outside_prefix
+from depalma.model.job_paths import OutsideImage
 
 IN_SUBMIT_DIRECTORY, _IN_SCRATCH = ".", ""
 _NO_FILES = ("/dev/null", "/dev/zero", "/dev/std", "/dev/fd/", "/proc/")
@@ -33,7 +35,7 @@ def start_of(spec: Mapping[str, Any]) -> str:
 
     `IN_SUBMIT_DIRECTORY` stands for the directory of the submission, and `_IN_SCRATCH` for a scratch directory.
     """
-    return spec.get("cwd") or (IN_SUBMIT_DIRECTORY if SUBMIT_DIR_ID in spec["env"] else _IN_SCRATCH)
+    return spec.get("cwd") or (IN_SUBMIT_DIRECTORY if "submit_directory" in spec else _IN_SCRATCH)
 
 
 def _host_file(pattern: str, values: Mapping[str, str], start: str) -> _HostFile | None:
@@ -66,16 +68,16 @@ def _behind_links(base: str, pattern: str) -> tuple[str, str]:
     return base, pattern
 
 
-def mount_variables(values: Mapping[str, str], start: str) -> dict[str, str]:
-    """Returns the variables that ask the host to mount the streams' directories and the submit directory."""
+def outside_image(values: Mapping[str, str], start: str) -> dict[str, Any]:
+    """Returns the JSON of the option that asks the host to mount the streams' directories and the submit directory."""
     files = (_host_file(os.path.expanduser(values.get(name, "")), values, start) for name in STREAM_OPTIONS)
     directories = {file.directory for file in files if file}
-    here, description = submit_directory.variables(), ""
-    if here and here[SUBMIT_DIR] != "/":
-        description = f"{here[SUBMIT_DIR_ID]} {here[SUBMIT_DIR]}"
-        if start != IN_SUBMIT_DIRECTORY:  # The directory where a task starts is mounted anyway.
-            directories.add(here[SUBMIT_DIR])
-    return {OUTSIDE_DIRECTORIES: "\n".join(sorted(directories)), OUTSIDE_SUBMIT_DIR: description}
+    here = submit_directory.current()
+    if here is not None and here.path == "/":
+        here = None
+    if here is not None and start != IN_SUBMIT_DIRECTORY:  # The directory where a task starts is mounted anyway.
+        directories.add(here.path)
+    return dict(msgspec.to_builtins(OutsideImage(tuple(sorted(directories)), here)))
 
 
 def submit_directory_lines(values: Mapping[str, str], start: str) -> Iterator[str]:

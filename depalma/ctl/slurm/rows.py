@@ -18,7 +18,7 @@ from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
 from depalma.model import slurm_arrays
-from depalma.model.slurm_scripts import script_path
+from depalma.model.slurm_scripts import own_script, script_path
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobDirectoriesJson, JobUsageJson, JobViewJson, TaskViewJson
@@ -70,7 +70,7 @@ class Job:
     def command(self) -> str:
         """The job's command, with the whole path of a script. Within the job, that is the path on its host."""
         is_own = os.environ.get("DEPALMA_JOB_ID") == str(self.id)
-        path = (is_own and script_path(os.environ)) or self._directories.get("script", "")
+        path = (is_own and script_path(own_script(os.environ))) or self._directories.get("script", "")
         name, command = os.path.basename(path), self.view["command"]
         # A copy with another command inherits the path too.
         return path + command.removeprefix(name) if f"{command} ".startswith(f"{name} ") else command

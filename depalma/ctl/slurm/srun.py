@@ -14,7 +14,7 @@ from depalma.ctl.interruptions import attending
 from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN, STREAM_OPTIONS, is_file_of_srun, streams_of_srun
-from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, mount_variables, start_of, stream_word
+from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, outside_image, start_of, stream_word
 from depalma.ctl.slurm.prologue import LOAD_EXEC, LOAD_FUNCTIONS
 from depalma.ctl.slurm.sbatch import job_of
 from depalma.ctl.spec.job_options import stored
@@ -57,7 +57,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     if spec is None:
         return 0
     if "container-image" in given:
-        spec["env"] |= mount_variables(given, start_of(spec))
+        spec["outside_image"] = outside_image(given, start_of(spec))
     if "pty" in options:
         from depalma.ctl.interactive import run_interactive
 

@@ -198,8 +198,7 @@ def _alternative(text: str) -> dict[str, Any]:
 
 def _mail_types(text: str) -> str:
     """Checks that each event of `--mail-type` is known, and returns the text unchanged. Errors: ValueError."""
-    if unknown := mail.types_of(text).difference(mail.TYPES):
-        raise ValueError(f"{min(unknown)!r} given; allowed: {', '.join(mail.TYPES)}")
+    mail.checked_types([text])
     return text
 
 

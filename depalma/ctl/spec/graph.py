@@ -76,8 +76,8 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
             default_files = {field: file for field, file in files.items() if field not in document["jobs"][name]}
             needs_scratch = options["in_scratch"] or "inputs" in default_files
             runs_here = submit_directory.runs_here(spec, needs_scratch=needs_scratch)
-            env = spec.env | submit_directory.variables() if runs_here else spec.env
-            specs[name] = msgspec.to_builtins(replace(spec, env=env)) | default_files
+            here = submit_directory.current() if runs_here else None
+            specs[name] = msgspec.to_builtins(replace(spec, submit_directory=here)) | default_files
     return specs
 
 

@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from depalma.client import submit_directory
-from depalma.client.image_directory import host_cwd_variables, image_cwd_warning
+from depalma.client.image_directory import host_cwd, image_cwd_warning
 from depalma.client.job_fields import OptionError, new_job_fields
 from depalma.client.job_inputs import is_job_or_task, split_inputs
 from depalma.client.project.request import paths_from_top
@@ -23,7 +23,6 @@ from depalma.ctl.spec.flags import given_values
 from depalma.files import whole_files
 from depalma.model.images import Image
 from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project
-from depalma.model.mail import MAIL_TYPE, MAIL_USER, types_of
 from depalma.model.submit_directory import starts_beside_files
 
 _STARTS_IN_IMAGE = (
@@ -50,9 +49,6 @@ def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, An
         given["env"] = parse_env(given.get("env", ()))
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="'--env'") from error
-    mail = {MAIL_TYPE: given.pop("mail_type", ""), MAIL_USER: given.pop("mail_user", "")}
-    if types_of(mail[MAIL_TYPE]) - {"none"}:
-        given["env"] |= mail
     # Only the cluster knows which job `last` is.
     for name in given.keys() & {"after", "after_each"}:
         given[name] = [f"{ids.job_id(session, job)}:{when}" for listed in given[name] for job, when in listed]
@@ -111,15 +107,15 @@ def build_spec(
     runs_here = submit_directory.runs_here(job, needs_scratch=needs_scratch, is_script=script)
     if "checkpoint" in spec and (runs_here or "cwd" in spec):
         click.echo(_RUNS_IN_SCRATCH if runs_here else _NOT_BELOW_CWD, err=True)
-    elif runs_here:
-        spec["env"] = spec.get("env", {}) | submit_directory.variables()
+    elif runs_here and (here := submit_directory.current()):
+        spec["submit_directory"] = here
     if data is not None:
         spec["data"] = data
     if image is not None:
         spec["image"] = image
         cwd, was_relative = spec.get("cwd", ""), "cwd" in spec and options["cwd"][0] != "/"
-        if of_cwd := host_cwd_variables(cwd, was_relative=was_relative):
-            spec["env"] = spec.get("env", {}) | of_cwd
+        if of_cwd := host_cwd(cwd, was_relative=was_relative):
+            spec["host_cwd"] = of_cwd
         if warning := image_cwd_warning(cwd, was_relative=was_relative):
             session.warn(warning)
         gets_files_later = script or data or options.get("inputs") or "checkpoint" in spec  # `job` lacks these.

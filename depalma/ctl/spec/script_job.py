@@ -18,7 +18,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import export_differences
-from depalma.ctl.slurm.outside_image import mount_variables, start_of
+from depalma.ctl.slurm.outside_image import outside_image, start_of
 from depalma.ctl.slurm.prologue import exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.earlier_job import earlier_job
@@ -35,7 +35,6 @@ from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.images import Image
 from depalma.model.jobs import Project
 from depalma.model.slurm_arrays import ARRAY_TAG
-from depalma.model.slurm_scripts import SCRIPT_PATH
 
 
 def script_spec(
@@ -91,13 +90,14 @@ def script_spec(
                 )
         for name in [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:  # a spec holds only UTF-8
             lines.append("export " + shlex.quote(f"{name}={taken.pop(name)}"))
-        spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {}) | {SCRIPT_PATH: _path_of(script)}
+        spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {})
+        spec["slurm_script"] = {"path": _path_of(script), "submit_dir": spec["env"]["SLURM_SUBMIT_DIR"]}
         stdin = script.slurm.values.get("input", "")
         is_here = os.path.isfile(stdin) and (os.path.isabs(stdin) or "chdir" not in script.slurm.values)
         if not options["stdin"] and is_here and "after" not in spec:  # else the host opens it
             options["stdin"] = script.slurm.values.pop("input")
         if image is not None:
-            spec["env"] |= mount_variables(script.slurm.values, start_of(spec))
+            spec["outside_image"] = outside_image(script.slurm.values, start_of(spec))
         lines += prologue(script.slurm, spec)
         spec |= script.slurm.gang_fields(spec)
     if earlier.inputs and not split_inputs(options["inputs"]).paths:

@@ -9,7 +9,6 @@ from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import submissions
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
-from depalma.model.mail import MAIL_TYPE
 
 
 def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any]]) -> None:
@@ -17,7 +16,7 @@ def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any
 
     The cluster is asked only if a spec names any of these.
     """
-    if any(MAIL_TYPE in spec.get("env", ()) for spec in specs):
+    if any(spec.get("mail_type") for spec in specs):
         _warn_if_no_mail(session)
     wanted = {
         (kind, spec[field])

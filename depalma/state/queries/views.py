@@ -23,7 +23,6 @@ from depalma.model.code_tree import CodeEntry
 from depalma.model.exception_lines import without_exit_code
 from depalma.model.jobs import shown_argv
 from depalma.model.quotes import NO_QUOTES, Quotes
-from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.typed_commands import shell_line
 from depalma.model.working_directory import left_files
 from depalma.state.attempt_history import AttemptHistory
@@ -272,8 +271,8 @@ def _final_view(
         disk_bytes=disk_bytes,
         gpu_busy_s=record.gpu.busy_s if record.gpu else None,
         peak_gpu_memory_bytes=record.gpu.peak_memory_bytes if record.gpu else None,
-        folder=job.spec.env.get(SUBMIT_DIR, "")
-        if record.directory and record.directory.in_submit_dir
+        folder=job.spec.submit_directory.path
+        if job.spec.submit_directory and record.directory and record.directory.in_submit_dir
         else job.spec.cwd,
         left_files=left_files(record.directory),
     )

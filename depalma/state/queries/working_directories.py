@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from depalma.model.slurm_scripts import script_path
-from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
 from depalma.model.working_directory import KILLED_AT_END, JobDirectories, LeftoverFiles, left_files
 from depalma.state.jobs import Job
 
@@ -15,7 +14,7 @@ _NAMED = 3
 
 def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
     """Summarises where a job's finished tasks ran, and which files or processes they left. Yields between slices."""
-    submit_dir = job.spec.env.get(SUBMIT_DIR, "") if SUBMIT_DIR_ID in job.spec.env else ""
+    submit_dir = job.spec.submit_directory.path if job.spec.submit_directory else ""
     hosts: set[str] = set()
     first: dict[str, LeftoverFiles] = {}
     first_killed: dict[str, str] = {}
@@ -47,5 +46,5 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
         first_killed,
         has_outputs=has_outputs and not job.removed,
         has_checkpoint=has_checkpoint and not job.removed,
-        script=script_path(job.spec.env),
+        script=script_path(job.spec.slurm_script) if job.spec.slurm_script else "",
     )

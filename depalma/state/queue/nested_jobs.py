@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from depalma.model import AttemptRef
-from depalma.model.nesting import PARENT, parent_of
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 
@@ -45,10 +44,10 @@ class NestedJobs:
 
     def refresh(self, job: Job) -> None:
         """Updates the entry of a changed job among its parent's children, if it names a parent."""
-        parent = parent_of(job.spec.env[PARENT]) if PARENT in job.spec.env else None
-        if parent is None or parent[0][0] >= job.id:
+        parent = job.spec.parent
+        if parent is None or parent.job >= job.id:
             return
-        ref, claim = parent[0], (parent[1], job.spec.user)
+        ref, claim = (parent.job, parent.task, parent.attempt), (parent.fence, job.spec.user)
         claims = self._by_parent.setdefault(ref, {})
         children = claims.setdefault(claim, Children())
         (children.jobs.add if job.running or job.queued else children.jobs.discard)(job.id)
@@ -82,8 +81,8 @@ def lineage(job: Job, jobs: Mapping[int, Job]) -> Iterator[Job]:
     """Yields a job, the job of its parent, and so on."""
     while True:
         yield job
-        parent = parent_of(job.spec.env.get(PARENT, ""))
-        above = jobs.get(parent[0][0]) if parent is not None else None
+        parent = job.spec.parent
+        above = jobs.get(parent.job) if parent is not None else None
         if above is None or above.id >= job.id or above.spec.user != job.spec.user:
             return
         job = above

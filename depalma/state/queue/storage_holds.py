@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from depalma.model.nesting import PARENT
 from depalma.model.storage_holds import OVER_QUOTA, PARENTS_WAIT, RESULTS_WAIT, StorageHold
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import positions_with
@@ -31,7 +30,7 @@ def hold_of(job: Job, holds: frozenset[StorageHold]) -> StorageHold | None:
         return None
     spec = job.spec
     causes = [RESULTS_WAIT] if spec.outputs or spec.checkpoint or (spec.kind == "function" and spec.durable) else []
-    if PARENT not in spec.env:  # A running task may wait for the jobs that it has submitted.
+    if spec.parent is None:  # A running task may wait for the jobs that it has submitted.
         causes += [PARENTS_WAIT, OVER_QUOTA]
     possible = (StorageHold(cause, *holder) for cause in causes for holder in holders_of(job))
     return next((hold for hold in possible if hold in holds), None)

@@ -23,7 +23,8 @@ from depalma.agent.scratch.feature import FilesFeature
 from depalma.agent.workers.worker_handle import WorkerHandle
 from depalma.model import JobSpec
 from depalma.model.hub import HubPin
-from depalma.model.jobs import DataVersion, Payload
+from depalma.model.job_paths import SubmitDirectory
+from depalma.model.jobs import DataVersion, Parent, Payload
 from depalma.model.path_claims import data_claims
 from depalma.model.rendezvous import Roster
 from tests.support.launch_plans import attempt_of, plan_of
@@ -58,11 +59,20 @@ def test_a_search_path_is_extended_around_the_winner_without_an_empty_entry(name
 
 
 def test_an_interpreter_starts_with_nothing_that_differs_between_its_jobs():
-    env = {"PYTHONPATH": "/other/depalma", "PYTHONHASHSEED": "3", "DEPALMA_PARENT": "1.0"}
+    env = {"PYTHONPATH": "/other/depalma", "PYTHONHASHSEED": "3"}
     env |= {"PATH": "/other/python", "HOME": "/other/packages", "LONG": "字" * 50_000}
-    plan = plan_of(JobSpec(kind="function", function="m:f", env=env, checkpoint="ckpt"), CheckpointFeature())
+    spec = JobSpec(kind="function", function="m:f", env=env, checkpoint="ckpt", parent=Parent(1, 0, 1, 7))
+    plan = plan_of(spec, CheckpointFeature())
     threads = dict.fromkeys(THREAD_VARIABLES, "1")
     assert plan.worker(__file__).variables == {"PYTHONUNBUFFERED": "1", "PYTHONHASHSEED": "3", **threads}
+
+
+def test_a_task_learns_its_parent_and_its_directory_but_no_other_option():
+    plain = plan_of(JobSpec(kind="command", argv=("true",)))
+    options = {"parent": Parent(1, 0, 2, 7), "submit_directory": SubmitDirectory("/work", 5, 9), "mail_type": ("end",)}
+    plan = plan_of(replace(plain.spec, **options))
+    added = plan.variables.resolve().items() - plain.variables.resolve().items()
+    assert dict(added) == {"DEPALMA_PARENT": "1.0.2.7", "DEPALMA_SUBMIT_DIR": "/work", "DEPALMA_SUBMIT_DIR_ID": "5:9"}
 
 
 def test_facts_of_the_task_that_has_submitted_a_job_do_not_reach_that_job():
@@ -151,7 +161,7 @@ def test_two_workers_of_a_job_with_many_variables_do_not_share_a_checkpoint_dire
     for slot, handle in handles.items():
         files[slot], _ = handle.job_message(plan_of(spec, CheckpointFeature(), slot=slot), "", tmp_path, set())
     for slot, handle in handles.items():
-        *_, variables, _, _ = marshal.loads(Path(files[slot]).read_bytes())
+        variables = marshal.loads(Path(files[slot]).read_bytes())[4]
         handle.close()
         assert variables["DEPALMA_CHECKPOINT"] == f"/agent/scratch/{slot}/ckpt"
     assert not list(tmp_path.iterdir())

@@ -13,7 +13,6 @@ from depalma import items
 from depalma.api import task_copies
 from depalma.errors import Rejected
 from depalma.model.images import IMAGE_COMMAND
-from depalma.model.submit_directory import SUBMIT_DIR_ID
 from tests.support.seeds import SEED
 from tests.unit.api.test_copies import Ctl, ctl, lab
 from tests.unit.api.test_option_paths import Lab
@@ -139,15 +138,15 @@ async def test_a_script_that_is_named_again_runs_where_its_job_ran(lab: Lab, ctl
     await write_script()
     await ctl(f"submit {options} t.sh")
     await ctl("submit --like 2 t.sh")
-    assert (SUBMIT_DIR_ID in lab.newest().env) == (not options)
+    assert bool(lab.newest().submit_directory) == (not options)
 
 
 async def test_a_copy_with_a_limit_for_scratch_leaves_the_users_directory(lab: Lab, ctl: Ctl) -> None:
     await write_script()
     await ctl("submit t.sh")
-    assert SUBMIT_DIR_ID in lab.newest().env
+    assert lab.newest().submit_directory
     await ctl("submit --like 2 --scratch 1G")
-    assert SUBMIT_DIR_ID not in lab.newest().env
+    assert lab.newest().submit_directory is None
 
 
 async def test_a_copy_says_when_it_leaves_the_scratch_directory(lab: Lab, ctl: Ctl) -> None:
@@ -155,7 +154,7 @@ async def test_a_copy_says_when_it_leaves_the_scratch_directory(lab: Lab, ctl: C
     await ctl("submit --in-scratch t.sh")
     assert "may run in your own" in await ctl("submit --like 2 t.sh")
     assert "may run in your own" not in await ctl("submit --like 2 --in-scratch t.sh")
-    assert SUBMIT_DIR_ID not in lab.newest().env
+    assert lab.newest().submit_directory is None
 
 
 @pytest.mark.parametrize("rows", ["::: a", "::: a ::: b"])

@@ -27,10 +27,9 @@ from depalma.client.job_fields import OptionError, fields_of
 from depalma.client.options import FunctionOptions, JobOptions
 from depalma.ctl.main import cli
 from depalma.errors import Rejected
-from depalma.model.jobs import OPTIONS, Dependency, JobSpec
-from depalma.model.nesting import AGENT_SOCKET, JOB_USER, PARENT
+from depalma.model.jobs import OPTIONS, Dependency, JobSpec, Parent
+from depalma.model.nesting import AGENT_SOCKET, JOB_USER
 from depalma.model.options import Option
-from depalma.model.submit_directory import SUBMIT_DIR_ID
 from depalma.state.commands import TickSchedule
 
 pytestmark = pytest.mark.one_python
@@ -62,6 +61,8 @@ BY_KEYWORD = {
     "env": Sample("A=1", {"A": "1"}),
     "gang": Sample("all", "all"),
     "idle_gpu_s": Sample("1h", 3600, ("gpus",)),
+    "mail_type": Sample("END,fail", ["end", "fail"]),
+    "mail_user": Sample("ann@example.org,bob", ["ann@example.org", "bob"]),
     "memory": Sample("1G..4G", "1G..4G"),
     "project": Sample(".", ".", ("python",)),
     "python": Sample(sys.executable, sys.executable),
@@ -237,8 +238,7 @@ class Trip:
             AGENT_SOCKET: f"depalma-test-{os.getpid()}", JOB_USER: "parent", "DEPALMA_JOB_ID": "1",
             "DEPALMA_TASK_INDEX": "0", "DEPALMA_ATTEMPT": "1", "DEPALMA_FENCE": "7",
         }  # fmt: skip
-        env = self.expected.env | {PARENT: "1.0.1.7"}
-        expected = replace(self.expected, env=env, user=self.keywords.get("user", "parent"))
+        expected = replace(self.expected, parent=Parent(1, 0, 1, 7), user=self.keywords.get("user", "parent"))
         with pytest.MonkeyPatch.context() as patch:
             for name, value in in_task.items():
                 patch.setenv(name, value)
@@ -291,8 +291,9 @@ async def test_a_job_of_a_graph_runs_where_a_single_job_would(lab: Lab, name: st
         Path("step").touch()
         Path("graph.yaml").write_text(json.dumps({"jobs": {"step": {"command": ["./step"], name: sample.value}}}))
         single = lab.newest(lab.ctl("submit", flag_of(option), sample.typed, "--", "./step"))
-        assert (SUBMIT_DIR_ID in single.env) == (name == "cpus")
-        assert lab.newest(lab.ctl("submit", "-f", "graph.yaml")).env == single.env
+        assert bool(single.submit_directory) == (name == "cpus")
+        of_graph = lab.newest(lab.ctl("submit", "-f", "graph.yaml")).submit_directory
+        assert (of_graph and of_graph.path) == (single.submit_directory and single.submit_directory.path)
 
     await asyncio.to_thread(submit)
 
@@ -302,8 +303,8 @@ async def test_the_copy_of_a_script_runs_where_a_new_job_would(lab: Lab, option:
     def submit() -> None:
         Path("job.sh").write_text("true\n")
         new = lab.newest(lab.ctl("submit", option, "job.sh"))
-        assert SUBMIT_DIR_ID in lab.newest(lab.ctl("submit", "job.sh")).env
-        assert lab.newest(lab.ctl("submit", "--like", "last", option)).env == new.env
+        assert lab.newest(lab.ctl("submit", "job.sh")).submit_directory
+        assert lab.newest(lab.ctl("submit", "--like", "last", option)).submit_directory == new.submit_directory
 
     await asyncio.to_thread(submit)
 

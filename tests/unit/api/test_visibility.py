@@ -28,8 +28,8 @@ from depalma.config import Settings
 from depalma.leader import mail
 from depalma.leader.webhook_delivery import WebhookDelivery
 from depalma.model import JobSpec, Payload, ProcessView
-from depalma.model.mail import MAIL_TYPE, MAIL_WEBHOOK
-from depalma.model.submit_directory import SUBMIT_DIR
+from depalma.model.job_paths import SlurmScript
+from depalma.model.mail import MAIL_WEBHOOK
 from depalma.model.visibility import Audience
 from depalma.model.working_directory import DirectoryReport
 from depalma.security.tokens import task_token
@@ -81,7 +81,10 @@ class Scene:
 
     async def add_work(self, agent: Agent) -> None:
         spec, plant, apply = self.spec, self.markers.plant, self.master.apply
-        spec = replace(spec, env=spec.env | {MAIL_TYPE: "all", SUBMIT_DIR: plant("submit directory", READERS)})
+        # Views show these paths to readers, and a mail has to name its recipient.
+        here = replace(spec.submit_directory, path=plant("submit directory", READERS))
+        script = SlurmScript(plant("script", READERS), plant("directory of the script", READERS))
+        spec = replace(spec, submit_directory=here, slurm_script=script, mail_type=("all",), mail_user=())
         # Some fields exclude each other, so it takes three specifications to use them all.
         command = replace(spec, function="", function_pickle=None, project=replace(spec.project, environment=None))
         call = replace(spec, kind="function", argv=(), stdin=None, image=None, entrypoint=None)

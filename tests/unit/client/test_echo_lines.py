@@ -1,12 +1,9 @@
-"""How the output of tasks is cut into lines, marked and folded, and how log levels are written."""
+"""How the output of tasks is cut into lines, marked and folded."""
 
 import math
 import random
 
-import pytest
-
 from depalma.client.echo_lines import FOLD_S, OWN_REPEATS, Line, LineSplitter, RepeatFilter
-from depalma.model.log_levels import format_levels, parse_levels
 
 
 def test_the_lines_do_not_depend_on_how_the_bytes_arrive():
@@ -40,16 +37,3 @@ def test_one_task_may_repeat_a_line_a_few_times():
 
     assert shown == ["[7.0] 0 0"] * OWN_REPEATS
     assert repeats.summaries(math.inf) == [("stdout", "[once more] 0 0")]
-
-
-def test_log_levels_are_read_as_they_were_written():
-    rng = random.Random(1)
-    for _ in range(200):
-        levels = {"".join(rng.choices("ab.= ü,\0", k=3)): rng.randint(-5, 60) for _ in range(rng.randint(0, 5))}
-        writable = {name: level for name, level in levels.items() if not set(name) & set(",\0")}
-        assert parse_levels(format_levels(levels)) == writable
-
-
-def test_a_bad_log_level_is_named():
-    with pytest.raises(ValueError, match="DEPALMA_LOG_LEVELS: 'root=loud' given"):
-        parse_levels("root=loud")

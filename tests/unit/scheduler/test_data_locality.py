@@ -6,7 +6,6 @@ import pytest
 
 from depalma.dispatcher import HostOffer, parts, plan
 from depalma.model import Payload
-from depalma.model.kept_state import KEEP_STATE, PRIVATE
 from depalma.scheduler.data_locality import LEAST_BYTES, data_of
 
 DATA = Payload(digest="a" * 64, size_bytes=LEAST_BYTES)
@@ -78,9 +77,9 @@ def test_a_gang_goes_where_its_files_are(bench):
 
 
 @pytest.mark.usefixtures("hosts")
-@pytest.mark.parametrize(("env", "host"), [({KEEP_STATE: f"{PRIVATE}1"}, "h2"), ({}, "h1")])
-def test_the_next_call_after_an_initializer_goes_to_its_worker(bench, env, host):
-    job = bench.submit(2, env=env, max_running=1)
+@pytest.mark.parametrize(("name", "host"), [("abc", "h2"), ("", "h1")])
+def test_the_next_call_after_an_initializer_goes_to_its_worker(bench, name, host):
+    job = bench.submit(2, private_workers=name, max_running=1)
     bench.assign((job.id, 0, 1), host="h2")
     bench.finish((job.id, 0, 1), host="h2")
     assert placed(bench)[0] == [host]

@@ -15,7 +15,7 @@ from depalma.state import commands as c
 from depalma.state.kept_workers import IDLE_S, LEAST_HOLD_S, LONGEST_HOLD_S
 from tests.unit.state.conftest import facts
 
-POOL = {"kind": "function", "argv": (), "function": "m:f", "env": {"DEPALMA_KEEP_STATE": "1"}, "gpus": 1, "user": "ann"}
+POOL = {"kind": "function", "argv": (), "function": "m:f", "keep_state": True, "gpus": 1, "user": "ann"}
 FIRST, SECOND = (1, 0, 1), (1, 1, 1)
 
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from depalma.dispatcher import HostOffer, plan
-from depalma.model.nesting import PARENT, parent_of
+from depalma.model.jobs import Parent
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 
@@ -28,7 +28,7 @@ def dispatch(bench, nested=True, **fields):
 
 
 def child_of(bench, ref, count=1, **spec):
-    return bench.submit(count, env={PARENT: ".".join(map(str, (*ref, bench.fences[ref])))}, **spec)
+    return bench.submit(count, parent=Parent(*ref, bench.fences[ref]), **spec)
 
 
 def test_a_slot_passes_to_the_children_and_back(bench):
@@ -77,15 +77,8 @@ def test_no_slot_is_lent_to_another_user_or_cluster(bench):
     bench.submit(1, user="ann")
     (parent,) = dispatch(bench)
     child_of(bench, parent, user="bob")
-    bench.submit(1, user="ann", env={PARENT: "1.0.1.999"})
+    bench.submit(1, user="ann", parent=Parent(1, 0, 1, 999))
     assert dispatch(bench) == []
-
-
-@pytest.mark.parametrize(
-    "text", ["", "1.0.1", "1.0.1.2.3", "1.0.1.-2", "1.0.1.\u0663", "1.0.1.2\n", "1.0.1." + "9" * 30]
-)
-def test_other_texts_name_no_parent(text):
-    assert parent_of(text) is None
 
 
 def test_a_preempted_child_leaves_its_room_to_the_urgent_job(bench):

@@ -16,8 +16,8 @@ from depalma.jobarchive.record import BadRecord, Record
 from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec, Payload, Report
 from depalma.model.accounting import JobUse
+from depalma.model.job_paths import SubmitDirectory
 from depalma.model.quotes import ALL_QUOTES
-from depalma.model.submit_directory import SUBMIT_DIR
 from depalma.model.task_warnings import WARNED_TASKS
 from depalma.model.working_directory import DirectoryReport
 from depalma.state import commands as c
@@ -159,7 +159,7 @@ def test_secrets_arguments_results_and_outputs_are_not_kept(bench):
 
 def test_what_a_task_used_and_where_it_ran_are_kept(bench):
     bench.now = AT
-    spec = JobSpec(kind="command", argv=("true",), env={SUBMIT_DIR: "/project"})
+    spec = JobSpec(kind="command", argv=("true",), submit_directory=SubmitDirectory("/project"))
     job = finished(bench, spec, usage=(1.5, 2**30), directory=DirectoryReport(True, 4096, 1, 5, ("model.txt",)))
     bench.check_snapshot()
     (task,) = task_views(ClusterState.empty(), records.unpack(archived(job).detail))

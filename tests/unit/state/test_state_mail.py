@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from depalma.model import Dependency
-from depalma.model.mail import MAIL_TYPE, MAIL_WEBHOOK
+from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state import commands as c
 
 
@@ -33,7 +33,7 @@ def mails(bench):
     ],
 )
 def test_an_array_whose_second_task_is_heard_of_only_at_its_end(bench, types, outcome, expected):
-    bench.submit(2, env={MAIL_TYPE: types})
+    bench.submit(2, mail_type=tuple(types.split(",")))
     bench.assign((1, 0, 1), (1, 1, 1))
     bench.start((1, 0, 1))
     bench.finish((1, 0, 1))
@@ -43,8 +43,8 @@ def test_an_array_whose_second_task_is_heard_of_only_at_its_end(bench, types, ou
 
 
 def test_warnings_come_once_and_a_requeue_and_a_lost_dependency_are_told(bench):
-    bench.submit(env={MAIL_TYPE: "time_limit_50,time_limit_90,requeue"}, timeout_s=1000.0, retries=1)
-    bench.submit(env={MAIL_TYPE: "invalid_depend"}, after=(Dependency(1),))
+    bench.submit(mail_type=("time_limit_50", "time_limit_90", "requeue"), timeout_s=1000.0, retries=1)
+    bench.submit(mail_type=("invalid_depend",), after=(Dependency(1),))
     bench.assign((1, 0, 1))
     bench.start((1, 0, 1))
     for passed_s in (400, 600, 850, 950, 960):

@@ -21,6 +21,8 @@ Object.assign(OPTIONS.image, { parse: (reference) => ({ reference }), show: ({ r
 // An empty field keeps the entry point of the image, so none is written as in a shell.
 const EMPTY_WORD = /^(''|"")$/;
 OPTIONS.entrypoint.parse = (program) => program.replace(EMPTY_WORD, "");
+// These lists are one word of `depalmactl`, with commas.
+for (const name of ["mail-type", "mail-user"]) OPTIONS[name].parse = (text) => parseList(text);
 
 /** The options that `set` and `retry` change. */
 export const REQUESTS = Object.keys(OPTIONS).filter((name) => OPTIONS[name].changeable);
