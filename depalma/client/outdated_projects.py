@@ -31,7 +31,7 @@ def notes_on_edits(jobs: Sequence[int], task: int | None = None) -> ApiCall[list
         digest = ""
         try:
             job = yield from job_routes.job(job_id)
-            project = (job.get("asked") or {}).get("project") or {}
+            project = (job["asked"] or {}).get("project") or {}
             digest = source["digest"] if (source := project.get("source")) and project.get("name") else ""
             if digest and digest not in notes:
                 notes[digest] = yield from _note(job, task, project, digest)
@@ -53,7 +53,7 @@ def _note(job: JobViewJson, task: int | None, project: ProjectJson, digest: str)
     submitted = time.strftime("%Y-%m-%d %H:%M", time.localtime(job["submitted_at"]))
     directory = project.get("directory", "")
     start = os.path.relpath(root / directory)
-    has_script = (job.get("asked") or {}).get("has_script")
+    has_script = (job["asked"] or {}).get("has_script")
     of_script = script_directory(root, directory, job["command_line"]) if has_script else ""
     how = command_with_edits(job, start, task, of_script) if job["kind"] == "command" else "run your program again"
     return (

@@ -45,12 +45,12 @@ def fetch(
     """
     view = yield from job_routes.task(task)
     target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory)
-    job: JobViewJson = (yield from job_routes.job(view["job"])) if view.get("checkpoint") else {}
+    job = (yield from job_routes.job(view["job"])) if view["checkpoint"] else None
     saving = save(
         view,
         target,
         warnings.warn,
-        checkpoint_directory=checkpoint_directory_of(job),
+        checkpoint_directory=checkpoint_directory_of(job) if job else "",
         everything=everything,
         attempt=attempt,
         force=force,
@@ -66,7 +66,7 @@ def fetch(
 
 def checkpoint_directory_of(job: JobViewJson) -> str:
     """Returns the directory that a job has named with `--checkpoint`; empty if the job has no checkpoints."""
-    return (job.get("asked") or {}).get("checkpoint", "")
+    return (job["asked"] or {}).get("checkpoint", "")
 
 
 def with_directories(
@@ -78,10 +78,10 @@ def with_directories(
     """
     # An array that lists its indices has at most MAX_LISTED_INDICES tasks. Other jobs may be too large for memory.
     first_tasks = list(islice(tasks, MAX_LISTED_INDICES))
-    indices = tuple(index for task in first_tasks if (index := task.get("array_index")) is not None)
+    indices = tuple(index for task in first_tasks if (index := task["array_index"]) is not None)
     first = first_tasks[0]["index"] if first_tasks else 0
     numbers, tags = range(first, first + job["tasks"]["total"]), tuple(job["tags"])
-    if all(task.get("array_index") == slurm_index(numbers, tags, task["index"]) for task in first_tasks):
+    if all(task["array_index"] == slurm_index(numbers, tags, task["index"]) for task in first_tasks):
         indices = ()  # A Slurm array: its tags give the indices, also for the tasks after `first_tasks`.
     directory_of = task_directories(numbers, indices, tags)
     for task in chain(first_tasks, tasks):
@@ -90,11 +90,11 @@ def with_directories(
 
 def helping_ranks(members: Sequence[tuple[TaskViewJson, Path]]) -> set[str]:
     """Returns the ids of the members of a gang that have succeeded, and have left the outputs to another member."""
-    gangs_with_outputs = {directory.parent for task, directory in members if task.get("outputs")}
+    gangs_with_outputs = {directory.parent for task, directory in members if task["outputs"]}
     return {
         task["id"]
         for task, directory in members
-        if not task.get("outputs") and task["state"] == "succeeded" and directory.parent in gangs_with_outputs
+        if not task["outputs"] and task["state"] == "succeeded" and directory.parent in gangs_with_outputs
     }
 
 
@@ -156,7 +156,7 @@ def save(
     finally:
         shutil.rmtree(workplace, ignore_errors=True)
     if Part.CHECKPOINT in parts and (checkpoint := task["checkpoint"]):
-        for warning in checkpoint.get("warnings", ()):
+        for warning in checkpoint["warnings"]:
             warn(f"task {task['id']}: {warning}")
     if is_running:
         warn(f"task {task['id']} is still running: these are its files as they are now")
@@ -169,7 +169,7 @@ def save(
 
 def lacks_earlier_files(task: TaskViewJson, attempt: int | None) -> bool:
     """Returns whether what `save` gives calls for `resumed_warning`. Who names an `attempt` knows of the others."""
-    return attempt is None and task.get("may_have_resumed", False)
+    return attempt is None and task["may_have_resumed"]
 
 
 def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]:
@@ -177,9 +177,9 @@ def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]
     if attempt not in (None, task["attempt"]):
         return {}
     archives = {}
-    if checkpoint := task.get("checkpoint"):
+    if checkpoint := task["checkpoint"]:
         archives[Part.CHECKPOINT] = Payload(digest=checkpoint["digest"], size_bytes=checkpoint["size_bytes"])
-    if outputs := task.get("outputs"):
+    if outputs := task["outputs"]:
         archives[Part.OUTPUTS] = decoded(outputs, Payload)
     return archives
 
@@ -190,7 +190,7 @@ def _fetch_left(task: TaskViewJson, attempt: int, directory: Path, warn: Warn, *
     Two failures are only warnings: the host is out of reach but has just empty directories, or it has removed the
     files and the caller has other parts (`may_be_gone`). Errors: Rejected for any other failure.
     """
-    name, left = task["id"], task.get("left_files")
+    name, left = task["id"], task["left_files"]
     has_only_directories = attempt == task["attempt"] and left and not (left["names"] or left["size_bytes"])
     try:
         yield from host_files.fetch_left(name, attempt, directory, warn)
@@ -208,7 +208,7 @@ def _fetch_left(task: TaskViewJson, attempt: int, directory: Path, warn: Warn, *
 
 def _has_left_files(task: TaskViewJson, number: int, asked_for: int | None) -> ApiCall[bool]:
     """Returns whether attempt `number` may have left files on its host. `asked_for` is the user's `--attempt`."""
-    if task.get("left_files") or asked_for not in (None, task["attempt"]):
+    if task["left_files"] or asked_for not in (None, task["attempt"]):
         return True
     has_ended = any(each["number"] == number and each["finished_at"] for each in task["attempts"])
     # Only the host knows the files of an attempt that has ended without a report, or whose task waits for a retry.

@@ -74,7 +74,7 @@ def tell_missing(answer: Response, warn: Say) -> None:
 
 def _attempt_of(view: TaskViewJson, number: int | None) -> AttemptViewJson:
     """Returns what a task's view says about one attempt; an empty dictionary if the view no longer lists it."""
-    for attempt in view.get("attempts", ()):
+    for attempt in view["attempts"]:
         if attempt["number"] == number:
             return attempt
     return {}
@@ -145,7 +145,7 @@ class AttemptOutput:
         reported only for the last lines, which are read first.
         """
         window = yield from job_output.window(self._task, self._stream, self.attempt, limit_bytes, before)
-        self.attempt = self.attempt or window.get("attempt") or None
+        self.attempt = self.attempt or window["attempt"] or None
         if window["note"] and before is None:
             self._warn(window["note"])
         return window
@@ -309,7 +309,7 @@ def _how_it_ended(attempt: AttemptViewJson) -> str:
     """Returns a phrase for the user on how an attempt has ended. `attempt` is empty if the task's view lacks it."""
     if not attempt:
         return "the details are no longer kept"
-    reason = f": {attempt['reason']}" if attempt.get("reason") else ""
+    reason = f": {attempt['reason']}" if attempt["reason"] else ""
     if attempt["state"] == "returned":
         return f"{attempt['host']} gave it back to the queue, which uses no retry{reason.replace('not counted, ', '')}"
     return f"{attempt['state']} on {attempt['host']}{reason}"

@@ -155,7 +155,7 @@ def warn_of_other_index(session: CliSession, job: int, task: int | None) -> None
     if task is None:
         return
     view = session.run(job_routes.task_unless_refused(f"{job}.{task}"))
-    index = view.get("array_index") if view else None
+    index = view["array_index"] if view else None
     if index not in (None, task):
         session.warn(f"task {job}.{task} has the array index {index}, not {task}; see: depalmactl show {job}")
 

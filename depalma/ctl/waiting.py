@@ -26,7 +26,7 @@ _QUIET_S = 0.9
 def _verdict(view: JobViewJson) -> str:
     """Returns why a job waits. A view may lack the verdict, as that in a list of jobs does."""
     reason = view["reason"] or f"see: depalmactl why {view['id']}"
-    return clean(view.get("verdict") or f"job {view['id']} is {view['state']}; {reason}")
+    return clean(view["verdict"] or f"job {view['id']} is {view['state']}; {reason}")
 
 
 def _waits(view: JobViewJson) -> bool:
@@ -58,7 +58,7 @@ class WaitingNotice:
         elif time.monotonic() >= self._ask_at:
             self._ask_at = time.monotonic() + SLICE_S
             view = self._session.run(job_routes.job(view["id"]))
-            is_starting = view["state"] == "assigned" and not view.get("verdict")
+            is_starting = view["state"] == "assigned" and not view["verdict"]
             self._text = _verdict(view) if _waits(view) and not is_starting else ""
         return self._text
 
@@ -69,7 +69,7 @@ class WaitingNotice:
         text = self.text(view)
         gist = re.sub(r"(?!\d\d%\))[\d.,]", "", text)  # The tens of a progress such as `(42%)` do count.
         if text and gist != self._told:
-            was_told_at_submission = view.get("never_starts") and not self._told
+            was_told_at_submission = view["never_starts"] and not self._told
             self._told = gist
             if was_told_at_submission:
                 text = f"job {view['id']} waits for such a host; `depalmactl set {view['id']}` changes what it asks for"

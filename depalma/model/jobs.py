@@ -187,7 +187,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
             help="Run in this directory of the host. By default, a script or ./program runs in the current directory "
             "if the host shares it, and all else in a scratch directory."),
         Option("--in-scratch", "switch", "files", keyword="in_scratch",
-            hidden_in=("notebook",), help="Run a script in a scratch directory, even if the host shares yours.")] = ""
+            not_in=("notebook",), help="Run a script in a scratch directory, even if the host shares yours.")] = ""
     env: Annotated[dict[str, str], Option("--env K=V", "texts", "packages",
         help="Set an environment variable. Without =V, it gets your value.")] = {}
     function: str = ""
@@ -209,7 +209,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         not_in=(*_ATTENDED, "submit", "cron"), changeable=True,
         help="Run at most N tasks at once.", unset="no limit")] = 0
     retries: Annotated[int, Option("--retries N", "whole", "retries", range=_ATTEMPTS, label="Retries", form="0",
-        changeable=True, hidden_in=("notebook",), help="Run a failed task again up to N times.", unset="0")] = 0
+        changeable=True, not_in=("notebook",), help="Run a failed task again up to N times.", unset="0")] = 0
     timeout_s: Annotated[float, Option("--timeout TIME", "duration", "common", range=_ANY_TIME, label="Time limit",
         form="No limit", changeable=True,
         help="The time limit of each task, such as 90s, 15m or 2d.", unset="none")] = 0.0
@@ -220,7 +220,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     hold: Annotated[bool, Option("--hold", "switch", "when", not_in=(*_ATTENDED, "cron"), copied=False, nested=False,
         help="Do not start the job until you `release` it.")] = False
     code_index: Annotated[int, Option("--code-index N", "whole", "packages",
-        hidden_in=("notebook",), help="Use this version of the code log.", unset="the newest")] = -1
+        not_in=("notebook",), help="Use this version of the code log.", unset="the newest")] = -1
     python: str = ""  #: `3.11` of the submitter for function jobs with pickles; empty = any
     stdout: Annotated[str, Option("--stdout FILE", "text", "files", label="Stdout file", not_in=_ATTENDED,
         help="Write stdout to this file on the host. %j is the job, %t the task, %a the attempt.")] = ""
@@ -233,7 +233,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     max_files: Annotated[int, Option("--max-files N", "whole", "limits", range=(16, 1 << 20), label="File limit",
         help="How many files each process may have open.")] = 0
     max_output_bytes: Annotated[int, Option("--max-output SIZE", "size", "limits", range=_ANY_SIZE,
-        label="Output limit", hidden_in=("notebook",), help="How much a task may write to stdout and stderr.")] = 0
+        label="Output limit", not_in=("notebook",), help="How much a task may write to stdout and stderr.")] = 0
     scratch_bytes: Annotated[int, Option("--scratch SIZE", "size", "limits", range=_ANY_SIZE, label="Disk limit",
         help="Disk space that a task's scratch directory may use.")] = 0
     isolate: Annotated[bool, Option(kind="switch", label="Isolated")] = False  #: each call has a process of its own
@@ -253,19 +253,19 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     resources: Annotated[dict[str, int] | None, Option("--resource NAME=N", "counts", "where", changeable=True,
         nested=False, help="Countable resources that a task needs, such as licences.")] = None
     pack: Annotated[bool, Option("--pack", "switch", "where", label="Packs hosts",
-        hidden_in=_ATTENDED, help="Fill one host after the other, instead of spreading tasks.")] = False
+        not_in=_ATTENDED, help="Fill one host after the other, instead of spreading tasks.")] = False
     limits: Annotated[dict[str, int] | None, Option("--limit TAG=N", "counts", "when", label="Tag limits", nested=False,
         help="Give the job this tag, and run at most N tasks with it at once in the cluster.")] = None
     preempt: Annotated[bool, Option("--preempt", "switch", "when", label="Preempts",
         help="Stop tasks of lower priority to make room. They run again later.")] = False
     backoff_s: Annotated[float, Option("--backoff TIME", "duration", "retries", range=(0, _DAY_S), label="Backoff",
-        hidden_in=("notebook",),
+        not_in=("notebook",),
         help="Wait this long before a retry. The wait doubles each time, up to an hour.", unset="0")] = 0.0
     retry_exit_codes: Annotated[tuple[int, ...], Option("--retry-exit-code CODE", "wholes", "retries",
-        label="Retried codes", hidden_in=("notebook",),
+        label="Retried codes", not_in=("notebook",),
         help="Retry only after this exit code. Signal n counts as 128+n.")] = ()
     timeout_retries: Annotated[int, Option("--timeout-retries N", "whole", "retries", range=_ATTEMPTS,
-        label="Timeout retries", hidden_in=("notebook",),
+        label="Timeout retries", not_in=("notebook",),
         help="Retry up to N times after a timeout.", unset="it counts among --retries")] = -1
     lost_retries: Annotated[int, Option("--lost-retries N", "whole", "retries", range=_ATTEMPTS, label="Lost retries",
         help="Retry up to N times when the host is lost.", unset="until 50 quick losses in a row")] = -1
@@ -278,13 +278,13 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         Option("--after JOB[:ok|fail|any]", "texts", "when", copied=False, scheduled=False, nested=False,
             help="Start when this job has succeeded (ok, the default), failed, or ended in any way."),
         Option("--after-each JOB[:ok|fail|any]", "texts", "when", keyword="after_each", copied=False, scheduled=False,
-            nested=False, hidden_in=_ATTENDED,
+            nested=False, not_in=_ATTENDED,
             help="Each task waits for the task of this job with the same index.")] = ()
     #: -1 = all tasks of the job start together; 0 = each starts alone
     gang: Annotated[int, Option("--gang [N]", "whole", "where", not_in=_ATTENDED, nested=False,
         help="Start N tasks together or none of them. Without N, that means all tasks of the job.")] = 0
     task_start_within_s: Annotated[float, Option("--task-start-within TIME", "duration", "when", range=_ANY_TIME,
-        label="Host within", hidden_in=_ATTENDED,
+        label="Host within", not_in=_ATTENDED,
         help="Cancel each task that has not got a host within this time.")] = 0.0
     stdin: Annotated[Payload | None, Option("--stdin FILE", "text", "files", not_in=("notebook",), nested=False,
         help="Each task reads this local file on stdin. With -, it reads your stdin.")] = None
@@ -307,7 +307,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         "reaches its time limit. USR1@120 warns 120 seconds before (default: 60).")] = ""
     warn_before_s: Annotated[float, Option(range=(0, _DAY_S))] = 0.0  #: 0 = a minute
     resume_on_timeout: Annotated[int, Option("--resume-on-timeout N", "whole", "long", range=_ATTEMPTS,
-        label="Resumptions", hidden_in=("notebook",),
+        label="Resumptions", not_in=("notebook",),
         help="Queue a task again at its time limit, up to N times. It goes on from its checkpoint.")] = 0
     #: a task that is killed for memory runs again with twice as much, up to this
     memory_max_bytes: Annotated[int, Option(range=_ANY_SIZE, changeable=True)] = 0

@@ -27,7 +27,6 @@ class Option(NamedTuple):
     label: str = ""  #: its heading in `show` and in the web UI
     form: str | None = None  #: the placeholder of its input in the forms of the web UI; None = they do not offer it
     not_in: tuple[str, ...] = ()  #: the commands that submit jobs but lack this option
-    hidden_in: tuple[str, ...] = ()  #: the commands that accept it as released, but for which it makes no sense
     changeable: bool = False  #: `set` and `retry` take it
     copied: bool = True  #: `submit --like` takes it over from the earlier job
     scheduled: bool = True  #: a schedule may have it

@@ -299,7 +299,7 @@ class JobHandleMethods:
     def why(self) -> ApiCall[str]:
         """Returns in one line why the job waits, or how it ended."""
         answer = yield from job_routes.why_waiting(self.id)
-        return answer.get("verdict") or answer["reason"] or answer["state"]
+        return answer["verdict"] or answer["reason"] or answer["state"]
 
     @api_method
     def explain(self, index: int | None = None) -> ApiCall[list[str]]:

@@ -102,7 +102,7 @@ def job_list(filters: Mapping[str, object], limit: int = sys.maxsize) -> ApiCall
         page = yield from job_page({**filters, "limit": min(PAGE, limit - len(found))})
         found += page["jobs"]
         # The archive is searched in parts, so a page may be empty without being the last.
-        if page.get("next") is None or len(found) >= limit:
+        if page["next"] is None or len(found) >= limit:
             return {**page, "jobs": found}
         filters = {**filters, "before": page["next"]}
 
@@ -161,4 +161,4 @@ def task_page_when_changed(job_id: int, index: str | None, wait_s: float) -> Api
 
 def next_after(page: TaskListJson) -> int | None:
     """Returns the filter `after` for the page of tasks that follows this one; None if this one is the last."""
-    return page["tasks"][-1]["index"] if page.get("more") and page["tasks"] else None
+    return page["tasks"][-1]["index"] if page["more"] and page["tasks"] else None

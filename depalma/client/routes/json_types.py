@@ -1,7 +1,7 @@
 """The answers of the masters as decoded JSON, for mypy. `bin/make_json_types.py` writes this file.
 
-`JobViewJson` is `JobView` as it travels, and that class explains the fields. Every key is optional, because older
-masters lack the newer ones. Import these types under `TYPE_CHECKING` only, since making them takes time at each start.
+`JobViewJson` is `JobView` as it travels, and that class explains the fields. Every key is optional, because some
+views omit their defaults. Import these types under `TYPE_CHECKING` only, since making them takes time at each start.
 """
 
 from __future__ import annotations

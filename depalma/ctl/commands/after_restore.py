@@ -45,7 +45,7 @@ def hold_findings(held: HeldDataJson | None, *, lacks_room: bool) -> Iterator[Fi
     until = f"until {moment(held['until'])}" if held["until"] else f"for {HOLD_DAYS} days after the first host is back"
     amount = f"{count(held['blobs'], 'blob')} ({size(held['size_bytes'])})"
     about_room = _ROOM_ADVICE if lacks_room else ""
-    if held.get("is_of_former_cluster"):
+    if held["is_of_former_cluster"]:
         text = (
             f"hosts hold {amount} that seem to be of a former cluster, {until} unless new work evicts them; "
             "if the masters have lost their state and begun empty, submit nothing, and restore a backup with --force"

@@ -64,7 +64,7 @@ def fetch_checkpoints(
     is_single = index is not None or view["tasks"]["total"] == 1
     rows: list[_SavedCheckpoint] = []
     for task, target in with_directories(view, ids.tasks(session, job, index), directory, is_alone=is_single):
-        newest = task.get("checkpoint")
+        newest = task["checkpoint"]
         if newest is None:
             continue
         try:
@@ -72,20 +72,20 @@ def fetch_checkpoints(
             session.run(fetch_archive(archive, target, False if session.quiet else None, force=force))
         except (ArchiveError, OSError) as error:
             raise Failure(f"{task['id']}: {error}", code="not_unpacked") from error
-        if newest.get("is_last_state") is False:
+        if newest["is_last_state"] is False:
             session.warn(clean(_not_last_text(task, newest["version"])))
-        for warning in newest.get("warnings", ()):
+        for warning in newest["warnings"]:
             session.warn(clean(f"task {task['id']}: {warning}"))
         rows.append({"task": task["id"], "directory": str(target), **newest})
     if not rows:
-        why = "it is in the archive only" if view.get("archived") else "none was committed, or it is not yours"
+        why = "it is in the archive only" if view["archived"] else "none was committed, or it is not yours"
         raise Failure(f"job {job} has no checkpoint: {why}", code="no_checkpoint")
     show_rows(session, rows, _COLUMNS, key="task")
 
 
 def _not_last_text(task: TaskViewJson, version: int) -> str:
     """Returns the warning that a task kept running after its newest checkpoint, with the task's state."""
-    why = task.get("error") or task.get("reason")
+    why = task["error"] or task["reason"]
     state = f"{task['state']}: {why}" if why else task["state"]
     return f"version {version} is not the last state of task {task['id']}, which went on after that commit ({state})"
 
@@ -96,11 +96,11 @@ def checkpoint_text(view: JobViewJson | TaskViewJson) -> str | None:
     if newest is None:
         return None
     text = f"version {newest['version']}, {size(newest['size_bytes'])}, committed {ago(newest['committed_at'])}"
-    if newest.get("is_last_state") is False and view.get("finished_at"):
+    if newest["is_last_state"] is False and view.get("finished_at"):
         text += ", before the end of the task"
     if newest["resumes_from"] != newest["version"]:
         text += f"; attempts kept failing from it, so version {newest['resumes_from']} is used"
     # `show` prints the warnings of the job or task in rows of their own, so these are not repeated.
     in_own_rows = "\n".join(view.get("warnings", ()))
-    warnings = [clean(warning) for warning in newest.get("warnings", ()) if warning not in in_own_rows]
+    warnings = [clean(warning) for warning in newest["warnings"] if warning not in in_own_rows]
     return "; ".join([text, *warnings])

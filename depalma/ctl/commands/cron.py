@@ -123,7 +123,7 @@ def add(
 def _warn_if_no_host(session: CliSession, spec: Mapping[str, Any]) -> None:
     """Asks the masters for a dry run of a schedule's job, and warns if no host could ever run that job."""
     with suppress(DepalmaError):  # The schedule exists by now, so the command must not fail.
-        cause = session.run(submissions.trial(spec)).get("no_host")
+        cause = session.run(submissions.trial(spec))["no_host"]
         if cause:
             session.warn(f"No host can ever run the jobs of this schedule: {clean(cause)}.")
 

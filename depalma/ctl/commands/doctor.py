@@ -163,8 +163,8 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
     hosts = session.run(host_routes.hosts())
     # After a restart of all masters, the replicated state still lists hosts as up that the leader has not heard from
     # yet.
-    unheard = [host["name"] for host in hosts if host["state"] == "up" and host.get("last_seen_s") is None]
-    up = [host for host in hosts if host["state"] == "up" and host.get("last_seen_s") is not None]
+    unheard = [host["name"] for host in hosts if host["state"] == "up" and host["last_seen_s"] is None]
+    up = [host for host in hosts if host["state"] == "up" and host["last_seen_s"] is not None]
     if not hosts:
         yield Finding("warn", "hosts", "none has joined yet: jobs wait until one does")
         return
@@ -181,7 +181,7 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
     yield Finding(status, "hosts", detail + (f"; not up: {listed(other, limit=10)}" if other else ""))
     for host in hosts:
         status, effect = ("fail", "; it gets no work") if failed_check(host["reason"]) else ("warn", "")
-        for problem in host.get("problems", ()):
+        for problem in host["problems"]:
             yield Finding(status, "health", f"{host['name']}: {problem['text']}{effect}")
     is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
     is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])

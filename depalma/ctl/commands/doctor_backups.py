@@ -27,7 +27,7 @@ def backup_findings(masters: list[MasterViewJson]) -> Iterator[tuple[str, str, s
 
     Masters that are unreachable are left out.
     """
-    known = {master["id"]: backup for master in masters if (backup := master.get("backup"))}
+    known = {master["id"]: backup for master in masters if (backup := master["backup"])}
     if off := [name for name, backup in known.items() if not backup["every_s"]]:
         yield "warn", "backup", f"{listed(off)}: no snapshots are saved; set settings.backup_every_s"
     saving = {name: backup for name, backup in known.items() if name not in off}

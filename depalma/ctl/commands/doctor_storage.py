@@ -38,13 +38,13 @@ def room_findings(storage: StorageViewJson) -> Iterator[Finding]:
     """Yields findings about how full the blob store is, who fills it, and which data is in no automatic backup."""
     budgets = _of_budgets(storage)
     yield budgets
-    if waiting := storage.get("awaiting_room"):  # A budget may have much room left, and yet too little for a result.
+    if waiting := storage["awaiting_room"]:  # A budget may have much room left, and yet too little for a result.
         users = listed([user or "the shared token" for user in waiting], limit=_MOST_USERS)
         tasks = f"{count(sum(waiting.values()), 'ended task')} of {users}"
         yield Finding("fail", "room", f"the store has no room for {tasks}; see: depalmactl usage --users")
-    if storage.get("next_to_go"):
+    if storage["next_to_go"]:
         yield Finding("ok" if budgets.status == "ok" else "warn", "results", next_to_go_text(storage["next_to_go"]))
-    for user in storage.get("users", ()):
+    for user in storage["users"]:
         if user["quota_bytes"] is not None and user["stored_bytes"] > (1 - _NEARLY_FULL) * user["quota_bytes"]:
             used = f"{user['user']} stores {size(user['stored_bytes'])} of {size(user['quota_bytes'])}"
             yield Finding("warn", "quota", f"{used}; past that, uploads and submissions are refused, and tasks wait")
@@ -60,15 +60,13 @@ def _only_on_hosts(storage: StorageViewJson) -> Iterator[Finding]:
 
     def described(number: int, *, awaits_masters: bool) -> str:
         """Returns a count of blobs, with the data sets and jobs that own the largest ones."""
-        largest = [
-            blob for blob in storage.get("only_on_hosts", ()) if blob.get("awaits_masters", False) == awaits_masters
-        ]
+        largest = [blob for blob in storage["only_on_hosts"] if blob["awaits_masters"] == awaits_masters]
         names = [f"data set {name}" for blob in largest for name in blob["data_sets"]]
         names += [f"job {job}" for blob in largest if not blob["data_sets"] for job in blob["jobs"]]
         owners = f", the largest of {listed(dict.fromkeys(names), limit=_MOST_NAMED)}" if names else ""
         return count(number, "blob") + owners
 
-    backlog = storage.get("backlog_blobs", 0)
+    backlog = storage["backlog_blobs"]
     if staying := storage["blobs_on_hosts"] - backlog:
         what, advice = described(staying, awaits_masters=False), "`depalmactl snapshot save --blobs` saves all"
         yield Finding("warn", "backup", f"only on hosts, and in no automatic backup: {what}; {advice}")
@@ -102,12 +100,12 @@ def _of_budgets(storage: StorageViewJson) -> Finding:
         return Finding("ok", "data", detail)
     if short:
         detail += f"; little room is left on {listed(short, limit=_MOST_NAMED)}"
-    largest = storage.get("users", ())[:_MOST_USERS]
-    totals = {user["user"] or "the shared token": user["stored_bytes"] + user.get("old_bytes", 0) for user in largest}
+    largest = storage["users"][:_MOST_USERS]
+    totals = {user["user"] or "the shared token": user["stored_bytes"] + user["old_bytes"] for user in largest}
     if named := [f"{name} ({size(total_bytes)})" for name, total_bytes in totals.items() if total_bytes]:
         detail += f"; the most is stored by {listed(named)}; see: depalmactl usage --users"
     if room_bytes < _FULL * budget_bytes and sum(part >= _FULL for part in free.values()) < storage["copies"]:
-        if storage.get("next_to_go"):
+        if storage["next_to_go"]:
             return Finding("warn", "data", f"the store is full, so old results make room for new ones: {detail}")
         return Finding("fail", "data", f"the store is full, so large results wait: {detail}")
     return Finding("warn", "data", detail)
@@ -118,7 +116,7 @@ def _too_few_copies(blob: HostedBlobJson, wanted: int) -> Finding:
     owners = [f"data set {name}" for name in blob["data_sets"]] + [f"job {job}" for job in blob["jobs"]]
     what = f"blob {blob['id']} of {listed(owners, limit=3) or 'the code log or a schedule'}"
     if not blob["hosts"]:
-        usual_advice = "the masters are fetching it" if blob.get("awaits_masters") else "see whether all hosts are up"
+        usual_advice = "the masters are fetching it" if blob["awaits_masters"] else "see whether all hosts are up"
         advice = blob["problem"] or usual_advice
         where = "is on no connected host" if blob["size_bytes"] is None else "is only in the caches of hosts"
         return Finding("fail", "copies", f"{what} {where}; {advice}")

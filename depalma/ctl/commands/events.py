@@ -106,8 +106,8 @@ class _Filter(NamedTuple):
 
     def matches(self, event: EventViewJson) -> bool:
         return (
-            self.job in (None, event.get("job"))
-            and self.host in (None, event.get("host"))
+            self.job in (None, event["job"])
+            and self.host in (None, event["host"])
             and event["kind"].startswith(self.kind or "")
             and (self.since is None or event["at"] >= self.since)
             and (self.until is None or event["at"] < self.until)
@@ -186,12 +186,12 @@ def _follow(session: CliSession, after: int) -> Iterator[EventViewJson]:
 def event_text(event: EventViewJson) -> str:
     """Returns the event as `task.finished 42.7 h1 state=succeeded`."""
     parts = [event["kind"]]
-    if event.get("job") is not None:
-        parts.append(str(event["job"]) if event.get("task") is None else f"{event['job']}.{event['task']}")
-    if event.get("host"):
+    if event["job"] is not None:
+        parts.append(str(event["job"]) if event["task"] is None else f"{event['job']}.{event['task']}")
+    if event["host"]:
         parts.append(event["host"])
-    parts += [f"{key}={value}" for key, value in event.get("detail", {}).items() if value not in (None, "")]
-    if failure := event.get("failure"):
+    parts += [f"{key}={value}" for key, value in event["detail"].items() if value not in (None, "")]
+    if failure := event["failure"]:
         parts.append(f"({failure_line(failure)})")
     return clean(" ".join(parts))
 

@@ -70,4 +70,4 @@ def gpu_findings(session: CliSession) -> Iterator[Finding]:
 
 def _answers_slowly(host: HostViewJson) -> bool:
     """Returns whether the driver of one of the host's GPUs took at least `_SLOW_READING_S` to report its load."""
-    return any(gpu.get("reading_s", 0) >= _SLOW_READING_S for gpu in (host["load"] or {}).get("gpus", ()))
+    return any(gpu["reading_s"] >= _SLOW_READING_S for gpu in (host["load"] or {}).get("gpus", ()))

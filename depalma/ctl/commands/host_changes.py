@@ -259,7 +259,7 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
     view = session.run(host_routes.drain(name, deadline_s, reason))
     if wait:
         view = _drained(session, name, view)
-    for problem in view.get("problems", ()):
+    for problem in view["problems"]:
         if problem["check"] == HELD_LEFT:
             session.warn(clean(f"host {name}: {problem['text']}"))
     left = f", {count(view['running'], 'task')} left" if view["running"] else ""
@@ -281,7 +281,7 @@ def _drained(session: CliSession, name: str, view: HostViewJson) -> HostViewJson
         if view["state"] == "draining" and not view["running"] and view["reason"] != told:
             told = view["reason"]  # No task is left, but the host's data is still being copied to others.
             session.narrate(clean(f"host {name}: {told}"))
-    for problem in view.get("problems", ()):
+    for problem in view["problems"]:
         if problem["check"] == DATA_LEFT:
             text = f"host {name} is {view['state']}, and {problem['text']}; see depalmactl doctor"
             raise failures.Failure(text, code="undrained")

@@ -31,7 +31,7 @@ def since_heard(host: HostViewJson) -> str:
 
 
 def _problems(host: HostViewJson) -> list[str]:
-    return [problem["text"] for problem in host.get("problems", ())]
+    return [problem["text"] for problem in host["problems"]]
 
 
 _HOST_COLUMNS: Sequence[Column[HostViewJson]] = (
@@ -43,15 +43,15 @@ _HOST_COLUMNS: Sequence[Column[HostViewJson]] = (
     Column("CODE", lambda host: host["code_index"], right=True, optional=True),
     Column("GROUPS", lambda host: listed(host["groups"]), cut=True),
     Column("HEARD", since_heard, right=True, optional=True),
-    Column("SINCE", lambda host: ago(host.get("since") or None), right=True, optional=True),
-    Column("VERSION", lambda host: host.get("version", ""), optional=True),
-    Column("REASON", lambda host: host.get("reason") or "; ".join(_problems(host)), cut=True, narrowest=24),
+    Column("SINCE", lambda host: ago(host["since"] or None), right=True, optional=True),
+    Column("VERSION", lambda host: host["version"], optional=True),
+    Column("REASON", lambda host: host["reason"] or "; ".join(_problems(host)), cut=True, narrowest=24),
     Column("CPUS", lambda host: host["cpus"], right=True, wide=True),
     Column("SIZE", lambda host: size(host["memory_bytes"]), right=True, wide=True),
     Column("PRIORITY", lambda host: host["priority"], right=True, wide=True),
     Column("LABELS", lambda host: listed(f"{k}={v}" for k, v in host["labels"].items()), wide=True, cut=True),
-    Column("PYTHON", lambda host: host.get("python", ""), wide=True),
-    Column("ADDRESS", lambda host: host.get("address", ""), wide=True),
+    Column("PYTHON", lambda host: host["python"], wide=True),
+    Column("ADDRESS", lambda host: host["address"], wide=True),
 )
 _PROCESS_COLUMNS: Sequence[Column[ProcessViewJson]] = (
     Column("TASK", lambda row: row["task"], right=True),
@@ -91,7 +91,7 @@ def host_ls(session: CliSession) -> None:
 
     hosts = session.run(host_routes.hosts())
     show_rows(session, hosts, _HOST_COLUMNS, key="name")
-    for problem in (each for host in hosts for each in host.get("problems", ())):
+    for problem in (each for host in hosts for each in host["problems"]):
         if problem["check"] == AGENT_WAITS:  # The column REASON would truncate the advice.
             session.warn(clean(problem["text"]))
 
@@ -112,10 +112,10 @@ def host_show(session: CliSession, name: str) -> None:
         ("Host", view["name"]),
         ("State", view["state"]),
         ("Since", f"{moment(view['since'])} ({ago(view['since'])})"),
-        ("Reason", view.get("reason")),
+        ("Reason", view["reason"]),
         *(("Problem", text) for text in _problems(view) if text not in view["reason"]),
-        ("Moves at", moment(view["deadline_at"]) if view.get("deadline_at") else None),
-        *([("User", view["person"])] if view.get("person") else []),
+        ("Moves at", moment(view["deadline_at"]) if view["deadline_at"] else None),
+        *([("User", view["person"])] if view["person"] else []),
         ("Owner", _owner_rules(view)),
         ("Slots", slots(view["running"], view["slots"])),
         ("Resources", _resources(view)),
@@ -126,12 +126,12 @@ def host_show(session: CliSession, name: str) -> None:
         ("Machine", f"{count(view['cpus'], 'CPU')}, {size(view['memory_bytes'])}"),
         ("Load", f"{measured['load1']:.2f} {measured['load5']:.2f} {measured['load15']:.2f}"),
         ("CPU", percent(measured["cpu_percent"])),
-        ("Foreign CPU", percent(measured.get("foreign_cpu_percent", 0.0))),
+        ("Foreign CPU", percent(measured["foreign_cpu_percent"])),
         ("Memory", f"{percent(measured['memory_percent'])} ({size(measured['memory_used_bytes'])})"),
         ("Heard", since_heard(view)),
-        ("Address", view.get("address")),
-        ("Limits", view.get("limits")),
-        ("Version", f"{view.get('version') or '?'}, Python {view.get('python') or '?'}"),
+        ("Address", view["address"]),
+        ("Limits", view["limits"]),
+        ("Version", f"{view['version'] or '?'}, Python {view['python'] or '?'}"),
     ]
     show_value(session, view, [line for line in lines if line[1] not in (None, "")], key="name")
 
@@ -142,14 +142,14 @@ def _owner_rules(view: HostViewJson) -> str:
 
     from depalma.model.owner_policy import OwnerPolicy, described
 
-    policy = msgspec.convert(view.get("owner_policy") or {}, OwnerPolicy)
+    policy = msgspec.convert(view["owner_policy"] or {}, OwnerPolicy)
     return "" if policy == OwnerPolicy() else described(policy)
 
 
 def _resources(view: HostViewJson) -> str:
     """Returns the countable resources of the host, and how much of each is in use."""
-    taken = view.get("taken", {})
-    has = {**({"gpus": view["gpus"]} if view.get("gpus") else {}), **view.get("resources", {})}
+    taken = view["taken"]
+    has = {**({"gpus": view["gpus"]} if view["gpus"] else {}), **view["resources"]}
     words = [f"{name} {taken.get(name, 0)}/{number}" for name, number in has.items()]
     if taken.get("memory_bytes"):
         words.append(f"memory {size(taken['memory_bytes'])}/{size(view['memory_bytes'])}")
@@ -188,7 +188,7 @@ def ps(session: CliSession, job: str | None) -> None:
     if number is not None:
         session.run(job_routes.job(number))  # This makes an unknown job an error, and not an empty list.
     answer = session.run(load_routes.processes(number))
-    has_gpus = any(row.get("gpu_memory_bytes") or row.get("gpu_percent") for row in answer["processes"])
+    has_gpus = any(row["gpu_memory_bytes"] or row["gpu_percent"] for row in answer["processes"])
     columns = (*_PROCESS_COLUMNS[:-1], *(_GPU_COLUMNS if has_gpus else ()), _PROCESS_COLUMNS[-1])
     show_rows(session, answer["processes"], columns, key="pid")
     if not session.structured:

@@ -170,16 +170,16 @@ def _list(session: CliSession, filters: Mapping[str, Any], limit: int) -> None:
     found = session.run(job_routes.job_list(filters, limit))
     rows = found["jobs"]
     show_job_rows(session, rows)
-    failed = next((row["id"] for row in rows if row.get("cause")), None)
+    failed = next((row["id"] for row in rows if row["cause"]), None)
     if failed and session.output == "table" and is_read_at_terminal(session):
         session.narrate(f"for the error of a job, and what helps: depalmactl why {failed}")
-    if found.get("next") is not None:
+    if found["next"] is not None:
         session.narrate(f"there are more than {limit} jobs; --limit shows more")
     elif not rows and session.output in ("table", "wide"):
         such = " such" if any(value is not None for name, value in filters.items() if name != "all") else ""
         recent = "" if filters["all"] or filters["since"] else " now or in the last hour; --all shows older ones"
         session.narrate(f"there are no{such} jobs{recent}")
-    for note in found.get("notes", ()):
+    for note in found["notes"]:
         session.narrate(f"note: {clean(note)}")
 
 

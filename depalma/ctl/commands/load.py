@@ -46,7 +46,7 @@ def _plain(value: float) -> str:
 
 def _gpus(row: HostLoadJson) -> str:
     """Returns how busy each GPU of a host is, as a list of percentages."""
-    gpus = row["load"].get("gpus", ())
+    gpus = row["load"]["gpus"]
     return listed(percent(gpu["busy_percent"]) for gpu in gpus)
 
 
@@ -58,34 +58,34 @@ _COLUMNS: Sequence[Column[HostLoadJson]] = (
     Column("HOST", lambda row: row["host"]),
     Column("STATE", lambda row: row["state"]),
     Column("SLOTS", lambda row: slots(row["running"], row["slots"])),
-    Column("LOAD1", lambda row: _plain(row["load"].get("load1", 0)), right=True),
-    Column("LOAD5", lambda row: _plain(row["load"].get("load5", 0)), right=True),
-    Column("LOAD15", lambda row: _plain(row["load"].get("load15", 0)), right=True),
-    Column("CPU", lambda row: percent(row["load"].get("cpu_percent", 0)), right=True),
-    Column("FOREIGN", lambda row: percent(row["load"].get("foreign_cpu_percent", 0)), right=True),
-    Column("MEMORY", lambda row: percent(row["load"].get("memory_percent", 0)), right=True),
-    Column("FREE", lambda row: size(row["load"].get("folder_free_bytes", 0)), right=True),
+    Column("LOAD1", lambda row: _plain(row["load"]["load1"]), right=True),
+    Column("LOAD5", lambda row: _plain(row["load"]["load5"]), right=True),
+    Column("LOAD15", lambda row: _plain(row["load"]["load15"]), right=True),
+    Column("CPU", lambda row: percent(row["load"]["cpu_percent"]), right=True),
+    Column("FOREIGN", lambda row: percent(row["load"]["foreign_cpu_percent"]), right=True),
+    Column("MEMORY", lambda row: percent(row["load"]["memory_percent"]), right=True),
+    Column("FREE", lambda row: size(row["load"]["folder_free_bytes"]), right=True),
     Column("GPUS", lambda row: _gpus(row), cut=True),
-    Column("TASKS", lambda row: percent(row["load"].get("tasks_cpu_percent", 0)), right=True, wide=True),
-    Column("USED", lambda row: size(row["load"].get("memory_used_bytes", 0)), right=True, wide=True),
-    Column("AVAILABLE", lambda row: size(row["load"].get("memory_available_bytes", 0)), right=True, wide=True),
-    Column("SWAP", lambda row: size(row["load"].get("swap_used_bytes", 0)), right=True, wide=True),
+    Column("TASKS", lambda row: percent(row["load"]["tasks_cpu_percent"]), right=True, wide=True),
+    Column("USED", lambda row: size(row["load"]["memory_used_bytes"]), right=True, wide=True),
+    Column("AVAILABLE", lambda row: size(row["load"]["memory_available_bytes"]), right=True, wide=True),
+    Column("SWAP", lambda row: size(row["load"]["swap_used_bytes"]), right=True, wide=True),
     Column(
         "DIRECTORY",
-        lambda row: _free(row["load"].get("folder_free_bytes", 0), row["load"].get("folder_total_bytes", 0)),
+        lambda row: _free(row["load"]["folder_free_bytes"], row["load"]["folder_total_bytes"]),
         right=True,
         wide=True,
     ),
     Column(
         "ROOT",
-        lambda row: _free(row["load"].get("root_free_bytes", 0), row["load"].get("root_total_bytes", 0)),
+        lambda row: _free(row["load"]["root_free_bytes"], row["load"]["root_total_bytes"]),
         right=True,
         wide=True,
     ),
-    Column("READ", lambda row: rate(row["load"].get("disk_read_bytes_per_s", 0)), right=True, wide=True),
-    Column("WRITTEN", lambda row: rate(row["load"].get("disk_written_bytes_per_s", 0)), right=True, wide=True),
-    Column("RECEIVED", lambda row: rate(row["load"].get("network_received_bytes_per_s", 0)), right=True, wide=True),
-    Column("SENT", lambda row: rate(row["load"].get("network_sent_bytes_per_s", 0)), right=True, wide=True),
+    Column("READ", lambda row: rate(row["load"]["disk_read_bytes_per_s"]), right=True, wide=True),
+    Column("WRITTEN", lambda row: rate(row["load"]["disk_written_bytes_per_s"]), right=True, wide=True),
+    Column("RECEIVED", lambda row: rate(row["load"]["network_received_bytes_per_s"]), right=True, wide=True),
+    Column("SENT", lambda row: rate(row["load"]["network_sent_bytes_per_s"]), right=True, wide=True),
 )
 #: The rows of --history: the figure, its heading, its formatter, and the value of a full bar (0: the highest mean).
 _OVER_TIME: Sequence[tuple[Figure, str, Callable[[float], str], float]] = (
@@ -144,7 +144,7 @@ def load(session: CliSession, name: str | None, last_s: float | None) -> None:
     if last_s is not None:
         for row in rows:
             _warn_of_gap(session, row, last_s)
-    if answer.get("missing"):
+    if answer["missing"]:
         session.warn(f"no history: {clean(listed(answer['missing']))} did not answer in time")
 
 
@@ -154,7 +154,7 @@ def over_time(rows: Sequence[HostLoadJson]) -> Iterator[Row]:
     Figures that were always zero are left out, except for the CPU and the load.
     """
     for row in rows:
-        history = row.get("history") or {}
+        history = row["history"] or {}
         points = history.get("points", [])
         for field, what, format_value, full in _OVER_TIME if points else ():
             highest = max(point["max"][field] for point in points)
@@ -188,7 +188,7 @@ def sparkline(points: Sequence[LoadPointJson], field: Figure, step_s: float, ful
 
 def _warn_of_gap(session: CliSession, row: HostLoadJson, last_s: float) -> None:
     """Warns if a host's history is shorter than the `last_s` asked for, because its agent started later."""
-    history = row.get("history")
+    history = row["history"]
     if history and history["began_at"] > time.time() - last_s:
         age = duration(time.time() - history["began_at"])
         host = clean(row["host"])

@@ -208,7 +208,7 @@ class _JobOutput:
     def _note_never_started(self, task: TaskViewJson) -> None:
         """Prints the error, such as an installer's output, of the first task that has ended without an attempt."""
         if not self._never_started:
-            lines = [f"task {task['id']} never started ({task['state']})", *task.get("error", "").splitlines()]
+            lines = [f"task {task['id']} never started ({task['state']})", *task["error"].splitlines()]
             self._session.narrate("\n  ".join(map(clean, lines)))
         self._never_started = True
 

@@ -31,8 +31,8 @@ _COLUMNS: Sequence[Column[MasterViewJson]] = (
     Column("CONTACT", lambda row: duration(row["last_contact_s"]), right=True),
     Column("URL", lambda row: row["url"]),
     Column("VERSION", lambda row: row["version"]),
-    Column("BACKUP", lambda row: duration((row.get("backup") or {}).get("age_s")), right=True, wide=True),
-    Column("COPY", lambda row: duration((row.get("backup") or {}).get("copy_age_s")), right=True, wide=True),
+    Column("BACKUP", lambda row: duration((row["backup"] or {}).get("age_s")), right=True, wide=True),
+    Column("COPY", lambda row: duration((row["backup"] or {}).get("copy_age_s")), right=True, wide=True),
     Column("STATE HASH", lambda row: row["state_hash"][:16], wide=True),
 )
 

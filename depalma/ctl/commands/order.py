@@ -68,7 +68,7 @@ def order_show(session: CliSession) -> None:
         ("Half-life", f"usage halves every {view['half_life_s']:g} s"),
         ("Ageing", ageing),
         ("Limits", len(view["limits"])),
-        ("Quotas", len(view.get("quotas", []))),
+        ("Quotas", len(view["quotas"])),
         ("Users", len(view["users"])),
     ]
     show_value(session, view, lines, key="half_life_s")
@@ -117,7 +117,7 @@ def order_limit(session: CliSession, kind: str, name: str, limit: str) -> None:
 @click.pass_obj
 def order_quotas(session: CliSession) -> None:
     """List the quotas, and how much of each is in use."""
-    show_rows(session, session.run(policy_routes.policy()).get("quotas", []), _QUOTAS, key="name")
+    show_rows(session, session.run(policy_routes.policy())["quotas"], _QUOTAS, key="name")
 
 
 @order.command(
@@ -151,7 +151,7 @@ def _is_size(session: CliSession, what: str, text: str) -> bool:
     """Returns whether the value of `what` in a quota is a size in bytes, and not a plain number."""
     # Without a unit, `storage` may also mean a countable resource of that name which hosts offer.
     if what == "storage" and not text[-1:].isalpha():
-        return not any(what in host.get("resources", ()) for host in session.run(host_routes.hosts()))
+        return not any(what in host["resources"] for host in session.run(host_routes.hosts()))
     return what in _SIZES
 
 

@@ -108,7 +108,7 @@ def files(session: CliSession, target: ids.Target) -> None:
         )
         if found["more"]:
             session.warn(f"these are only the first {len(found['files']):,} files")
-        if warning := found.get("warning"):
+        if warning := found["warning"]:
             session.warn(warning)
         if offer := offer_of(session, session.run(job_routes.task(f"{job}.{index}"))):
             session.warn(f"this list lacks what the task has left on its host: {offer}")
@@ -122,4 +122,4 @@ def argument(session: CliSession, target: ids.Target) -> None:
     if target[1] is None:
         raise click.UsageError(f"name a task, such as {target[0]}.0")
     found = session.run(job_reports.argument(f"{target[0]}.{target[1]}"))
-    show_value(session, found, [("Argument", found.get("named_argument") or found["argument"])], key="argument")
+    show_value(session, found, [("Argument", found["named_argument"] or found["argument"])], key="argument")

@@ -84,7 +84,7 @@ def result(
         save_code(session, number, folder, force=force)
         return
     ids.warn_of_other_index(session, number, index)
-    if (checkpoint or folder is not None) and session.run(job_routes.job(number)).get("removed"):
+    if (checkpoint or folder is not None) and session.run(job_routes.job(number))["removed"]:
         raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")
     if checkpoint:
         if raw or everything or attempt:
@@ -148,14 +148,14 @@ def _get_files(
 
     progress = False if session.quiet else None
     view = session.run(job_routes.job(job))
-    if view.get("archived"):
+    if view["archived"]:
         why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
         why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
     alone = index is not None or view["tasks"]["total"] == 1
     rows, resumed, is_complete = [], [], True
     placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
-    has_ranks = (view.get("asked") or {}).get("hosts", 0) > 1
+    has_ranks = (view["asked"] or {}).get("hosts", 0) > 1
     # In a job on several hosts, a rank that has left the outputs to another one may be out of reach without harm.
     dispensable: set[str] = set()
     if has_ranks and not everything and attempt is None:
@@ -225,7 +225,7 @@ def _fetch(session: CliSession, task: str) -> bytes:
             raise
         view = session.run(job_routes.task(task))
         advice = f"what a command wrote is in: depalmactl logs {task}"
-        if view.get("outputs"):
+        if view["outputs"]:
             advice = f"get its files with: depalmactl result {view['job']} --output DIR"
         elif offer := offer_of(session, view):
             advice = f"it left {offer}"
@@ -239,7 +239,7 @@ def _entry(session: CliSession, task: TaskViewJson) -> dict[str, Any]:
         value = _unpickled(task["id"], _fetch(session, task["id"]))
         entry |= {"value": _jsonable(value), "repr": repr(value)}
     elif task["state"] in FINAL:
-        entry["error"] = task.get("error") or task.get("reason") or task["state"]
+        entry["error"] = task["error"] or task["reason"] or task["state"]
     return entry
 
 

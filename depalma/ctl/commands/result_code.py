@@ -28,7 +28,7 @@ def save_code(session: CliSession, job: int, folder: str | None, *, force: bool)
 
     refuse_other_options(click.get_current_context(), "--code", "--output", "--force")
     directory = Path(checked_output(f"code-{job}" if folder is None else folder))
-    asked = session.run(job_routes.job(job)).get("asked") or {}
+    asked = session.run(job_routes.job(job))["asked"] or {}
     try:
         session.run(fetch_code(job, directory, force=force))
     except (ArchiveError, OSError) as error:

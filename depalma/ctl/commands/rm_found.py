@@ -59,6 +59,6 @@ def _owners_by_job(session: CliSession, filters: Mapping[str, Any]) -> dict[int,
         owners |= {job["id"]: job["user"] for job in page["jobs"]}
         offset += job_routes.PAGE
         if offset >= page["total"]:
-            for note in page.get("notes", ()):
+            for note in page["notes"]:
                 session.warn(clean(note))
             return owners

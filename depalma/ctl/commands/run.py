@@ -96,7 +96,7 @@ def run(
     if passes_stdin and options["stdin"] not in (None, "-"):
         raise click.UsageError("give -i or --stdin FILE, not both")
     if tty is None:
-        had_terminal = bool(earlier and (earlier.job.get("asked") or {}).get("terminal")) and sys.stdin.isatty()
+        had_terminal = bool(earlier and (earlier.job["asked"] or {}).get("terminal")) and sys.stdin.isatty()
         tty = (wants_terminal(words) if words else had_terminal) and not (options["stdin"] or session.structured)
     if passes_stdin and not tty:
         ctx.params["stdin"] = "-"
@@ -115,7 +115,7 @@ def _job_to_repeat(session: CliSession, like: str) -> Earlier:
     Errors: click.UsageError.
     """
     earlier = find_earlier(session, like)
-    job, asked = earlier.job["id"], earlier.job.get("asked") or {}
+    job, asked = earlier.job["id"], earlier.job["asked"] or {}
     if earlier.task_count <= (asked.get("hosts") or 1):
         return earlier
     if earlier.task is not None:
@@ -209,7 +209,7 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
         sinks = [io.BytesIO(), io.BytesIO()]
     view = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)), task)
     tell_directories(session, view)
-    failure = view.get("failure")
+    failure = view["failure"]
     if session.structured:
         from depalma.ctl.render.output import show_value
 
@@ -217,7 +217,7 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
         show_value(session, {**view, "stdout": texts[0], "stderr": texts[1]}, [], key="id")
     elif explains_members and failure and failure["task"] != f"{job}.{task}":
         session.narrate("\n".join([*failure_report(session, view), ending(view, with_reason=False)]))
-    elif view["state"] != "succeeded" and view.get("reason"):
+    elif view["state"] != "succeeded" and view["reason"]:
         why = clean(f"{failure['cause']} (on {failure['host']})") if failure else cause(view)
         if failure and not failure["host"]:  # It never ran, so the installer's output has not been shown.
             why = "\n  ".join(map(clean, [failure["cause"], *(failure["stderr"] or "").splitlines()]))

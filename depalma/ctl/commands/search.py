@@ -122,7 +122,7 @@ def _show_pages(
         page_size = job_routes.PAGE if only_of else min(job_routes.PAGE, limit - len(rows))
         page = read_page(offset, page_size)
         rows |= {job["id"]: job for job in page["jobs"] if only_of in (None, job["user"])}
-        best |= {task["job"]: task for task in page.get("best", ())}
+        best |= {task["job"]: task for task in page["best"]}
         offset += page_size
         if offset >= page["total"] or len(rows) >= limit:
             break
@@ -133,7 +133,7 @@ def _show_pages(
         show_job_rows(session, jobs)
     if offset < page["total"] or len(rows) > limit:
         session.narrate(f"these are {limit:,} of {count(page['total'], 'job')}; --limit shows more")
-    for note in page.get("notes", ()):
+    for note in page["notes"]:
         session.warn(clean(note))
 
 

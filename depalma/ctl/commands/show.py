@@ -205,7 +205,7 @@ def _show_job(session: CliSession, view: JobViewJson, state: str | None, limit: 
         return
     # Only a terminal gets the layout for sweeps: scripts find the table at the end, and read columns by position.
     is_sweep = view["tasks"]["total"] > 1 and state is None and is_read_at_terminal(session)
-    has_results = is_sweep and bool(view["tasks"]["succeeded"] and view.get("progress"))
+    has_results = is_sweep and bool(view["tasks"]["succeeded"] and view["progress"])
     _print_job(session, view, with_failures=not has_results)
     if tasks:
         click.echo("")
@@ -261,7 +261,7 @@ def _print_job(
     if only_task is None:
         notes[:0] = failure_report(session, job) if with_failures else []
     else:
-        if failure := job.get("failure"):
+        if failure := job["failure"]:
             lines += [line for line in failure_details(failure) if line[0] != "Command"]
         lines.append(("Result files", _outputs(only_task)))
         notes += advice_on_limit(session, job)
@@ -286,7 +286,7 @@ def _task_lines(job: JobViewJson, only_task: TaskViewJson | None) -> Lines:
         tasks = job["tasks"]
         counts = [f"{number:,} {state}" for state, number in tasks.items() if state != "total" and number]
         return [("Tasks", f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else ""))]
-    attempt, outage = only_task["attempt"], only_task.get("outage")
+    attempt, outage = only_task["attempt"], only_task["outage"]
     return [
         ("Host", outage_text(outage, "this task") if outage else only_task["host"]),
         ("Attempt", f"{attempt}; see: depalmactl show {only_task['id']}" if attempt > 1 else None),
@@ -296,22 +296,22 @@ def _task_lines(job: JobViewJson, only_task: TaskViewJson | None) -> Lines:
 def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_task: TaskViewJson | None) -> Lines:
     """Returns heading and value of each line of `show JOB`. The caller drops those without a value."""
     tasks = job["tasks"]
-    project = (job.get("asked") or {}).get("project")
-    submitter = job.get("submitted_by")
+    project = (job["asked"] or {}).get("project")
+    submitter = job["submitted_by"]
     return [
         ("Job", job["id"]),
         ("Name", job["name"]),
         ("State", job["state"]),
-        ("Reason", job.get("verdict") or job.get("reason")),
-        *(("Warning", text) for text in job.get("warnings", ())),
-        ("Exit code", job.get("exit_code")),
+        ("Reason", job["verdict"] or job["reason"]),
+        *(("Warning", text) for text in job["warnings"]),
+        ("Exit code", job["exit_code"]),
         *_task_lines(job, only_task),
         *progress_lines(job),
         ("User", job["user"]),
         ("Submitted by", submitter if submitter != job["user"] else None),
         ("Command" if job["kind"] == "command" else "Function", command_to_paste(job)),
         ("Directory", directories and working_directories.place_of(job, directories)),
-        *image_lines((job.get("asked") or {}).get("image")),
+        *image_lines((job["asked"] or {}).get("image")),
         *project_lines(project),
         *asked_lines(job),
         *use_lines(job),
@@ -325,7 +325,7 @@ def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_ta
         ("Finished", moment(job["finished_at"])),
         ("Time", running_time(job)),
         ("Checkpoint" if tasks["total"] == 1 else "First task's checkpoint", checkpoint_text(job)),
-        ("Archived", "yes: its results and its output are no longer kept" if job.get("archived") else None),
+        ("Archived", "yes: its results and its output are no longer kept" if job["archived"] else None),
     ]
 
 
@@ -346,23 +346,23 @@ def _show_task(session: CliSession, task: TaskViewJson) -> None:
     """Prints `show JOB.TASK`: the task's details, a table of its attempts, and its error if that has several lines."""
     lines: Lines = [
         ("Task", task["id"]),
-        ("Array index", task.get("array_index")),
-        ("Argument", None if session.structured or task.get("failure") else _argument(session, task["id"])),
+        ("Array index", task["array_index"]),
+        ("Argument", None if session.structured or task["failure"] else _argument(session, task["id"])),
         ("State", task["state"]),
         ("Reason", _reason(task)),
-        *(("Warning", text) for text in task.get("warnings", ())),
-        *(failure_details(failure) if (failure := task.get("failure")) else ()),
+        *(("Warning", text) for text in task["warnings"]),
+        *(failure_details(failure) if (failure := task["failure"]) else ()),
         *progress_lines(task),
         ("Host", task["host"]),
-        ("Alternative", task.get("alternative") or None),
-        ("GPUs", given(task["gpus"], task.get("gpu_share", 0.0)) if task.get("gpus") else None),
-        ("GPU model", ", ".join(dict.fromkeys(task.get("gpu_models", ())))),
-        ("GPU use", gpus.use_text(task.get("gpu_use"))),
+        ("Alternative", task["alternative"] or None),
+        ("GPUs", given(task["gpus"], task["gpu_share"]) if task["gpus"] else None),
+        ("GPU model", ", ".join(dict.fromkeys(task["gpu_models"]))),
+        ("GPU use", gpus.use_text(task["gpu_use"])),
         ("Attempt", task["attempt"] or None),
         ("Exit", _how(task)),
         ("Outputs", _outputs(task)),
         ("Checkpoint", checkpoint_text(task)),
-        ("Memory limit", size(task.get("memory_bytes"))),
+        ("Memory limit", size(task["memory_bytes"])),
         ("Code index", f"{task['code_index']} {task['code_digest'][:12]}".strip() if task["code_index"] else None),
         ("Started", moment(task["started_at"])),
         ("Finished", moment(task["finished_at"])),
@@ -374,23 +374,23 @@ def _show_task(session: CliSession, task: TaskViewJson) -> None:
     show_value(session, task, _filled(lines), key="id")
     if session.structured or session.output == "name":
         return
-    if task.get("attempts"):
+    if task["attempts"]:
         click.echo("")
         cells = [
             [str(a["number"]), a["state"], clean(a["host"]) or "-", moment(a["started_at"]), running_time(a),
-             clean(a.get("reason", "")) or "-"]
+             clean(a["reason"]) or "-"]
             for a in task["attempts"]
         ]  # fmt: skip
         headings = ("ATTEMPT", "STATE", "HOST", "STARTED", "TIME", "REASON")
         click.echo("\n".join(plain_table(headings, cells, (True, False, False, False, True, False))))
-    if "\n" in task.get("error", "").strip():
+    if "\n" in task["error"].strip():
         click.echo("")
         click.echo("\n".join(clean(line) for line in task["error"].splitlines()))
 
 
 def _outputs(task: TaskViewJson) -> str | None:
     """Returns the size of a task's stored output files and how to fetch them, or None if it has none."""
-    outputs = task.get("outputs")
+    outputs = task["outputs"]
     if not outputs:
         return None
     return f"{size(outputs['size_bytes'])} packed; get them with: depalmactl result {task['id']} --output DIR"
@@ -398,14 +398,14 @@ def _outputs(task: TaskViewJson) -> str | None:
 
 def _how(task: TaskViewJson) -> str | None:
     """Returns the signal or the exit code with which a task ended; None if it has neither."""
-    if task.get("signal"):
+    if task["signal"]:
         return f"signal {task['signal']}"
-    code = task.get("exit_code")
+    code = task["exit_code"]
     return None if code is None else str(code)
 
 
 def _reason(task: TaskViewJson) -> str:
     """Returns what ended a task badly, else why it waits or was placed where it is."""
-    if outage := task.get("outage"):
+    if outage := task["outage"]:
         return outage_text(outage, "this task")
-    return cause_of(task.get("exit_code"), task.get("signal"), task.get("error", "")) or task.get("reason", "")
+    return cause_of(task["exit_code"], task["signal"], task["error"]) or task["reason"]

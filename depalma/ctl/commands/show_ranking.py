@@ -43,5 +43,5 @@ def show_ranking(session: CliSession, jobs: Sequence[int], sort: str, limit: int
         session.warn(doubt)
     if answer["total"] > len(tasks):
         session.narrate(f"these are {len(tasks):,} of {answer['total']:,} tasks; --limit shows more")
-    for note in answer.get("notes", ()):
+    for note in answer["notes"]:
         session.warn(clean(note))

@@ -60,7 +60,7 @@ def tell_largest(session: CliSession, rows: Sequence[UserRow]) -> None:
 
 def tell_next_to_go(session: CliSession) -> None:
     """Names the jobs whose results are deleted first when the store needs room."""
-    if not session.structured and (jobs := _storage(session).get("next_to_go")):
+    if not session.structured and (jobs := _storage(session)["next_to_go"]):
         session.narrate(next_to_go_text(jobs))
 
 

@@ -76,7 +76,7 @@ def _fetch_picture(session: CliSession, consistency: str | None = None) -> Clust
             page = session.run(job_routes.job_page({"state": states, **filters}))
             jobs |= {job["id"]: job for job in page["jobs"]}
     users = session.run(policy_routes.policy(consistency=consistency))["users"]
-    has_gpus = any(host.get("gpus") for host in overview["hosts"])
+    has_gpus = any(host["gpus"] for host in overview["hosts"])
     gpus = session.run(gpu_routes.first_page(consistency=consistency)) if has_gpus else None
     return ClusterPicture(overview, list(jobs.values()), time.time(), users=users, gpus=gpus)
 
@@ -102,7 +102,7 @@ def _fetch_output(session: CliSession, job: int, index: int) -> TaskOutput:
         except Rejected as error:  # its host is gone, or it belongs to another user
             lines.append(str(error))
     else:
-        lines.append(session.run(job_routes.job(job)).get("verdict") or "This task has not started.")
+        lines.append(session.run(job_routes.job(job))["verdict"] or "This task has not started.")
     title = f"task {task['id']}, {task['state']}" + (f" on {task['host']}" if task["host"] else "")
     return TaskOutput(job, [other["index"] for other in near], index, title, lines or ["There is no output."])
 

@@ -97,7 +97,7 @@ def print_endings(session: CliSession, views: Sequence[JobViewJson]) -> None:
             print_document(session, documents[0] if len(documents) == 1 else documents)
     elif not session.quiet:
         for view in views:
-            report, failure = failure_report(session, view), view.get("failure")
+            report, failure = failure_report(session, view), view["failure"]
             is_reason_told = failure is not None and view["reason"].endswith(failure["cause"])
             session.narrate("\n".join([*report, ending(view, with_reason=not is_reason_told)]))
 

@@ -72,7 +72,7 @@ def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what
 
 def _advise(job: JobViewJson) -> None:
     """Prints the end of the failed task's stderr, and the commands that help."""
-    if stderr := (job.get("failure") or {}).get("stderr"):
+    if stderr := (job["failure"] or {}).get("stderr"):
         click.echo("\n".join(["", *(f"  {clean(line.expandtabs())}" for line in stderr.split("\n"))]))
     if advice := advice_for(job):
         click.echo("\n".join(["", *(clean(f"{one.purpose}: {one.command}") for one in advice)]))
@@ -93,11 +93,11 @@ def _why_task(session: CliSession, job: int, index: int) -> None:
             where = f" on {task['host']}" if task["host"] else ""
             cause = task["error"].strip().rpartition("\n")[2]
             click.echo(clean(f"Task {task['id']}: {task['state'].replace('_', ' ')}{where}{cause and ': ' + cause}"))
-        for warning in task.get("warnings", ()):
+        for warning in task["warnings"]:
             click.echo(clean(f"Warning: {warning}"))
         click.echo()
     _explain(session, job, index)
-    if not session.structured and task.get("failure"):
+    if not session.structured and task["failure"]:
         _advise(session.run(job_routes.job(job)) | {"failure": task["failure"]})
 
 
@@ -106,21 +106,21 @@ def _details(found: WhyWaitingJson) -> list[tuple[str, object]]:
     lines: list[tuple[str, object]] = []
     if found["waiting"]:
         lines += [("Waiting", count(found["waiting"], "task")), ("Needs", found["needs"])]
-    for other in found.get("in_the_way", ())[:_IN_THE_WAY_ROWS]:
+    for other in found["in_the_way"][:_IN_THE_WAY_ROWS]:
         about = ", ".join(filter(None, (other["name"], other["user"])))
         lines.append(("In the way", f"job {other['id']} ({about}) with {count(other['tasks']['running'], 'task')}"))
-    if found["waiting"] and not found.get("never_starts"):
+    if found["waiting"] and not found["never_starts"]:
         if found["ahead"]:
             more = ", …" if found["ahead_total"] > len(found["ahead"]) else ""
             ahead = listed(each["id"] for each in found["ahead"])
             lines.append(("Before it", f"{count(found['ahead_total'], 'job')}: {ahead}{more}"))
         lines.append(("Start", _start(found)))
-    lines += [("Warning", warning) for warning in found.get("warnings", ())]
-    lines += [("Outage", outage_text(outage, f"task {outage['task']}")) for outage in found.get("outages", ())]
+    lines += [("Warning", warning) for warning in found["warnings"]]
+    lines += [("Outage", outage_text(outage, f"task {outage['task']}")) for outage in found["outages"]]
     for group in found["obstacles"]:
         first = group["hosts"][0]
         lines.append(("Hosts", f"that {group['text']}: {group['count']:,} ({first['name']}: {first['detail']})"))
-    if found.get("never_starts"):
+    if found["never_starts"]:
         lines.append(("To change it", f"depalmactl set {found['job']} --help"))
     elif found["what_if"] and found["waiting"]:
         lines.append(("To apply it", f"give the same options to `depalmactl set {found['job']}`"))

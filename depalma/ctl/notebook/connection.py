@@ -70,10 +70,10 @@ class NotebookConnection:
         self._fetch(view)
         self._name_left_out()
         self._session.narrate(ending(view))
-        if view.get("archived"):
+        if view["archived"]:
             self._session.warn("the job is in the archive, which does not keep its files")
         if view["state"] == "failed":
-            for line in ((view.get("failure") or {}).get("stderr") or "").splitlines():
+            for line in ((view["failure"] or {}).get("stderr") or "").splitlines():
                 click.echo(f"  {clean(line)}", err=True)
         else:
             self._tell_how_to_reopen(view)
@@ -90,7 +90,7 @@ class NotebookConnection:
 
     def _tell_how_to_reopen(self, view: JobViewJson) -> None:
         """Prints the command line that starts a new notebook with the files and resources of this ended one."""
-        self._session.narrate(clean(reopening_advice(view.get("asked") or {}, self._write_back.root)))
+        self._session.narrate(clean(reopening_advice(view["asked"] or {}, self._write_back.root)))
 
     def _name_left_out(self) -> None:
         """Warns of files that the notebook's cells wrote but that are not in its checkpoint, and so were not copied
@@ -104,7 +104,7 @@ class NotebookConnection:
         if len(left_out) > _MOST_NAMED:
             session.warn(f"not stored with the notebook: {len(left_out) - _MOST_NAMED:,} more files")
         task = session.run(jobs.task(f"{self._job}.0"))
-        has_missed_last_commit = task.get("exit_code") != 0
+        has_missed_last_commit = task["exit_code"] != 0
         if (left_out or has_missed_last_commit) and (offer := offer_of(session, task)):
             session.narrate(f"on its host the notebook left {offer}")
 
@@ -195,7 +195,7 @@ class NotebookConnection:
 
         A failure is only a warning, printed once, and the next call tries again.
         """
-        digest = (view.get("checkpoint") or {}).get("digest", "")
+        digest = (view["checkpoint"] or {}).get("digest", "")
         if digest in ("", self._fetched):
             return
         try:

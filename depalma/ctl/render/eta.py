@@ -55,7 +55,7 @@ def estimate(view: JobOrTask, now: float) -> Estimate | None:
     if not is_job(view) or view["tasks"]["total"] < 2 or view["started_at"] is None:
         return None
     fraction = tasks_over(view) / view["tasks"]["total"]
-    if not is_running or not fraction or view.get("open") or view.get("waits_for_storage"):
+    if not is_running or not fraction or view["open"] or view["waits_for_storage"]:
         return Estimate(fraction, None)
     return Estimate(fraction, (now - view["started_at"]) * (1 - fraction) / fraction)
 

@@ -29,7 +29,7 @@ def with_failure_groups(session: CliSession, job: JobViewJson) -> Mapping[str, o
 def _failure_groups(session: CliSession, job: JobViewJson) -> list[FailureGroupJson] | None:
     """Returns the failed tasks of a job in groups by their error; None if none has failed, or the masters refuse."""
     groups = None
-    for _ in range(_LOOKS if job.get("failure") else 0):
+    for _ in range(_LOOKS if job["failure"] else 0):
         found = session.run(job_reports.failures_unless_refused(job["id"]))
         if found is None:  # The job's own `failure` still describes the first failed task.
             break
@@ -41,7 +41,7 @@ def _failure_groups(session: CliSession, job: JobViewJson) -> list[FailureGroupJ
 
 def failure_report(session: CliSession, job: JobViewJson) -> list[str]:
     """Returns the lines that explain the failures of a job; none if it has none."""
-    first_failure = job.get("failure")
+    first_failure = job["failure"]
     if not first_failure:
         return []
     untold = job["tasks"]["failed"] + job["tasks"]["lost"]
@@ -49,7 +49,7 @@ def failure_report(session: CliSession, job: JobViewJson) -> list[str]:
     lines: list[str] = []
     for group in groups[:_KINDS_TOLD]:
         first, *others = group["examples"]
-        if failure := session.run(job_routes.task(first["task"])).get("failure"):
+        if failure := session.run(job_routes.task(first["task"]))["failure"]:
             lines += _told(failure)
             untold -= group["count"]
             if others:
@@ -71,17 +71,17 @@ def _example(session: CliSession, example: FailedTaskJson) -> str:
     A group calls the values of a map `_1`, `_2` and so on. Their real names are only in the task's own failure.
     """
     argument = example["argument"] or ""
-    if argument.startswith("_") and (failure := session.run(job_routes.task(example["task"])).get("failure")):
+    if argument.startswith("_") and (failure := session.run(job_routes.task(example["task"]))["failure"]):
         argument = failure.get("named_argument") or argument
     return f"{example['task']} {clean(argument)[:60]}".strip()
 
 
 def advice_on_limit(session: CliSession, job: JobViewJson) -> list[str]:
     """Returns how to run a job again with twice the limit, if it ran out of memory or time."""
-    failure = job.get("failure")
+    failure = job["failure"]
     if not failure or not (failure["state"] == "timed_out" or failure["cause"].startswith("memory limit")):
         return []
-    advice = retry_with_higher_limit(job if job.get("asked") else session.run(job_routes.job(job["id"])))
+    advice = retry_with_higher_limit(job if job["asked"] else session.run(job_routes.job(job["id"])))
     return [f"{advice.purpose}: {advice.command}"] if advice else []
 
 

@@ -35,8 +35,8 @@ _TEXT_OF: dict[str, Callable[[Any], str]] = {
 
 def command_to_paste(job: JobViewJson) -> str:
     """Returns the command on one line. Words with line breaks or other control characters are written as `$'…'`."""
-    line: str = job.get("command_line") or job.get("command", "")
-    if line.isprintable() or job["kind"] != "command" or not job.get("command_line"):
+    line: str = job["command_line"] or job["command"]
+    if line.isprintable() or job["kind"] != "command" or not job["command_line"]:
         return line
     return " ".join(shlex.quote(word) if word.isprintable() else _escaped(word) for word in shlex.split(line))
 
@@ -54,15 +54,15 @@ def _escaped(word: str) -> str:
 
 def storage_lines(job: JobViewJson) -> Lines:
     """Returns where the job's data is, and how long it stays."""
-    stays: Lines = [("Stays", f"{one['things']}: {one['how_long']}") for one in job.get("lifetimes") or ()]
+    stays: Lines = [("Stays", f"{one['things']}: {one['how_long']}") for one in job["lifetimes"] or ()]
     return _place_lines(job) + stays
 
 
 def _place_lines(job: JobViewJson) -> Lines:
     """Returns where the job's data is, if it was removed, or if some of it is on hosts and not on the masters."""
-    if job.get("removed"):
+    if job["removed"]:
         return [("Storage", "its files, results and checkpoints were removed")]
-    blobs = job.get("kept_on_hosts") or ()
+    blobs = job["kept_on_hosts"] or ()
     if not blobs:
         return []
     wordings = {
@@ -71,7 +71,7 @@ def _place_lines(job: JobViewJson) -> Lines:
     }
     sentences = []
     for awaits_masters, wording in wordings.items():
-        if some := [blob for blob in blobs if blob.get("awaits_masters", False) == awaits_masters]:
+        if some := [blob for blob in blobs if blob["awaits_masters"] == awaits_masters]:
             hosts = sorted({host for blob in some for host in blob["hosts"]})
             sentences.append(
                 wording.format(size(sum(blob["size_bytes"] or 0 for blob in some)), listed(hosts, limit=8))
@@ -87,7 +87,7 @@ def _place_lines(job: JobViewJson) -> Lines:
 
 def asked_lines(job: JobViewJson) -> Lines:
     """Returns the headings and texts for the resources, limits, files and dependencies that a job asked for."""
-    asked = job.get("asked")
+    asked = job["asked"]
     if not asked:
         return []
     each = " for each task" if job["tasks"]["total"] > 1 else ""
@@ -97,7 +97,7 @@ def asked_lines(job: JobViewJson) -> Lines:
     return [
         ("Asked for", _request(asked, asked.get("memory_max_bytes", 0)) + each),
         *(("Or for", _request(other)) for other in asked.get("alternatives", ())),
-        ("Time limit", _time_limit(asked.get("timeout_s"), job.get("time_left_s"))),
+        ("Time limit", _time_limit(asked.get("timeout_s"), job["time_left_s"])),
         ("Idle limit", duration(asked["idle_s"]) if asked.get("idle_s") else None),
         ("Terminal", f"depalmactl attach {job['id']}" if asked.get("terminal") and not job["finished_at"] else None),
         ("Idle GPU", f"at most {duration(asked['idle_gpu_s'])}" if asked.get("idle_gpu_s") else None),
@@ -110,8 +110,8 @@ def asked_lines(job: JobViewJson) -> Lines:
         ("Inputs", inputs),
         ("Data", listed(map(_data_text, asked.get("data", ())))),
         ("Outputs", shlex.join(asked.get("outputs", ()))),
-        ("Runs after", listed(map(_dependency, job.get("after") or ()), limit=10)),
-        ("Needed by", listed((f"job {other}" for other in job.get("dependents") or ()), limit=10)),
+        ("Runs after", listed(map(_dependency, job["after"] or ()), limit=10)),
+        ("Needed by", listed((f"job {other}" for other in job["dependents"] or ()), limit=10)),
     ]
 
 
@@ -169,7 +169,7 @@ def _dependency(after: DependencyJson) -> str:
 
 def use_lines(job: JobViewJson) -> Lines:
     """Returns what the running tasks use now."""
-    uses = job.get("uses")
+    uses = job["uses"]
     if not uses:
         return []
     text = f"{uses['cpus']:.1f} CPUs, {size(uses['memory_bytes'])} of memory"
@@ -177,7 +177,7 @@ def use_lines(job: JobViewJson) -> Lines:
         text += f" in {uses['tasks']:,} tasks (largest: {size(uses['max_memory_bytes'])})"
     return [
         ("Uses now", text),
-        ("GPU use", gpus.use_text(uses.get("gpu"), (job.get("asked") or {}).get("idle_gpu_s", 0))),
+        ("GPU use", gpus.use_text(uses["gpu"], (job["asked"] or {}).get("idle_gpu_s", 0))),
     ]
 
 

@@ -24,13 +24,13 @@ def exit_code(session: CliSession, view: JobViewJson) -> int:
     """
     if view["state"] == "succeeded":
         return 0
-    code = view.get("exit_code")
+    code = view["exit_code"]
     if code:
         return as_exit_code(code, None)
     for state in ("failed", "timed_out", "lost", "cancelled"):
         tasks = session.run(job_routes.task_page(view["id"], {"state": state, "limit": 1}))["tasks"]
         if tasks:
-            return as_exit_code(tasks[0].get("exit_code"), tasks[0].get("signal"))
+            return as_exit_code(tasks[0]["exit_code"], tasks[0]["signal"])
     return failures.FAILED
 
 
@@ -53,6 +53,6 @@ def ending(view: JobViewJson, *, with_reason: bool = True) -> str:
     tasks = view["tasks"]
     took = duration((view["finished_at"] or 0) - view["submitted_at"]) if view["finished_at"] else ""
     parts = [f"{tasks[state]} {state}" for state in ("succeeded", "failed", "cancelled", "lost") if tasks[state]]
-    reason = f": {cause(view)}" if with_reason and view.get("reason") else ""
+    reason = f": {cause(view)}" if with_reason and view["reason"] else ""
     counted = f" ({', '.join(parts)} of {tasks['total']})" if tasks["total"] > 1 else ""
     return f"job {view['id']} {view['state']}{counted} after {took}{reason}"

@@ -37,21 +37,21 @@ def running_time(view: JobOrTask | AttemptViewJson, now: float | None = None) ->
     """Returns how long a job, task or attempt has run, or ran. Waiting for a retry does not count."""
     if view["started_at"] is None:
         return "-"
-    job: JobViewJson = view if is_job(view) else {}
-    end = view["finished_at"] if view["finished_at"] is not None else (job.get("paused_since") or now or time.time())
-    return duration(max(0.0, end - view["started_at"] - job.get("paused_s", 0.0)))
+    paused_since, paused_s = (view["paused_since"], view["paused_s"]) if is_job(view) else (None, 0.0)
+    end = view["finished_at"] if view["finished_at"] is not None else (paused_since or now or time.time())
+    return duration(max(0.0, end - view["started_at"] - paused_s))
 
 
 def remark(job: JobViewJson) -> str:
     """Returns what a job's state does not say: that it can never start, why it waits, or why it failed."""
-    if job.get("never_starts"):
+    if job["never_starts"]:
         return "no host can run it"
-    return without_exit_code(re.sub(r"^task [\d.]+ \w+: ", "", cause(job))) if job.get("reason") else ""
+    return without_exit_code(re.sub(r"^task [\d.]+ \w+: ", "", cause(job))) if job["reason"] else ""
 
 
 def _status(job: JobViewJson) -> str:
     """Returns the column STATUS: a progress bar if the job has one, else why it waits or how it ended."""
-    if job["state"] in FINAL or job.get("never_starts"):
+    if job["state"] in FINAL or job["never_starts"]:
         return remark(job)
     failed = job["tasks"]["failed"] + job["tasks"]["lost"]
     return (progress_bar(job) or remark(job)) + (f", {failed} failed" if failed else "")
@@ -71,8 +71,8 @@ JOB_COLUMNS: Sequence[Column[JobViewJson]] = (
     Column("GROUP", lambda job: job["group"], wide=True, cut=True),
     Column("TAGS", lambda job: listed(job["tags"]), wide=True, cut=True),
     Column("CODE", lambda job: job["code_index"], right=True, wide=True),
-    Column("COMMAND", lambda job: job.get("command", ""), wide=True, cut=True),
-    Column("REASON", lambda job: job.get("reason", ""), wide=True, cut=True),
+    Column("COMMAND", lambda job: job["command"], wide=True, cut=True),
+    Column("REASON", lambda job: job["reason"], wide=True, cut=True),
 )
 
 
@@ -93,6 +93,6 @@ def show_job_rows(session: CliSession, jobs: Sequence[JobViewJson]) -> None:
     columns: Sequence[Column[JobViewJson]] = JOB_COLUMNS
     if session.output == "table" and is_read_at_terminal(session):
         columns = _TERMINAL_COLUMNS
-    elif any(job.get("progress") for job in jobs):
+    elif any(job["progress"] for job in jobs):
         columns = (*JOB_COLUMNS, _PROGRESS)
     show_rows(session, jobs, columns, key="id")

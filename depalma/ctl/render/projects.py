@@ -60,7 +60,7 @@ def missing_module_notes(session: CliSession, job: JobViewJson) -> list[str]:
     from depalma.model.missing_modules import advice, member_advice
     from depalma.shipping.installed import requirement_for
 
-    asked = job.get("asked") or session.run(job_routes.job(job["id"])).get("asked")
+    asked = job.get("asked") or session.run(job_routes.job(job["id"]))["asked"]
     if not asked:
         return []
     module, project = modules[-1], asked.get("project")

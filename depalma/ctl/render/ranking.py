@@ -101,7 +101,7 @@ def _parameter(name: str, task: TaskRow) -> object:
 
 def doubt_about(best: RankedTaskJson, name: str) -> str:
     """Returns a warning if the best task of a ranking by `name` is unfinished or no valid result; else ""."""
-    if not best.get("caveat"):
+    if not best["caveat"]:
         return ""
     if best["caveat"] == "unfinished":
         return f"task {best['task']} comes first, but has not finished"

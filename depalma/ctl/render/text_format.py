@@ -61,7 +61,7 @@ def outage_text(outage: OutageJson, task: str) -> str:
     moves = moment(outage["moves_at"]).removeprefix(time.strftime("%Y-%m-%d ", time.localtime(now)))
     verb = "moves" if outage["runs_again"] else "ends"
     text = f"{outage['host']} silent for {duration(now - outage['silent_since'])}; {task} {verb} at {moves}"
-    return f"{text}; {outage['advice']}" if outage.get("advice") else text
+    return f"{text}; {outage['advice']}" if outage["advice"] else text
 
 
 def size(size_bytes: float | None) -> str:

@@ -154,13 +154,13 @@ def _header(picture: ClusterPicture, width: int) -> Text:
     clock = time.strftime(" %H:%M:%S ", time.localtime(picture.now))
     left = " depalma"
     if overview is not None:
-        leader = overview.get("leader") or "?"
+        leader = overview["leader"] or "?"
         left += f" {overview['cluster']}  leader {leader}  term {overview['term']}  index {overview['index']:,}"
     style = "bold reverse"
     if picture.without_leader_s is not None:
         left = f" no leader since {picture.without_leader_s:.1f} s"
         if overview is not None:
-            left += f" (last: {overview.get('leader') or '?'}, term {overview['term']}, index {overview['index']:,})"
+            left += f" (last: {overview['leader'] or '?'}, term {overview['term']}, index {overview['index']:,})"
         style = "bold white on red"
     if width <= len(clock) + 8:
         return _plain(left, width, style)
@@ -323,7 +323,7 @@ def _host_line(host: HostViewJson, width: int) -> Text:
     text.append(f" {fit(slots_text(host['running'], host['slots']), 9)}")
     text.append(f"cpu {load['cpu_percent']:3.0f}%", _heat(load["cpu_percent"]))
     text.append(f" mem {load['memory_percent']:3.0f}%", _heat(load["memory_percent"]))
-    gpus = [gpu["busy_percent"] for gpu in load.get("gpus", ())]
+    gpus = [gpu["busy_percent"] for gpu in load["gpus"]]
     if gpus:
         text.append(f" gpu {sum(gpus) / len(gpus):3.0f}%")
     if host["code_index"]:
@@ -384,13 +384,13 @@ def _job_line(picture: ClusterPicture, id_width: int, job: JobViewJson, width: i
     failed = tasks["failed"] + tasks["lost"]
     if tasks["total"] > 1:
         text.append(f"{tasks_over(job):,}/{tasks['total']:,} ")
-    ahead = None if job["state"] in FINAL or job.get("never_starts") else estimate(job, picture.now)
+    ahead = None if job["state"] in FINAL or job["never_starts"] else estimate(job, picture.now)
     if ahead:
         text.append_text(bar(ahead.fraction, 1, max(6, width // 10), "green", bad=failed / tasks["total"]))
         text.append(f" {ahead.text()} ")
         text.append(f"{failed:,} failed " if failed else "", "red")
     elif remark(job):
-        text.append(f"{remark(job)} ", "red" if failed or job.get("never_starts") else "")
+        text.append(f"{remark(job)} ", "red" if failed or job["never_starts"] else "")
     text.append(clean(reported_numbers(job)), "bright_black")
     return text
 
@@ -407,7 +407,7 @@ def _event_line(event: EventViewJson, width: int) -> Text:
 
 def _event_style(event: EventViewJson) -> str:
     """Returns an event's colour by words in its kind and state: red for a failure, yellow for what needs attention."""
-    words = f"{event['kind']} {event.get('detail', {}).get('state', '')}"
+    words = f"{event['kind']} {event['detail'].get('state', '')}"
     if any(word in words for word in ("lost", "failed", "timed_out")):
         return "red"
     return "yellow" if any(word in words for word in ("suspect", "cancel", "lagging", "returned")) else "default"

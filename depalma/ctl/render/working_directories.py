@@ -46,7 +46,7 @@ def place_of(job: JobViewJson, directories: JobDirectoriesJson) -> str:
 
 
 def _has_project_files(job: JobViewJson) -> bool:
-    return "source" in ((job.get("asked") or {}).get("project") or {})
+    return "source" in ((job["asked"] or {}).get("project") or {})
 
 
 def files_text(left: LeftoverFilesJson) -> str:
@@ -60,7 +60,7 @@ def offer_of(session: CliSession, task: TaskViewJson) -> str | None:
 
     It asks the cluster whether the files are still there. Returns None if the task has left none.
     """
-    left = task.get("left_files")
+    left = task["left_files"]
     if not left or not left["names"]:
         return None
     from depalma.client.host_files import Loss, loss_of
@@ -88,10 +88,10 @@ def _file_notes(session: CliSession, job: int, directories: JobDirectoriesJson) 
 
 def _data_notes(session: CliSession, job: JobViewJson) -> list[str]:
     """Returns advice if a job has failed because its data sets are read-only."""
-    failure = job.get("failure")
+    failure = job["failure"]
     if not failure:
         return []
-    asked = job.get("asked") or session.run(job_routes.job(job["id"])).get("asked") or {}
+    asked = job["asked"] or session.run(job_routes.job(job["id"]))["asked"] or {}
     paths = [data.get("path") or data["name"] for data in asked.get("data", ())]
     advice = read_only_data.advice(f"{failure.get('cause')}\n{failure.get('stderr')}", paths)
     return [clean(advice)] if paths and advice else []
@@ -102,7 +102,7 @@ def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson
     if directories is None:
         return []
     lines = missing_module_notes(session, job) + _data_notes(session, job)
-    failure = job.get("failure") or {}
+    failure = job["failure"] or {}
     if hosts := directories["not_shared_by"]:
         why = f"{clean(directories['submit_dir'])} is not shared, or tasks may not write to it"
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
@@ -130,7 +130,7 @@ def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson
 
 def tell_directories(session: CliSession, job: JobViewJson) -> None:
     """Prints the warnings and the notes of a job that has ended."""
-    for warning in job.get("warnings", ()):
+    for warning in job["warnings"]:
         session.warn(clean(warning))
     if not session.quiet:
         for line in notes(session, job, directories_of(session, job["id"])):

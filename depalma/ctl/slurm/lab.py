@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
 from depalma.client.login import login_name
-from depalma.client.routes import hosts, job_control, jobs, submissions, users
+from depalma.client.routes import gpus, hosts, job_control, jobs, submissions, users
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm import notation
 from depalma.errors import Rejected
@@ -42,6 +43,10 @@ class Lab:
     def user(self) -> str:
         """The name that the caller's jobs have."""
         return self.session.run(users.whoami())["name"] or login_name()
+
+    def cards_by_host(self, model: str) -> Counter[str]:
+        """Returns how many GPUs of a model each host offers."""
+        return Counter(gpu["host"] for gpu in self.session.run(gpus.gpus(model=model)) if gpu["state"] != "kept")
 
     def signal(self, tasks: Sequence[TaskViewJson], signal: str) -> None:
         """Sends a signal, written as `TARGET:SIGNAL`, to running tasks of any jobs. Errors: Rejected."""

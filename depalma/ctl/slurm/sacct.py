@@ -29,7 +29,7 @@ _DEFAULT = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"
 
 def _total_cpu(row: Row) -> str:
     """Returns the field TotalCPU: the processor time on all nodes, as `MM:SS.mmm` if it is under an hour."""
-    seconds = sum(task.get("cpu_s") or 0 for task in row.members)
+    seconds = sum(task["cpu_s"] or 0 for task in row.members)
     return f"{seconds // 60:02.0f}:{seconds % 60:06.3f}" if 0 < seconds < 3600 else clock_text(seconds)
 
 
@@ -44,7 +44,7 @@ def _memory(row: Row) -> str:
 
 def _max_rss(row: Row) -> str:
     """Returns the field MaxRSS: the highest peak memory on any of the row's nodes, or "" if none was measured."""
-    peak_bytes = max(task.get("peak_memory_bytes") or 0 for task in row.members)
+    peak_bytes = max(task["peak_memory_bytes"] or 0 for task in row.members)
     return size_text(peak_bytes, "K") if peak_bytes else ""
 
 

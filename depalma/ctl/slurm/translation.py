@@ -19,7 +19,6 @@ from __future__ import annotations
 import re
 import shlex
 import time
-from collections import Counter
 from collections.abc import Callable, Mapping
 from math import ceil
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
@@ -432,18 +431,12 @@ class Translation:
             if model and any(host["labels"].get(kind) == model for host in self._lab.hosts):
                 self._add(name, "--label", f"{kind}={model}")
                 self._require("labels", kind, [model])
-            elif model and kind == "gpu" and (cards := self._cards_by_host(model)):
+            elif model and kind == "gpu" and (cards := self._lab.cards_by_host(model)):
                 self._add(name, "--gpu-model", model)
                 self._unfit.update(host["name"] for host in self._lab.hosts if cards[host["name"]] < total)
             elif model:
                 self._note(name, f"no host has this type or the label {kind}={model}, so any type will do")
         return counted
-
-    def _cards_by_host(self, model: str) -> Counter[str]:
-        """Returns how many GPUs of a model each host offers."""
-        from depalma.client.routes.gpus import gpus
-
-        return Counter(gpu["host"] for gpu in self._lab.session.run(gpus(model=model)) if gpu["state"] != "kept")
 
     def _check_fit(self, name: str, field: _Amount, amount: float, what: str) -> None:
         """Records the amount that the job needs of a host, and adds a note if no host has that much."""

@@ -77,8 +77,8 @@ def spec_options(command: str) -> Callable[[F], F]:
     """Returns the decorator that gives a command its options of a job."""
 
     def settings_of(option: Option) -> dict[str, Any]:
-        is_refused = command == "cron" and not option.scheduled
-        return _settings(option) | {"hidden": is_refused or command in option.hidden_in}
+        # A schedule reads what it cannot have, so that it can say why it refuses it.
+        return _settings(option) | {"hidden": command == "cron" and not option.scheduled}
 
     return _decorator((option for option in _WITH_FLAGS if command not in option.not_in), settings_of)
 

@@ -41,7 +41,7 @@ class Earlier(NamedTuple):
     @property
     def task_count(self) -> int:
         """How many tasks are copied. A task brings the rest of its gang."""
-        gang = (self.job.get("asked") or {}).get("gang", 0)
+        gang = (self.job["asked"] or {}).get("gang", 0)
         return int(self.job["tasks"]["total"] if self.task is None or gang < 0 else gang or 1)
 
     def request(self, session: CliSession, changes: dict[str, Any], command: Command | None) -> dict[str, Any]:
@@ -81,7 +81,7 @@ def _check_no_literal_heading(job: JobViewJson, argument: str) -> None:
     from depalma.model.task_parameters import headings_in
 
     names = [heading for heading in headings_in(argument) if _NAME_IN_BRACES.fullmatch(f"{{{heading}}}")]
-    line = job.get("command_line") or job["command"]
+    line = job["command_line"] or job["command"]
     if with_positions(line, names) != line:
         raise click.UsageError(f"job {job['id']} has a column's name in literal braces; use `depalmactl map` again")
 
@@ -114,7 +114,7 @@ def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], co
     job = earlier.job["id"]
     body = earlier.request(session, changes, command)
     copy = accepted(session, session.post_with_uploads(partial(submissions.submit_like, job), body))
-    project = (earlier.job.get("asked") or {}).get("project") or {}
+    project = (earlier.job["asked"] or {}).get("project") or {}
     if (changes.get("project", project) or {}).get("source") == project.get("source"):
         for note in session.run(notes_on_edits([job], earlier.task)):
             session.warn(clean(note))
@@ -154,8 +154,8 @@ def _inherited(job: JobViewJson, options: Mapping[str, Any], command: Command | 
 def changes_of(ctx: click.Context, job: JobViewJson, command: Command | None, *, upload: bool) -> dict[str, Any]:
     """Returns the fields of the specification that the options, and a new command, change. Errors: click.UsageError."""
     options = ctx.params
-    project = (job.get("asked") or {}).get("project")
-    image = (job.get("asked") or {}).get("image")
+    project = (job["asked"] or {}).get("project")
+    image = (job["asked"] or {}).get("image")
     if image and options["image"] is None:
         if project and options["python"] and not (options["project"] or options["no_project"]):
             raise click.UsageError(f"to change the Python of job {job['id']}, give --project too", ctx)

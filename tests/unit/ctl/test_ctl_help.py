@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-import click
 import pytest
 from click.testing import CliRunner, Result
 
@@ -48,22 +47,10 @@ def test_short_help_has_the_essentials_and_long_help_has_all(name: str) -> None:
         assert all(option.opts[-1] in short for option in options if option.required)
 
 
-@pytest.mark.parametrize(
-    ("name", "words"),
-    [
-        ("notebook", "--after-each 1"),
-        ("notebook", "--pack"),
-        ("notebook", "--retry-exit-code 3"),
-        ("run", "--pack true"),
-        ("cron add", "--after 1 nightly @daily true"),
-    ],
-)
-def test_an_option_without_sense_is_not_offered_but_still_read(name: str, words: str) -> None:
-    flag = words.split(maxsplit=1)[0]
-    assert flag in ctl("submit --help").stdout
-    assert flag not in ctl(f"{name} --help").stdout
-    values, _, _ = LEAVES[name].make_parser(click.Context(LEAVES[name])).parse_args(words.split())
-    assert values[next(option.name for option in LEAVES[name].params if flag in option.opts)]
+@pytest.mark.parametrize(("name", "flag"), [("notebook", "--after-each"), ("run", "--pack"), ("cron add", "--after")])
+def test_an_option_without_sense_is_not_offered(name: str, flag: str) -> None:
+    assert f"{flag} " in ctl("submit --help").stdout
+    assert f"{flag} " not in ctl(f"{name} --help").stdout
 
 
 @pytest.mark.parametrize("line", ["help host drain", "host help drain", "help drain", "node cordon --help"])
@@ -85,7 +72,7 @@ def test_each_habit_leads_to_its_command() -> None:
         *((word, "`rm JOB` frees") for word in ("clean", "prune", "delete 3")),
         *((word, "`usage --users`") for word in ("du -h", "df")),
         ("data add images/", "the arguments are NAME DIR"),
-        ("notebook 3 --pack", "--pack cannot be used with JOB"),
+        ("notebook 3 --preempt", "--preempt cannot be used with JOB"),
         ("submit --time=10 -- true", "use --timeout"),
         ("submit -p gpu -- true", "use --group"),
         ("run -d true", "`submit`"),

@@ -8,6 +8,7 @@ import random
 import shutil
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -32,7 +33,8 @@ def lab() -> Lab:
     """Returns one that has asked its cluster already."""
     made = Lab(CliSession())
     made.settings = {"cluster": "lab", "translations": {"qos=low": "--priority -5", "reservation": "--group {}"}}
-    host = {"version": "0.3.0", "slots": 8, "memory_bytes": 1 << 36, "gpus": 2, "resources": {"matlab": 2}}
+    host = {"slots": 8, "memory_bytes": 1 << 36, "gpus": 2, "resources": {"matlab": 2}}
+    made.cards_by_host = lambda model: Counter()
     made.hosts = [
         host | {"name": "n01", "groups": ["debug"], "labels": {"gpu": "a100", "avx": "yes", "cpu": "amd"}},
         host | {"name": "n02", "groups": [], "labels": {"cpu": "intel"}},
@@ -79,7 +81,7 @@ def test_directives_are_read_from_the_leading_comments_only() -> None:
         ("-t UNLIMITED", ["--timeout", "0"]),
         ("-a 5", ["--array", "5-5", "--tag=slurm-array:5"]),
         ("-a 1-10:2%2", ["--array", "0-4%2", "--tag=slurm-array:1-9:2"]),
-        ("-N 2 --ntasks-per-node=2 -c 2 --mem-per-cpu=512", ["--memory", "4G", "--cpus", "8"]),
+        ("-N 2 --ntasks-per-node=2 -c 2 --mem-per-cpu=512", ["--memory", "2G", "--cpus", "4"]),
         ("-G 2 --cpus-per-gpu=3 --mem=1 --mem-per-gpu=1G", ["--gpus", "2", "--memory", "2G", "--cpus", "6"]),
         ("--gpus=0.5 -c 0.5", ["--gpus", "0.5", "--cpus", "0.5"]),
         ("--gres=gpu:a100:2 -L matlab@db", ["--resource", "matlab=1", "--gpus", "2", "--label", "gpu=a100"]),

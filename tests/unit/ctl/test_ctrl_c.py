@@ -20,7 +20,7 @@ def interrupt_a_lock(cause=KeyboardInterrupt):
 
 @pytest.mark.parametrize(("cause", "code"), [(KeyboardInterrupt, 130), (ValueError, 1)])
 def test_an_error_about_a_lock_is_taken_for_what_caused_it(cause, code):
-    root = Root(sections={}, older={})
+    root = Root(sections={})
 
     @root.command()
     def wait():

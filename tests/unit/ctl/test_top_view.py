@@ -17,7 +17,7 @@ SIZES = [(60, 15), (80, 24), (200, 60), (120, 30), (119, 10), (40, 8), (20, 5), 
 
 
 def host(number: int, state: str = "up", **changes: Any) -> dict[str, Any]:
-    load = {"load1": 1.0, "load5": 1.0, "load15": 1.0, "cpu_percent": 63.2, "memory_percent": 100.0}
+    load = {"load1": 1.0, "load5": 1.0, "load15": 1.0, "cpu_percent": 63.2, "memory_percent": 100.0, "gpus": []}
     return {
         "name": f"h{number}", "state": state, "slots": 12, "running": 8, "code_index": 1234,
         "load": load, **changes,
@@ -30,8 +30,8 @@ def job(number: int, state: str = "running", **changes: Any) -> dict[str, Any]:
     }  # fmt: skip
     return {
         "id": number, "state": state, "name": "words", "user": "ann",
-        "tasks": tasks, "started_at": 1000.0, "finished_at": None,
-        **changes,
+        "tasks": tasks, "started_at": 1000.0, "finished_at": None, "paused_s": 0.0, "paused_since": None,
+        "never_starts": False, "waits_for_storage": False, "reason": "", "progress": None, "open": False, **changes,
     }  # fmt: skip
 
 
@@ -53,7 +53,7 @@ def overview(hosts: int = 40, masters: int = 5, events: int = 20) -> dict[str, A
         "events": [
             {
                 "index": n, "at": 1000.0 + n, "kind": "task.finished", "job": 42, "task": n, "host": "h1",
-                "detail": {"state": "succeeded", "reason": "x" * 300},
+                "detail": {"state": "succeeded", "reason": "x" * 300}, "failure": None,
             }
             for n in range(events)
         ],

@@ -30,7 +30,7 @@ def test_python_has_a_typed_keyword_for_each_option() -> None:
 def test_each_row_is_complete() -> None:
     for option in OPTIONS.values():
         assert option.group in GROUPS
-        assert {*option.not_in, *option.hidden_in} <= {"submit", "run", "map", "cron", "notebook"}
+        assert set(option.not_in) <= {"submit", "run", "map", "cron", "notebook"}
         assert option.help.endswith(".") == bool(option.usage), option
         if option.form is not None:
             assert option.label, option
