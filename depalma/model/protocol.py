@@ -511,7 +511,7 @@ UNAWAITED = 0
 
 
 class EndPrivateWorkers(Frame, frozen=True, tag="end_private_workers"):
-    """Has the user's workers of this `private_name` exit once they are idle."""
+    """Has the user's workers of this `private_workers` name exit once they are idle."""
 
     request: int
     user: str
