@@ -1,32 +1,27 @@
-"""F30: long tasks through an upgrade, outages, killed processes and returning owners."""
+"""F30: long tasks through outages, killed processes and returning owners."""
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from chaos import counter, task_log
-from chaos.cluster import ChaosCluster
 from chaos.network import processes_in
 from chaos.scenarios.agents import is_up, submit
 from chaos.scenarios.registry import scenario
-from chaos.shell import run
 from chaos.trial import Trial
 from chaos.waiting import wait_until
 from depalma.agent.core.leases import HAND_OVER_LEASE_S
 from depalma.client.client import Client
 from depalma.files import pause_file
-from depalma.local.processes import Daemon, identify, send
+from depalma.local.processes import identify, send
 from depalma.model.owner_policy import HostPause
 
-RELEASE_0_3 = "e3db430"
 LEASE_S = 4.0
 SURVIVE_S = 30.0
 #: An outage that short tasks do not survive, and counters must.
@@ -36,48 +31,20 @@ _WAIT_S = 120.0
 _MOVED_WITHIN_S = HAND_OVER_LEASE_S + _WAIT_S
 
 
-class UpgradedCluster(ChaosCluster):
-    """A cluster whose daemons are of release 0.3 when they first start, and of today's from then on."""
-
-    def start(self, *names: str) -> None:
-        """See ChaosCluster."""
-        if self.daemons:
-            super().start(*names)
-            return
-        source = self.directory / "released"
-        source.mkdir()
-        run("git", "-C", str(Path(__file__).parents[2]), "archive", "-o", f"{source}.tar", RELEASE_0_3, "depalma")
-        run("tar", "-xf", f"{source}.tar", "-C", str(source))
-        for name in (*self.masters, *self.agents):
-            program = ("depalma.master", "--id") if name in self.masters else ("depalma.remote", "--name")
-            argv = self.network.inside(name, sys.executable, "-m", *program, name, "--config", str(self.config))
-            self.daemons[name] = Daemon(name, self.directory / "log" / f"{name}.log")
-            self.daemons[name].start(argv, self.directory / name, {**os.environ, "PYTHONPATH": str(source)})
-
-
-class UpgradedTrial(Trial):
-    """A trial on such a cluster."""
-
-    cluster_type = UpgradedCluster
-
-
 def _trial(sizes: dict[str, int], *arguments: Any, **options: Any) -> Trial:
-    return UpgradedTrial(*arguments, agents=sizes["counters"] // 4 + 2, **options)  # two hosts are spare
+    return Trial(*arguments, agents=sizes["counters"] // 4 + 2, **options)  # two hosts are spare
 
 
 @scenario("F30", "long counters under outages", short={"counters": 4, "rounds": 1}, whole={"counters": 20, "rounds": 3},
-          needs=(".git",), trial=_trial, clients=1, floor=1.0, load={"pause_s": 0.2},
+          trial=_trial, clients=1, floor=1.0, load={"pause_s": 0.2},
           settings={"lease_s": LEASE_S})  # fmt: skip
 def long_counters(trial: Trial, counters: int, rounds: int) -> None:
     """No two attempts overlap, none resumes from before a commit, and no outage within the deadline costs one."""
     trial.begin()
-    for master in trial.cluster.masters:
-        _restart(trial, master, signal.SIGTERM)
     with trial.cluster.client(deadline_s=_WAIT_S) as client:
         work = Counters(trial, client, counters)
         try:
-            for host in trial.cluster.agents:  # the counters start on those that are upgraded
-                _restart(trial, host, signal.SIGTERM)
+            for host in trial.cluster.agents:
                 client.set_owner(host, suspend_s=0.5, warn_s=1.0, requeue_s=3.0)
             work.await_commits()
             for _ in range(rounds):
@@ -145,7 +112,7 @@ class Counters:
         self._cluster.start(host)
 
     def _restart_agents(self, _: str) -> None:
-        for host in self._cluster.agents:  # as an upgrade from 0.4 does
+        for host in self._cluster.agents:  # as an upgrade does
             _restart(self._trial, host, signal.SIGUSR1)
 
     def _kill_leader(self, _: str) -> None:

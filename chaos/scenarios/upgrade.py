@@ -1,4 +1,4 @@
-"""F22: files of an older release, and masters of two releases in one cluster."""
+"""F22: files of an older release, and a command that one master does not know."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ KEPT = Path(depalma.__file__).parents[1] / "tests" / "data"
 OLDER = "m3"
 
 
-@scenario("F22", "files of an older release; two masters of a newer one", short={"seconds": 2.0},
+@scenario("F22", "files of an older release; a command that one master does not know", short={"seconds": 2.0},
           whole={"seconds": 20.0}, needs=("tests/data",), agents=0,
           settings={"snapshot_every_entries": 2000})  # fmt: skip
 def upgrade(trial: Trial, seconds: float) -> None:
@@ -90,7 +90,7 @@ def _let_it_lead(trial: Trial, name: str) -> None:
 
 
 def _use_the_new_kind(trial: Trial) -> None:
-    """Makes a newer leader propose the new command, against the rule that all masters must know it first."""
+    """Makes a newer leader propose the new command, which no real master would do."""
     if trial.cluster.leader() == OLDER:
         trial.cluster.kill(OLDER)
         trial.cluster.leader(among=[name for name in trial.cluster.masters if name != OLDER])

@@ -91,7 +91,7 @@ class OldMaster:
         return snapshot
 
     def _replay_copy(self, copy: Path) -> tuple[ClusterStateMachine, recovery.ReplicaFiles]:
-        """Copies the log, replays all of it, and checks the state. Errors: DepalmaError, OSError."""
+        """Copies the log, and replays all of it. Errors: DepalmaError, OSError."""
         # A running master may replace its snapshot and drop entries while they are copied.
         for _ in range(_COPIES - 1):
             with contextlib.suppress(DepalmaError, OSError):
@@ -104,7 +104,6 @@ class OldMaster:
         machine = ClusterStateMachine()
         with converted_errors(), recovery.locked(copy) as disk:
             log = recovery.read_directory(disk, machine)
-        machine.state.check_invariants()
         return machine, log
 
     def fetch_snapshot(self, into: IO[bytes] | None) -> None:

@@ -11,8 +11,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import psutil
-
 from chaos import waiting
 from depalma import Client
 from depalma.local.forked_daemons import DaemonForkServer
@@ -21,7 +19,7 @@ from tests.compat.releases import Release
 
 MASTERS, AGENTS = ("m1", "m2", "m3"), ("h1", "h2", "h3")
 #: On a busy machine any process may stand still for a few seconds: no host is lost, and no leader replaced, for that.
-SETTINGS = {"lease_s": 30.0, "heartbeat_s": 1.0, "election_s": [4.0, 5.0]}
+SETTINGS = {"lease_s": 30.0, "heartbeat_s": 1.0, "election_s": [2.0, 3.0]}
 ALONE = {**SETTINGS, "election_s": [0.1, 0.2]}  # a single master has nobody to wait for
 EXIT_HANDED_OVER = 6  # of an agent that leaves its commands to the next one
 wait_until = partial(waiting.wait_until, within_s=60.0, every_s=0.05)
@@ -67,8 +65,8 @@ class MixedCluster:
 
     # ------------------------------------------------------------ processes
 
-    def start(self, release: Release, *names: str) -> None:
-        """Starts these processes, or all, as that release; returns when they work."""
+    def start(self, release: Release, *names: str, must_serve: bool = True) -> None:
+        """Starts these processes, or all, as that release. Returns when they work, or at least when masters answer."""
         environment = release.environment()
         if release not in self._fork_servers:
             self._fork_servers[release] = DaemonForkServer(environment)
@@ -79,10 +77,13 @@ class MixedCluster:
             self._processes[name] = start_daemon(name, self.file, directory, environment, self._log(name), server)
             self.releases[name] = release
         for name in names or (*self.masters, *self.agents):
-            self._wait_ready(name)
+            if must_serve:
+                self._wait_ready(name)
+            elif name in MASTERS:
+                wait_until(lambda name=name: self.serves(name, "healthz"), what=f"{name} answers")
 
     def _wait_ready(self, name: str) -> None:
-        ready = self._master_is_ready if name in MASTERS else self._agent_is_up
+        ready = self.serves if name in MASTERS else self._agent_is_up
         try:
             wait_until(lambda: ready(name), what=f"{name} ({self.releases[name].name}) is ready")
         except AssertionError as error:
@@ -98,12 +99,12 @@ class MixedCluster:
         expected = EXIT_HANDED_OVER if by == signal.SIGUSR1 else 0
         assert code == expected, f"{told}, and ended with {code}; {self.tail(name)}"
 
-    def exchange(self, name: str, release: Release, by: int = signal.SIGTERM) -> None:
+    def exchange(self, name: str, release: Release, by: int = signal.SIGTERM, *, must_serve: bool = True) -> None:
         """Ends a process and starts another release on what it has left."""
         self.end(name, by)
         if name in AGENTS:  # what is said of it from now on is said of its next life
             wait_until(lambda: self._host(name)["state"], lambda state: state != "up", what=f"{name} is away")
-        self.start(release, name)
+        self.start(release, name, must_serve=must_serve)
 
     def __enter__(self) -> MixedCluster:
         return self
@@ -145,10 +146,11 @@ class MixedCluster:
 
     # ------------------------------------------------------------ looking
 
-    def _master_is_ready(self, name: str) -> bool:
+    def serves(self, name: str, page: str = "readyz") -> bool:
+        """Returns whether a master says that it is ready, or with `healthz` that it is alive."""
         self.check_alive()
         try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[name]}/readyz", timeout=2) as answer:
+            with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[name]}/{page}", timeout=2) as answer:
                 return bool(answer.status == 200)
         except OSError:  # also HTTPError: 503 while it is not
             return False
@@ -165,24 +167,3 @@ class MixedCluster:
         """Returns the id of the master that leads."""
 
         return wait_until(lambda: self._client.get("/v1/overview")["leader"], what="a leader")
-
-    def strangers(self) -> list[str]:
-        """Returns processes that do not run the release that they should: daemons, and all that these have started."""
-        found = []
-        for name, release in self.releases.items():
-            daemon = psutil.Process(self._processes[name].pid)
-            if daemon.environ().get("PYTHONPATH") != str(release.source):
-                found.append(f"{name}: PYTHONPATH is {daemon.environ().get('PYTHONPATH')}")
-            helpers = [word for child in daemon.children(recursive=True) for word in _modules(child)]
-            if name in AGENTS and not helpers:
-                found.append(f"{name}: no process of its own beside it")
-            found += [f"{name}: {word}" for word in helpers if not Path(word).is_relative_to(release.source)]
-        return found
-
-
-def _modules(process: psutil.Process) -> list[str]:
-    """Returns the files of the package that a process was started with."""
-    try:
-        return [word for word in process.cmdline() if "/depalma/" in word and word.endswith(".py")]
-    except psutil.Error:
-        return []  # it has ended

@@ -1,10 +1,10 @@
-"""What one client does all the time while a cluster is exchanged below it. A program, so that it runs with any release:
+"""What one client does all the time while a cluster is upgraded below it. A program, so that it runs with any release:
 
-    python steady_load.py NAME URL,URL,… TOKEN_FILE MARKS
+    python steady_load.py MARKS
 
 It goes on until its stdin ends, then waits for all that it has submitted, and prints what was acknowledged as JSON.
-The size of the file MARKS.NAME is the number of rounds that it has submitted.
-Everything that it calls is documented, as clients of earlier releases must know it.
+The size of the file MARKS.rounds is the number of rounds that it has submitted.
+Everything that it calls is documented, as the client of the previous release must know it.
 """
 
 from __future__ import annotations
@@ -38,9 +38,8 @@ def double(marks: str, number: int) -> int:
 class Load:
     """Three kinds of work, again and again; `jobs` are the acknowledged ones by name; no name comes twice."""
 
-    def __init__(self, client: Client, name: str, marks: str) -> None:
+    def __init__(self, client: Client, marks: str) -> None:
         self.client = client
-        self.name = name
         self.marks = marks
         self.jobs: dict[str, int] = {}
         self.keyed: dict[str, int] = {}
@@ -49,10 +48,10 @@ class Load:
 
     def round(self, number: int, executor: Any) -> None:
         """Submits a command under a key of its own, a map of a function, and two calls to the open job."""
-        key = f"{self.name}-command-{number}"
+        key = f"command-{number}"
         self.jobs[key] = self.keyed[key] = self.submit(key)
         marks = self.marks
-        name = f"{self.name}-map-{number}"
+        name = f"map-{number}"
         job = self.client.map(lambda item: double(marks, item), [number, number + 1], name=name)
         self.jobs[name] = job.id
         self.maps.append((number, job))
@@ -77,22 +76,22 @@ class Load:
         return found
 
 
-def main(name: str, urls: str, token_file: str, marks: str) -> None:
+def main(marks: str) -> None:
     """Works until stdin ends."""
     over = threading.Event()
     threading.Thread(target=lambda: (sys.stdin.read(), over.set()), daemon=True).start()
-    with Client(urls.split(","), token_file=token_file) as client:
-        load = Load(client, name, marks)
-        with client.executor(name=f"{name}-open") as executor:
+    with Client() as client:
+        load = Load(client, marks)
+        with client.executor(name="open") as executor:
             rounds = 0
             while not over.wait(PAUSE_S):
                 load.round(rounds, executor)
                 rounds += 1
-                with open(f"{marks}.{name}", "a") as file:
+                with open(f"{marks}.rounds", "a") as file:
                     file.write(".")
                 if rounds == 1:
                     print("begun", flush=True)  # noqa: T201
-            load.jobs[f"{name}-open"] = executor.job_id
+            load.jobs["open"] = executor.job_id
         print(  # noqa: T201
             json.dumps(
                 {
