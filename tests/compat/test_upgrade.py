@@ -36,7 +36,7 @@ def test_no_call_fails_and_no_task_runs_twice(old, tmp_path):
             cluster.exchange(last, today())
 
             # The old agents finish what they run, and get nothing new.
-            wait_until(client.hosts, lambda hosts: all(host.running == host.outliving for host in hosts))
+            wait_until(client.hosts, lambda hosts: all(host.running == host.outliving for host in hosts), what="ends")
             waiting = client.command(["true"])
             assert "cluster up" in "".join(waiting.explain())
             with pytest.raises(Rejected) as refusal:
