@@ -75,7 +75,9 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
     python = python_of(spec, authenticated=bool(user))
     project = spec.project
     source = (project.source.digest, project.directory, *project.import_paths) if project and project.source else ()
-    image = spec.image and WorkerImage(msgspec.json.encode(spec.image), spec.cwd, may_get_gpus(spec), spec.host_cwd)
+    image = None
+    if spec.image is not None:
+        image = WorkerImage(msgspec.json.encode(spec.image), spec.cwd, may_get_gpus(spec), spec.host_cwd)
     return WorkerKey(
         code_index,
         spec.user,
