@@ -20,10 +20,11 @@ from pathlib import Path
 
 import aiohttp  # bin/quickstart makes a .venv with it
 
+from depalma import __version__
 from depalma.model import HostFacts, Load, Report, protocol
 
 SLOTS = 2
-FACTS = HostFacts(SLOTS, SLOTS, 8 << 30, 0, "0.1.0", "3.11", "")
+FACTS = HostFacts(SLOTS, SLOTS, 8 << 30, 0, __version__, "3.11", "")
 #: As a real agent: what runs for so long is told to have started.
 STARTED_S = 1.0
 

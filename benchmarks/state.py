@@ -17,13 +17,14 @@ import resource
 import time
 from collections.abc import Callable
 
+from depalma import __version__
 from depalma.dispatcher import HostOffer, plan  # bin/quickstart makes a .venv with it
 from depalma.model import HostFacts, JobSpec, Payload, Report
 from depalma.state import commands
 from depalma.state.commands import AssignTasks
 from depalma.state.machine import ClusterStateMachine
 
-FACTS = HostFacts(2, 2, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.1")
+FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 RESULT = b"\x80\x05\x95\x03\x00\x00\x00\x00\x00\x00\x00K\x2a."
 
 

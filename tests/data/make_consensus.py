@@ -18,7 +18,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from depalma import items
+from depalma import __version__, items
 from depalma.consensus import Member, NotLeader, OutcomeUnknown, Replica, ReplicaSettings
 from depalma.model import HostFacts, JobSpec, Payload, Report
 from depalma.security.certificates import CertificateFiles
@@ -27,7 +27,7 @@ from depalma.state.machine import ClusterStateMachine
 from tests.support.certificates import CLUSTER, throwaway_secrets
 
 KEPT = "m1"
-FACTS = HostFacts(4, 4, 8 << 30, 1, "0.1.0", "3.11", "10.0.0.11")
+FACTS = HostFacts(4, 4, 8 << 30, 1, __version__, "3.11", "10.0.0.11")
 
 
 class Cluster:

@@ -15,6 +15,7 @@ from typing import TypeVar
 
 import aiohttp
 
+from depalma import __version__
 from depalma.config import ClusterConfig, HostConfig, MasterConfig, Settings, load_secrets
 from depalma.local.directory import free_ports
 from depalma.master import Master
@@ -24,7 +25,7 @@ from depalma.state.commands import SubmitJob
 from tests.support.certificates import throwaway_secrets
 
 F = TypeVar("F")
-FACTS = HostFacts(slots=2, cpus=2, memory_bytes=1, gpus=0, version="0.1.0", python="3.11", address="127.0.0.1")
+FACTS = HostFacts(slots=2, cpus=2, memory_bytes=1, gpus=0, version=__version__, python="3.11", address="127.0.0.1")
 COMMAND = JobSpec(kind="command", argv=("true",))
 
 

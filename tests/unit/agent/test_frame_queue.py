@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
+from depalma import __version__
 from depalma.agent.session import FrameQueue
 from depalma.leader.agent_session import BULK_FRAMES, AgentSession
 from depalma.model import HostFacts, protocol
 from depalma.model.protocol import ExecMessage, MastersChanged
 
-FACTS = HostFacts(4, 4, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.11")
+FACTS = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", "10.0.0.11")
 
 
 class Wire:

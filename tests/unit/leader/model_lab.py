@@ -10,6 +10,7 @@ from typing import Any
 
 from aiohttp import web
 
+from depalma import __version__
 from depalma.config import ClusterConfig
 from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession
@@ -55,7 +56,7 @@ def on_virtual_time(work: Coroutine[Any, Any, None]) -> None:
 class ModelHost:
     def __init__(self, lab: Lab, name: str) -> None:
         self.lab, self.name = lab, name
-        self.facts = HostFacts(SLOTS, SLOTS, 8 << 30, 1, "0.1.0", "3.11", name)
+        self.facts = HostFacts(SLOTS, SLOTS, 8 << 30, 1, __version__, "3.11", name)
         self.waiting: deque[AttemptRef] = deque()
         self.running: set[AttemptRef] = set()
         self.starts: list[tuple[float, AttemptRef]] = []

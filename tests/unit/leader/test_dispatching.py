@@ -13,6 +13,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from depalma import __version__
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.config import ClusterConfig, Secrets
 from depalma.leader.agent_session import AgentSession
@@ -28,7 +29,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps, at_once
 
-FACTS = HostFacts(4, 4, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.11")
+FACTS = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", "10.0.0.11")
 FAR_AWAY = Payload(digest="ab" * 32, size_bytes=100_000)
 
 

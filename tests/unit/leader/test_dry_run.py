@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from depalma import __version__
 from depalma.dispatcher import HostOffer
 from depalma.leader.dry_run import trial
 from depalma.model import HostFacts, JobSpec
@@ -9,7 +10,7 @@ from depalma.model.policy_views import TrialView
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine, digest_of
 
-FACTS = HostFacts(2, 2, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.1")
+FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 
 
 class Lab:

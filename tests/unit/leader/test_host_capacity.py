@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from depalma import __version__
 from depalma.blobs.data_locations import DataLocations
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.host_capacity import GPU_REST_S, LOOK_S, HostCapacity
@@ -47,7 +48,7 @@ class StubLeader:
 
 
 def connect(leader: StubLeader, name: str, address: str) -> AgentSession:
-    facts = HostFacts(4, 4, 8 << 30, 0, "0.1.0", "3.11", address)
+    facts = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", address)
     leader.do(c.AddHost("", name, (), {}, 0, 4, 0, 1.0), c.HostUp(name, "i1", facts, 1.0))
     session = AgentSession(name, "i1", facts, web.WebSocketResponse())
     leader.sessions.append(session)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from aiohttp import web
 
+from depalma import __version__
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.suspensions import Suspensions
 from depalma.leader.task_messages import TaskMessages
@@ -15,7 +16,7 @@ from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
 
-FACTS = HostFacts(4, 4, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.11")
+FACTS = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", "10.0.0.11")
 
 
 @dataclass

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from depalma import items
+from depalma import __version__, items
 from depalma.agent.workers.argument_files import read_item
 from depalma.blobs.service import BlobService, BlobStore
 from depalma.config import Secrets
@@ -23,7 +23,7 @@ from depalma.state import commands as c
 from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
 
-FACTS = HostFacts(4, 4, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.11")
+FACTS = HostFacts(4, 4, 8 << 30, 0, __version__, "3.11", "10.0.0.11")
 LOST = "ab" * 32
 
 

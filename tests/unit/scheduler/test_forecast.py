@@ -8,6 +8,7 @@ from math import inf
 
 import pytest
 
+from depalma import __version__
 from depalma.dispatcher import HostOffer, parts, plan
 from depalma.leader.dry_run import trial
 from depalma.model import Dependency, HostFacts, JobSpec, Report
@@ -19,7 +20,7 @@ from depalma.state import commands as c
 from depalma.state.commands import HoldJobs
 from depalma.state.machine import ClusterStateMachine, digest_of
 
-FACTS = HostFacts(2, 2, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.1")
+FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 
 
 class Lab:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from depalma import __version__
 from depalma.model import HostFacts, Load, Payload
 from depalma.model.environments import FailureKind, Platform
 from depalma.model.jobs import Project
@@ -29,7 +30,7 @@ class Lab:
         self.failures: dict[str, Failure] = {}
         for name in self.platforms:
             bench.ok(c.AddHost("", name, (), {"disk": "ssd"} if name == "h3" else {}, 0, 2, 0, bench.now))
-            bench.ok(c.HostUp(name, f"{name}-1", HostFacts(2, 2, 1 << 30, 0, "0.4.0", "3.11", name), bench.now))
+            bench.ok(c.HostUp(name, f"{name}-1", HostFacts(2, 2, 1 << 30, 0, __version__, "3.11", name), bench.now))
 
     def submit(self, count: int = 1, **options: object) -> None:
         self.job = self.bench.submit(count, project=PROJECT, **options)

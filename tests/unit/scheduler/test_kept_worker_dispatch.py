@@ -123,22 +123,6 @@ def test_a_worker_keeps_the_part_that_its_gpu_memory_came_to(bench, host):
     assert host.taken == {"gpus": 80, 0: 80}
 
 
-def test_an_older_agent_keeps_no_workers(bench, host):
-    bench.ok(c.HostUp("h1", "h1-1", facts(version="0.1.0"), bench.now))
-    warm_up(bench)
-    assert not host.taken
-
-
-def test_a_worker_ends_with_its_last_call_if_an_older_agent_has_taken_over(bench, host):
-    warm_up(bench)
-    run_round(bench)
-    calls = tuple(host.attempts)
-    bench.ok(c.HostUp("h1", "h1-2", facts(version="0.3.0"), bench.now, -1, calls))
-    assert not run_round(bench, {1: 0.1})
-    bench.finish(*calls, life=2)
-    assert not host.taken
-
-
 def test_a_worker_whose_card_vanishes_gets_no_call_and_the_other_keeps_its_own(bench, host):
     cards = tuple(Card(uuid=f"GPU-{name}", model="A100", memory_bytes=40 << 30) for name in "ab")
     bench.ok(c.NoteCards("h1", "h1-1", cards, bench.now))

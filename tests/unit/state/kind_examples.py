@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from depalma import items
+from depalma import __version__, items
 from depalma.model import Dependency, HostFacts, JobSpec, MasterAddress, Payload, Report
 from depalma.model.cards import Card
 from depalma.model.checkpoints import Checkpoint
@@ -25,7 +25,9 @@ INVITED = "1" * 64
 NOTE = CommitNote(1, 0, "", 3, DIGEST, 9, 1.0, 1)
 DRAIN_AT = 1000.0
 TREE = Manifest.of([(bytes(32), 9)]).payload
-FACTS = HostFacts(slots=2, cpus=2, memory_bytes=8 << 30, gpus=0, version="0.1.0", python="3.11", address="10.0.0.11")
+FACTS = HostFacts(
+    slots=2, cpus=2, memory_bytes=8 << 30, gpus=0, version=__version__, python="3.11", address="10.0.0.11"
+)
 SPEC = JobSpec(kind="command", argv=("true",), count=2)
 
 Maker = Callable[[Any], c.AnyLogCommand]  #: of a bench on which `set_stage` ran

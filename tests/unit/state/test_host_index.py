@@ -6,6 +6,7 @@ from math import inf
 
 import pytest
 
+from depalma import __version__
 from depalma.dispatcher import HostOffer, plan
 from depalma.model import HostFacts, JobSpec, Report
 from depalma.state import commands as c
@@ -14,7 +15,7 @@ from depalma.state.machine import ClusterStateMachine
 from depalma.state.queue import host_index as module
 from depalma.state.queue.eligibility import may_start
 
-FACTS = HostFacts(2, 2, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.1")
+FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 
 
 class Cluster:
@@ -108,7 +109,7 @@ def test_what_fits_follows_the_hosts(cluster: Cluster) -> None:
     assert (cluster.fitting(ssd), cluster.fitting(any_host)) == ({"h3"}, {"h2", "h3"})
     cluster.do(c.SetGroup("", "g", ("h3",), 6.0))
     assert cluster.fitting(group) == {"h3"}
-    cluster.do(c.HostUp("h2", "h2-2", HostFacts(2, 2, 32 << 30, 0, "0.1.0", "3.11", ""), 7.0))
+    cluster.do(c.HostUp("h2", "h2-2", HostFacts(2, 2, 32 << 30, 0, __version__, "3.11", ""), 7.0))
     assert cluster.fitting(large) == {"h2"}
     cluster.do(c.HostLost("h2", "h2-2", "silent", 8.0))
     assert (cluster.fitting(large), cluster.fitting(named)) == (set(), set())

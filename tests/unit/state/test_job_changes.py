@@ -76,9 +76,9 @@ def test_one_job_that_cannot_be_changed_leaves_all_unchanged(bench):
 
 
 def test_a_limit_is_not_promised_where_an_old_agent_would_ignore_it(bench, host):
-    bench.ok(c.HostUp("h1", "h1-2", replace(host.facts, version="0.1.0"), bench.tick()))
     job = bench.submit(timeout_s=10)
-    bench.assign((1, 0, 1), life=2)
+    bench.assign((1, 0, 1))
+    bench.ok(c.HostUp("h1", "h1-1", replace(host.facts, version="0.6.0"), bench.tick()))
     assert bench.refused(setting(bench, job, timeout_s=99)).code == "host_too_old"
 
 

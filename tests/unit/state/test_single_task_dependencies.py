@@ -10,7 +10,6 @@ from depalma.model import Dependency, JobSpec
 from depalma.model.jobs import merged_dependencies
 from depalma.state import commands as c
 from tests.support.seeds import SEED
-from tests.unit.state.test_going_on import raise_level
 from tests.unit.state.test_state_brought_back import retry
 from tests.unit.state.test_state_dependencies import end
 
@@ -18,7 +17,6 @@ INPUT = Dependency(1, files=".")
 
 
 def test_only_the_named_tasks_count(bench):
-    raise_level(bench)
     sweep = bench.submit(4)
     both = bench.submit(after=(Dependency(1, task=1), Dependency(1, task=2)))
     doomed, absent = (bench.submit(after=(Dependency(1, task=task),)) for task in (0, 9))
@@ -57,14 +55,12 @@ def test_the_way_on_is_named_only_where_no_older_master_would_differ(bench):
     end(bench, sweep, "succeeded", 1)
 
     assert bench.submit(after=(INPUT,)).cancel_reason == "waited for job 1 to succeed; it failed"
-    raise_level(bench)
     assert "job:1.1 takes the files of one" in bench.submit(after=(INPUT,)).cancel_reason
 
 
 def test_random_commands_leave_nobody_waiting_for_an_ended_task(bench, make_fuzzer):
     """The bench checks the invariants after each command."""
     rng = random.Random(SEED)
-    raise_level(bench)
     fuzzer = make_fuzzer(bench, rng)
     for step in range(500):
         bench.do(fuzzer.step())

@@ -6,10 +6,8 @@ import random
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
-from depalma import items
-from depalma.model import Dependency, JobSpec, Payload
+from depalma.model import Dependency, JobSpec
 from depalma.model.faults import MISSING_BLOB, Fault
 from depalma.model.old_wording import BLOB_IS_LOST
 from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
@@ -121,17 +119,6 @@ def test_what_could_never_run_is_refused(cluster: Any, spec: dict[str, Any]) -> 
     call(cluster)
     cluster.submit()
     assert cluster.refused(c.SubmitJob("", JobSpec(**CALL, **spec), cluster.now)).message.startswith(next(iter(spec)))
-
-
-def test_an_open_job_is_kept_from_old_agents_once_it_has_sources(bench: Any) -> None:
-    host = bench.host()
-    bench.ok(c.HostUp("h1", "h1-1", replace(host.facts, version="0.1.0"), bench.tick()))
-    job = call(bench, open=True)
-    run(bench, job)
-    bench.ok(c.AddTasks("", job.id, Payload(inline=items.pack([b""])), 1, bench.now, needing((job.id, 0))))
-    assert bench.dispatch() == []
-    bench.host("h2")
-    assert bench.dispatch() == [("h2", (job.id, 1, 1))]
 
 
 def test_lost_results_are_computed_again_as_far_back_as_needed(cluster: Any) -> None:

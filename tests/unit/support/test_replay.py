@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from depalma import __version__
 from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
 from depalma.dispatcher import HostOffer, plan
@@ -12,7 +13,7 @@ from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine
 from depalma.testing.replay import all_connected, replay
 
-FACTS = HostFacts(2, 2, 8 << 30, 0, "0.1.0", "3.11", "10.0.0.1")
+FACTS = HostFacts(2, 2, 8 << 30, 0, __version__, "3.11", "10.0.0.1")
 
 
 def test_the_same_decisions_come_out(tmp_path: Path) -> None:
