@@ -1,5 +1,5 @@
 """The records of what jobs have used, as `Client.accounting` returns them (see `model/accounting.py`)."""
 
-from depalma.model.accounting import JobUse, grouped
+from depalma.model.accounting import GroupUse, HostUse, JobUse, grouped
 
-__all__ = ["JobUse", "grouped"]
+__all__ = ["GroupUse", "HostUse", "JobUse", "grouped"]

@@ -1,43 +1,38 @@
-"""Programs that were written against a release run with this one: nothing that they use is gone or has changed."""
+"""Programs that were written against the previous release run with this one, but for what it removes on purpose."""
 
 from __future__ import annotations
 
 import json
+import re
 from copy import deepcopy
-from pathlib import Path
 
 import pytest
 
 from tests.compat.comparison import Facts, Surface, broken
 from tests.compat.surface import SURFACES, surface
 
-RELEASES = sorted(SURFACES.glob("*.json"))
-#: What these routes have always sent; the first release's OpenAPI document, of which its list was made, said bytes.
-MISDECLARED = {
-    "GET /metrics": ("text/plain", "string"),
-    "GET /v1/authority": ("application/x-pem-file", "string"),
-    "GET /v1/openapi.json": ("application/json", "object of anything"),
-    "POST /v1/join": ("application/json", "object of anything"),
-}
+#: What this release removes on purpose, as patterns of `section: place`. The changelog names each with its successor.
+REMOVED = (
+    r"commands: depalmactl (accounting|audit|explain|grep|history|order users|queue|report( \w+)?|rewind|search|tail)",
+    r"commands: depalmactl (run|notebook) --(after-each|pack|task-start-within)",
+    r"commands: depalmactl notebook --(backoff|code-index|in-scratch|max-output|resume-on-timeout)",
+    r"commands: depalmactl notebook --(retries|retry-exit-code|timeout-retries)",
+    r"http: GET /v1/submissions",
+    r"http: GET /v1/masters answer\.feature_level",
+    r"python: depalma\.accounting\.(AccountingPage|GROUPS|GroupBy)",
+    r"python: depalma\.archive\.(?!pack\b)\w+",
+    r"python: depalma\.client\.wire\.(?!FrameReader\b|ResultBatch\b|TaskResult\b)\w+",
+)
 
 
-@pytest.fixture(scope="module")
-def today() -> Surface:
-    return surface()
+def test_all_that_the_previous_release_offered_is_there_or_was_removed_on_purpose() -> None:
+    (recorded,) = SURFACES.glob("*.json")
+    problems = broken(json.loads(recorded.read_text(encoding="utf-8")), surface())
+    excused = {pattern: [line for line in problems if re.match(f"{pattern}: is gone", line)] for pattern in REMOVED}
 
-
-@pytest.mark.parametrize("recorded", RELEASES, ids=lambda path: path.stem)
-def test_all_that_a_release_offered_is_there(recorded: Path, today: Surface) -> None:
-    offered = json.loads(recorded.read_text(encoding="utf-8"))
-    for route, (media, kind) in MISDECLARED.items():
-        if offered["http"][route].pop("answer 200 application/octet-stream", None):
-            offered["http"][route][f"answer 200 {media}"] = {"gives": [kind]}
-    # Since 0.5, -h prints an excerpt of --help. Both have to stay, but no longer as two names of one option.
-    for options in offered["commands"].values():
-        for flag in options.keys() & {"-h", "--help"}:
-            options[flag].pop("names", None)
-    problems = broken(offered, today)
-    assert not problems, f"offered by {recorded.stem}, and not kept:\n" + "\n".join(problems)
+    lost = [line for line in problems if not any(line in lines for lines in excused.values())]
+    assert not lost, f"offered by {recorded.stem}, and not kept:\n" + "\n".join(lost)
+    assert [pattern for pattern, lines in excused.items() if not lines] == []
 
 
 SMALL: Surface = {

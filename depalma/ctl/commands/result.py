@@ -105,7 +105,7 @@ def result(
         sys.stdout.buffer.write(_fetch(session, _only_task(session, number, index)))
         sys.stdout.buffer.flush()
         return
-    tell_directories(session, {"id": number})
+    tell_directories(session, {"id": number, "warnings": [], "failure": None})
     sys.path.insert(0, os.getcwd())
     values = []
     bad = 0

@@ -93,7 +93,7 @@ def show_queue(session: CliSession, limit: int, *, only_of: str | None = None) -
 
     def read_page(offset: int, size: int) -> JobsFoundJson:
         page = session.run(job_routes.queue_page(offset, size))
-        return {"total": page["total"], "jobs": page["jobs"]}
+        return {"total": page["total"], "jobs": page["jobs"], "best": [], "notes": []}
 
     _show_pages(session, read_page, limit, only_of)
 

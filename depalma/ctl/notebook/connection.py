@@ -153,8 +153,7 @@ class NotebookConnection:
         while True:
             try:
                 for chunk in follow_task(self._session, f"{self._job}.0", "stderr", silent=True, tail=1):
-                    # Agents of 0.4 put brackets around the line.
-                    for notice in re.findall(r"(?m)^\[?depalma: (.*?)\]?$", chunk.data.decode(errors="replace")):
+                    for notice in re.findall(r"(?m)^depalma: (.*)$", chunk.data.decode(errors="replace")):
                         self._session.warn(clean(notice))
                 return
             except NoLeader:

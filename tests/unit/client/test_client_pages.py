@@ -54,11 +54,6 @@ def test_jobs_end_with_the_last_page() -> None:
     assert asked == [{"limit": ["1000"]}]
 
 
-def test_masters_of_an_earlier_release_do_not_say_where_to_go_on() -> None:
-    found, _ = played(calls.jobs({}), [{"jobs": [], "more": False}])
-    assert found == []
-
-
 def test_a_page_of_accounting() -> None:
     page = {"rows": [], "next": 7, "notes": [], "master": "m2"}
     found, asked = played(calls.accounting_page({"user": "ann", "unfinished": None, "before": 8}), [page])
