@@ -153,7 +153,8 @@ class NotebookConnection:
         while True:
             try:
                 for chunk in follow_task(self._session, f"{self._job}.0", "stderr", silent=True, tail=1):
-                    for notice in re.findall(r"(?m)^depalma: (.*)$", chunk.data.decode(errors="replace")):
+                    # The note on output beyond the limit has brackets around it.
+                    for notice in re.findall(r"(?m)^\[?depalma: (.*?)\]?$", chunk.data.decode(errors="replace")):
                         self._session.warn(clean(notice))
                 return
             except NoLeader:
