@@ -16,8 +16,7 @@ from depalma.api.plain_uploads import store_inline
 from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
-from depalma.model.attachments import digests_in, table_of
-from depalma.model.digests import is_chunked
+from depalma.model.attachments import NOTHING, Table, attached_to, digests_in, table_of
 from depalma.model.path_claims import claims_problem
 from depalma.state.handlers.validation import spec_problem
 from depalma.upgrades.job_variables import without_passed_on
@@ -44,11 +43,13 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
         given: Payload | None = getattr(spec, field)
         if given is not None and (payload := await prepare_payload(given, field, blobs)) is not given:
             spec = msgspec.structs.replace(spec, **{field: payload})
+    if spec.function_pickle is None and spec.attachments is not None:  # A copy of a job may have lost its function.
+        spec = msgspec.structs.replace(spec, attachments=None)
     if spec.function_pickle is not None:
-        await _require_attachments(spec.function_pickle, "function_pickle", blobs)
-        # The check of its attachments has just fetched it, so the masters have to keep it.
-        if is_chunked(spec.function_pickle.digest):
-            await blobs.ensure_majority(spec.function_pickle.digest)
+        table = await blobs.attachments(spec.function_pickle, spec.attachments)
+        await _require_attachments(table, "function_pickle", blobs)
+        if spec.attachments is None:
+            spec = msgspec.structs.replace(spec, attachments=attached_to(table, 0))
     for field in ("source", "environment", "wheels"):
         part: Payload | None = getattr(spec.project, field, None)
         if part is not None:
@@ -75,8 +76,12 @@ def _is_ready(spec: JobSpec) -> bool:
         if payload is None:
             continue
         data = payload.inline
-        if payload.digest or not len(data) == payload.size_bytes <= INLINE_LIMIT_BYTES or table_of(data):
+        if payload.digest or not len(data) == payload.size_bytes <= INLINE_LIMIT_BYTES:
             return False
+    if spec.attachments != (None if spec.function_pickle is None else NOTHING):
+        return False
+    if spec.arguments is not None and table_of(spec.arguments.inline) != ():
+        return False
     return spec.project is None and spec.image is None
 
 
@@ -103,13 +108,14 @@ async def prepare_items(payload: Payload, count: int, blobs: BlobService) -> Pay
         raise Problem("unknown_blob", f"arguments: {error}") from None
     if found != count:
         raise bad_field("arguments", f"{found} packed items", f"as many as count says ({count})")
-    await _require_attachments(payload, "arguments", blobs)
+    await _require_attachments(await blobs.attachments(payload), "arguments", blobs)
     return await prepare_payload(payload, "arguments", blobs)
 
 
-async def _require_attachments(payload: Payload, field: str, blobs: BlobService) -> None:
+async def _require_attachments(table: Table, field: str, blobs: BlobService) -> None:
     """Checks that the blobs attached to a payload exist, are durable, and may be read by the caller."""
-    for digest in digests_in(await blobs.attachments(payload)):
+    for digest in digests_in(table):
+        check_digest(digest, f"an attachment of {field}")
         await require_blob(digest, 0, f"an attachment of {field}", blobs)
 
 

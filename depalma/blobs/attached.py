@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import IO, NamedTuple
 
 from depalma.model import JobSpec, Payload
-from depalma.model.attachments import Table, digests_in, table_of
+from depalma.model.attachments import Attached, Table, digests_in
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.snapshot.new_cluster import blobs_of, blobs_of_job
 from depalma.state.task_states import SUCCEEDED
+from depalma.upgrades.attachments import table_in_payload
 
 
 class NeededPayload(NamedTuple):
@@ -27,6 +28,7 @@ class NeededPayload(NamedTuple):
 
     payload: Payload
     with_data: bool = True  #: if False, only the code must stay
+    stated: Attached | None = None  #: what the spec says of a function, whose payload then need not be read
 
     def digests(self, table: Table) -> set[str]:
         """Returns the attachments that must stay, given the table of the payload."""
@@ -38,7 +40,7 @@ def payloads_of_job(job: Job) -> Iterator[NeededPayload]:
     if job.spec.kind != "function" or not any(reruns := job.reruns()):
         return
     if job.spec.function_pickle is not None:
-        yield NeededPayload(job.spec.function_pickle, with_data=reruns.in_this_job)
+        yield NeededPayload(job.spec.function_pickle, reruns.in_this_job, job.spec.attachments)
     for first, count, payload in job.chunks:
         reruns = job.reruns(range(first, first + count))
         if any(reruns):
@@ -47,8 +49,8 @@ def payloads_of_job(job: Job) -> Iterator[NeededPayload]:
 
 def payloads_of_spec(spec: JobSpec) -> list[NeededPayload]:
     """Returns the function and the packed arguments of a job that does not exist yet."""
-    payloads = (spec.function_pickle, spec.arguments) if spec.kind == "function" else ()
-    return [NeededPayload(payload) for payload in payloads if payload is not None]
+    payloads = ((spec.function_pickle, spec.attachments), (spec.arguments, None)) if spec.kind == "function" else ()
+    return [NeededPayload(payload, stated=stated) for payload, stated in payloads if payload is not None]
 
 
 def transient_results(job: Job) -> Iterator[str]:
@@ -78,7 +80,12 @@ def attachments_of(state: ClusterState, table_of_blob: Callable[[str], Table]) -
     of_schedules = (payloads_of_spec(schedule.spec) for schedule in state.schedules.values())
     for needed in chain(*of_schedules, *map(payloads_of_job, state.jobs.values())):
         payload = needed.payload
-        found |= needed.digests(table_of_blob(payload.digest) if payload.digest else table_of(payload.inline))
+        if needed.stated is not None:
+            found |= needed.digests(((0, needed.stated),))
+        else:
+            found |= needed.digests(
+                table_of_blob(payload.digest) if payload.digest else table_in_payload(payload.inline)
+            )
     return found
 
 
@@ -87,7 +94,7 @@ def table_in_file(file: IO[bytes], offset: int = 0) -> Table:
     if not os.fstat(file.fileno()).st_size:
         return ()
     with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as mapped:
-        return table_of(memoryview(mapped)[offset:])
+        return table_in_payload(memoryview(mapped)[offset:])
 
 
 def table_at(path: Path) -> Table:

@@ -214,9 +214,9 @@ class ReferencedBlobs:
         for place, needed in enumerate(payloads, 1):
             payload = needed.payload
             try:
-                if payload.digest and not self._blobs.has(payload.digest):
+                if needed.stated is None and payload.digest and not self._blobs.has(payload.digest):
                     raise UnknownBlob(payload.digest)
-                found |= needed.digests(await self._blobs.attachments(payload))
+                found |= needed.digests(await self._blobs.attachments(payload, needed.stated))
             except (UnknownBlob, BadBlob, OSError):
                 unread.add(payload.digest)
             if place % _AT_ONCE == 0:

@@ -34,7 +34,6 @@ from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLinks
 from depalma.blobs.ledger import Ledger
 from depalma.blobs.master_copies import MasterCopies
-from depalma.blobs.plain_names import PlainNames
 from depalma.blobs.readers import Readers
 from depalma.blobs.references import ReferencedBlobs
 from depalma.blobs.relay import Relay, relayed
@@ -44,7 +43,7 @@ from depalma.blobs.store import BlobStore
 from depalma.blobs.uploads import Uploads
 from depalma.config import ClusterConfig, Secrets
 from depalma.model import Payload
-from depalma.model.attachments import MOST_DIGESTS, Table, table_of
+from depalma.model.attachments import MOST_DIGESTS, Attached, Table
 from depalma.model.blob_protocol import Introduction, UploadState
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest
@@ -53,6 +52,7 @@ from depalma.security.tokens import master_token
 from depalma.security.trust import Trust, verifying
 from depalma.state.cluster_state import ClusterState
 from depalma.state.snapshot.new_cluster import blobs_of_data_sets
+from depalma.upgrades.attachments import table_in_payload
 
 __all__ = ["BadBlob", "BlobService", "BlobStore", "NoMajority", "UnknownBlob", "is_digest", "master_token"]
 
@@ -104,7 +104,6 @@ class BlobService:
         self._leader_id = leader_id
         self.budget_bytes = budget_of(store.directory, budget_bytes)  #: for all chunked blobs
         self.referenced = ReferencedBlobs(state, self)
-        self.plain_names = PlainNames(self)
         self.readers = Readers(self)
         self.uploads = Uploads(self)
         self.freeing = Freeing(self)
@@ -687,13 +686,18 @@ class BlobService:
         """Returns if each item of a blob can be read. Errors: UnknownBlob, items.BadItems."""
         await asyncio.to_thread(items.check, await self._map(digest))
 
-    async def attachments(self, payload: Payload) -> Table:
-        """Returns the table of attachments of a function or packed arguments. Errors: UnknownBlob, BadBlob, OSError."""
+    async def attachments(self, payload: Payload, stated: Attached | None = None) -> Table:
+        """Returns the table of attachments of packed arguments, or of a function whose spec has `stated` them.
+
+        Errors: UnknownBlob, BadBlob, OSError.
+        """
+        if stated is not None:
+            return ((0, stated),)
         if not payload.digest:
-            return table_of(payload.inline)
+            return table_in_payload(payload.inline)
         table = self._tables.get(payload.digest)
         if table is None:
-            table = self._tables[payload.digest] = table_of(await self._map(payload.digest))
+            table = self._tables[payload.digest] = table_in_payload(await self._map(payload.digest))
             if len(self._tables) > _TABLES:
                 self._tables.popitem(last=False)
         return table

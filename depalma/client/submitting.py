@@ -18,7 +18,7 @@ from depalma.client.routes import submissions
 from depalma.client.routes.blobs import Body, MakeBody
 from depalma.client.sources import SentTogether, futures_in, source_groups
 from depalma.client.specs import PreparedJob
-from depalma.client.uploads import Confirmed, Uploaded, upload_attachments
+from depalma.client.uploads import Confirmed, attached_of, packed_arguments, upload_attachments
 from depalma.model import JobSpec, Payload
 from depalma.model.wire import SESSION_HEADER, ResultsRequest
 
@@ -99,10 +99,10 @@ def jobs_body(
         yield from spare_sources(one for prepared in prepared_jobs for one in prepared.spec.after)
         jobs = (yield from _with_projects_sent_again(prepared_jobs)) if is_repeat else prepared_jobs
         pickles = (one for prepared in jobs for one in prepared.pickles)
-        uploaded = yield from upload_attachments(pickles, None if is_repeat else confirmed)
+        yield from upload_attachments(pickles, None if is_repeat else confirmed)
         specs = []
         for prepared in jobs:
-            specs.append((yield from stored(prepared, uploaded, together)))
+            specs.append((yield from _with_payloads(prepared, together)))
         return Body(msgspec.msgpack.encode(body_of(specs)), MSGPACK, headers)
 
     return upload_all
@@ -135,15 +135,14 @@ def _with_projects_sent_again(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[l
     return jobs
 
 
-def stored(
-    prepared: PreparedJob, uploaded: Uploaded | None = None, together: SentTogether | None = None
-) -> ApiCall[JobSpec]:
-    """Uploads a job's function, arguments, stdin and inputs, and returns its spec with their payloads.
+def stored(prepared: PreparedJob) -> ApiCall[JobSpec]:
+    """Uploads all that a job needs, and returns its spec with the payloads."""
+    yield from upload_attachments(prepared.pickles)
+    return (yield from _with_payloads(prepared, None))
 
-    `uploaded` is the result of `upload_attachments`, if the caller has already done that for the job's pickles.
-    """
-    if uploaded is None:
-        uploaded = yield from upload_attachments(prepared.pickles)
+
+def _with_payloads(prepared: PreparedJob, together: SentTogether | None) -> ApiCall[JobSpec]:
+    """Uploads a job's function, arguments, stdin and inputs, but no attachments. Returns its spec with the payloads."""
     payloads: dict[str, Any] = {}
     if prepared.spec.after:
         payloads["after"] = yield from with_ids(prepared.spec.after)
@@ -151,9 +150,10 @@ def stored(
         raise ValueError("the function of an open job refers to a future: pass that with each item instead")
     if prepared.arguments:
         payloads["sources"] = source_groups(prepared.function, prepared.arguments, together or {})
-        payloads["arguments"] = yield from store(uploaded.arguments(prepared.arguments))
+        payloads["arguments"] = yield from store(packed_arguments(prepared.arguments))
     if prepared.function:
-        payloads["function_pickle"] = yield from store(uploaded.function(prepared.function))
+        payloads["function_pickle"] = yield from store(bytes(prepared.function))
+        payloads["attachments"] = attached_of(prepared.function)
     if prepared.stdin:
         payloads["stdin"] = yield from store(prepared.stdin)
     if prepared.inputs:
@@ -170,8 +170,8 @@ def add_tasks(
 
     def upload_all(is_repeat: bool) -> ApiCall[Body]:
         """Uploads what the calls need, and returns the request's body. `is_repeat` bypasses the cache of uploads."""
-        uploaded = yield from upload_attachments(arguments, None if is_repeat else confirmed)
-        payload = yield from store(uploaded.arguments(arguments))
+        yield from upload_attachments(arguments, None if is_repeat else confirmed)
+        payload = yield from store(packed_arguments(arguments))
         sources = source_groups(b"", arguments, together or {})
         added = {"arguments": payload, "count": len(arguments), "sources": sources}
         return Body(msgspec.msgpack.encode(added), MSGPACK)

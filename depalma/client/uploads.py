@@ -1,10 +1,10 @@
-"""Uploads the attachments that the masters lack, and makes the bytes that name them (model/attachments.py)."""
+"""Uploads the attachments that the masters lack, and names them for a submission (model/attachments.py)."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -15,7 +15,7 @@ from depalma.client.routes import blobs as blob_routes
 from depalma.errors import Rejected
 from depalma.model.attachments import MOST_DIGESTS, NOTHING, Attached, AttachmentsMissing, header
 from depalma.model.digests import is_chunked
-from depalma.shipping.pickling import Packed, self_contained, without_chunks
+from depalma.shipping.pickling import Packed
 
 if TYPE_CHECKING:
     from depalma.shipping.large_data import Blob
@@ -44,85 +44,49 @@ class Confirmed:
         self._known = (since, known.union(digests)) if is_recent else (asked_at, frozenset(digests))
 
 
-class Uploaded(NamedTuple):
-    """Which kinds of attachments the masters have accepted.
-
-    With masters of an older release, large data stays inside its pickle, and the user's code is not sent.
-    """
-
-    code: bool = False
-    data: bool = False
-    chunked: bool = True  #: False: they know large blobs by their SHA-256
-
-    def function(self, pickled: bytes) -> bytes:
-        """Returns a job's pickled function as it is sent, after a header that names its attachments if it has any."""
-        if not isinstance(pickled, Packed) or (pickled.code is None and pickled.parts is None):
-            return bytes(pickled)
-        return b"".join((header([self._attached(pickled)]), self._sent(pickled)))
-
-    def arguments(self, calls: Sequence[bytes]) -> bytes:
-        """Returns the packed arguments of tasks."""
-        if Packed not in set(map(type, calls)):
-            return items.pack(calls)
-        return items.pack(list(map(self._sent, calls)), header(map(self._attached, calls)))
-
-    def _sent(self, pickled: bytes) -> bytes:
-        """Returns a pickle in a form that the cluster can read: with its large data inline or unchunked if need be."""
-        if not self.data:
-            return self_contained(pickled)
-        return pickled if self.chunked else without_chunks(pickled)
-
-    def _attached(self, pickled: bytes) -> Attached:
-        """Returns the digests of the code and the data that were uploaded for one pickle."""
-        if not isinstance(pickled, Packed):
-            return NOTHING
-        bundle = pickled.code.bundle() if self.code and pickled.code else None
-        data = tuple(blob.name(chunked=self.chunked) for blob in pickled.blobs) if self.data else ()
-        return Attached((bundle.sha256,) if bundle else (), data)
+def packed_arguments(calls: Sequence[bytes]) -> bytes:
+    """Returns the packed arguments of tasks, with the table of their attachments."""
+    if Packed not in set(map(type, calls)):
+        return items.pack(calls)
+    return items.pack(calls, header(map(attached_of, calls)))
 
 
-_NONE = Uploaded()
+def attached_of(pickled: bytes) -> Attached:
+    """Returns the digests of the code and the data that one pickle needs."""
+    if not isinstance(pickled, Packed):
+        return NOTHING
+    bundle = pickled.code.bundle() if pickled.code else None
+    return Attached((bundle.sha256,) if bundle else (), tuple(blob.digest for blob in pickled.blobs))
 
 
-def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = None) -> ApiCall[Uploaded]:
+def upload_attachments(pickles: Iterable[bytes], confirmed: Confirmed | None = None) -> ApiCall[None]:
     """Uploads the user code and the large values that these pickles refer to, unless the masters have them.
 
-    Returns which kinds of these attachments the cluster accepts. `confirmed` caches the masters' recent answers.
+    `confirmed` caches the masters' recent answers.
     Errors: Rejected (too_large).
     """
     packed = [one for one in pickles if isinstance(one, Packed) and (one.code is not None or one.blobs)]
     if not packed:
-        return _NONE
+        return
     bundles = (version.bundle() for version in {one.code for one in packed} if version is not None)
     code = {blob.sha256: blob for blob in bundles if blob is not None}
     blobs = code | {blob.digest: blob for one in packed for blob in one.blobs}
     if not blobs:
-        return _NONE
+        return
     if (most := max(len(one.blobs) for one in packed)) > MOST_DIGESTS:
         raise Rejected(f"a call has {most} large values; allowed: {MOST_DIGESTS}. Join or split them", code="too_large")
     if confirmed is not None and confirmed.covers(blobs):
-        return Uploaded(code=True, data=True)
+        return
     asked_at = time.time()
-    try:
-        answer = yield from _ask(list(blobs))
-        chunked = answer.chunked or not any(map(is_chunked, blobs))
-        if not chunked:
-            blobs = {blob.sha256: blob for blob in blobs.values()}
-            answer = yield from _ask(list(blobs))
-    except Rejected as error:
-        if error.code == "not_found":  # Masters of 0.1 have no attachments.
-            return _NONE
-        raise
+    answer = yield from _ask(list(blobs))
     asked_s = time.monotonic()
     for digest in answer.missing:
-        if answer.everywhere or digest in code:
-            yield from _upload(blobs[digest], digest, answer.limit_bytes, is_code=digest in code)
+        yield from _upload(blobs[digest], digest, answer.limit_bytes, is_code=digest in code)
         if time.monotonic() - asked_s > _REMIND_S:
             yield from _ask(list(blobs))
             asked_s = time.monotonic()
-    if confirmed is not None and answer.everywhere:
+    if confirmed is not None:
         confirmed.add(blobs, asked_at)
-    return Uploaded(code=True, data=answer.everywhere, chunked=chunked)
 
 
 def _ask(digests: list[str]) -> ApiCall[AttachmentsMissing]:

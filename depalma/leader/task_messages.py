@@ -20,7 +20,7 @@ from depalma.leader.kept_workers import note_private_workers
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
 from depalma.leader.task_blobs import blobs_named
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload, faults
-from depalma.model.attachments import Table, attached_to, table_of
+from depalma.model.attachments import NOTHING, Attached, Table, attached_to
 from depalma.model.code_tree import CodeEntry
 from depalma.model.faults import Fault
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
@@ -31,6 +31,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import checkpoint_owner, gang_of, rest_of_gangs
 from depalma.state.steps import at_once
+from depalma.upgrades.attachments import table_in_payload
 
 log = logging.getLogger(__name__)
 
@@ -92,7 +93,7 @@ class TaskMessages:
     def assign_at_once(self, session: AgentSession, ref: AttemptRef) -> bool:
         """Sends one attempt like `assign`, but without waiting.
 
-        Returns False, and sends nothing, if a blob would have to be read for it, or a result that it needs is missing.
+        Returns False, and sends nothing, if a payload would have to be read for it, or a needed result is missing.
         """
         attempt = self._live(session, ref)
         if attempt is None:
@@ -100,15 +101,15 @@ class TaskMessages:
         job_id, task, _ = ref
         job = self._context.state.jobs[job_id]
         function = job.spec.function_pickle
+        of_function = NOTHING if function is None else job.spec.attachments
         arguments, position = job.argument_of(task)
         sources = self._sources(ref)
-        if (arguments and arguments.digest) or (function and function.digest) or len(sources) > _FEW_SOURCES:
+        if (arguments and arguments.digest) or of_function is None or len(sources) > _FEW_SOURCES:
             return False
         assignment = _bare(self._context.state, job, ref, attempt)
         if job.spec.kind == "function":
-            of_function, of_calls = _inline_table(function), _inline_table(arguments)
-            if of_function or of_calls:
-                assignment = _with_attachments(assignment, of_function, of_calls, position)
+            of_call = attached_to(table_in_payload(arguments.inline), position) if arguments else NOTHING
+            assignment = _with_attachments(assignment, of_function, of_call)
         if arguments is not None:
             assignment = replace(assignment, argument=items.read(arguments.inline, position))
         if sources:
@@ -254,12 +255,13 @@ class TaskMessages:
         bare = _bare(self._context.state, job, ref, attempt)
         payload, position = job.argument_of(task)
         if job.spec.kind == "function":
-            if (of_function := tables.get(job.spec.function_pickle)) is None:
-                of_function = tables[job.spec.function_pickle] = await self._attachments(job.spec.function_pickle)
+            function = job.spec.function_pickle
+            of_function = NOTHING if function is None else job.spec.attachments
+            if of_function is None:
+                of_function = attached_to(await self._attachments(function), 0)
             if (of_calls := tables.get(payload)) is None:
                 of_calls = tables[payload] = await self._attachments(payload)
-            if of_function or of_calls:
-                bare = _with_attachments(bare, of_function, of_calls, position)
+            bare = _with_attachments(bare, of_function, attached_to(of_calls, position))
         if payload is None:
             return bare
         if not payload.digest:
@@ -291,8 +293,8 @@ class TaskMessages:
 
     async def _attachments(self, payload: Payload | None) -> Table:
         """Returns a payload's table of attachments. An unreadable blob gives an empty one, and no exception."""
-        if payload is None or not payload.digest:
-            return _inline_table(payload)
+        if payload is None:
+            return ()
         try:
             return await self._context.blobs.attachments(payload)
         except (UnknownBlob, BadBlob, OSError) as error:  # as in `_from_blob`
@@ -338,13 +340,10 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
     )
 
 
-def _inline_table(payload: Payload | None) -> Table:
-    return table_of(payload.inline) if payload else ()
-
-
-def _with_attachments(bare: Assignment, of_function: Table, of_calls: Table, position: int) -> Assignment:
-    """Adds the digests of the code and data that are attached to the job's function, and to the call at `position`."""
-    own, shared = attached_to(of_calls, position), attached_to(of_function, 0)
+def _with_attachments(bare: Assignment, shared: Attached, own: Attached) -> Assignment:
+    """Adds the digests of the code and data that are attached to the job's function, and to the attempt's own call."""
+    if not (shared.code or shared.data or own.code or own.data):
+        return bare
     code = own.code if own.code == shared.code else own.code + shared.code
     return replace(bare, user_code=code, attached=own.data + shared.data)
 

@@ -10,6 +10,7 @@ from typing import Annotated, Literal, get_args
 from msgspec import Struct
 from msgspec.structs import asdict, force_setattr, replace
 
+from depalma.model.attachments import Attached
 from depalma.model.gpu_fractions import normal
 from depalma.model.hub import HubPin, Repository, is_hub_address, repository_of
 from depalma.model.images import Image
@@ -384,6 +385,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     shell: Literal["", "/bin/sh", "bash"] = ""
     script: bool = False  #: the command's first word names a script that was sent among the `inputs`
     columns: Columns | None = None  #: None = a task's argument is one value, and only `{}` stands for it
+    attachments: Attached | None = None  #: what `function_pickle` refers to; None = not stated
     # fmt: on
 
     def __post_init__(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from enum import IntEnum
 
 from depalma.model.accounting import HostUse, JobUse
+from depalma.model.attachments import Attached
 from depalma.model.card_views import GpuHolder
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.cluster_views import HostTask, PastJob, PastTask
@@ -72,9 +73,10 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         owner="env function_pickle arguments inputs stdin",
         # Views show the paths of a submission to readers, in fields of their own.
         nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "
-        "outside_image slurm_script",
+        "attachments outside_image slurm_script",
     ),
     Columns: _seen_by(readers="count names in_rows literal_braces"),
+    Attached: _seen_by(nobody="code data"),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(everybody="job when each checkpoint checkpoint_task task", readers="files", nobody="job_name"),
     Parent: _seen_by(nobody="job task attempt fence"),

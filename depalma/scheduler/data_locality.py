@@ -7,7 +7,6 @@ preference only, so a mistake costs nothing.
 from __future__ import annotations
 
 from depalma.model import JobSpec
-from depalma.model.attachments import attached_to, table_of
 from depalma.state.jobs import Job
 
 #: Smaller files are not worth filling hosts unevenly.
@@ -26,8 +25,7 @@ def data_of(spec: JobSpec) -> tuple[str, ...]:
     for payload in (spec.inputs, spec.function_pickle):
         if payload is not None and payload.digest and payload.size_bytes >= LEAST_BYTES:
             files += (payload.digest,)
-    table = table_of(spec.function_pickle.inline) if spec.function_pickle else ()
-    return files + attached_to(table, 0).data if table else files
+    return files + spec.attachments.data if spec.function_pickle and spec.attachments else files
 
 
 def hosts_with_workers(job: Job) -> set[str]:

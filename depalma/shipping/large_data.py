@@ -57,17 +57,13 @@ class Blob:
 
     @cached_property
     def sha256(self) -> str:
-        """The blob's name on a cluster that takes no chunked blobs."""
+        """The name of the blob if it is stored without chunks, as bundles of code and small values are."""
         return hashlib.sha256(self.data).hexdigest()
 
     @property
     def digest(self) -> str:
-        """The blob's name on a cluster that takes chunked blobs."""
+        """The blob's name as a value in a call."""
         return self.sha256 if self.manifest is None else self.manifest.digest
-
-    def name(self, *, chunked: bool) -> str:
-        """Returns the blob's name on a cluster that does or does not take chunked blobs."""
-        return self.digest if chunked else self.sha256
 
 
 class BlobRange(NamedTuple):

@@ -164,7 +164,7 @@ def as_packed(data: bytes) -> Packed:
 
 
 def self_contained(data: bytes) -> bytes:
-    """Returns the pickle with all its data in it, as workers of any release can load it."""
+    """Returns the pickle with all its data in it, so that any program can load it."""
     if not isinstance(data, Packed) or data.parts is None:
         return bytes(data)
     pieces, buffers = data.parts
@@ -175,18 +175,10 @@ def self_contained(data: bytes) -> bytes:
     return pickle.dumps(Applied(functools.partial(pickle.loads, buffers=given), whole), PROTOCOL)
 
 
-def without_chunks(data: bytes) -> bytes:
-    """Returns the pickle with its attachments named by their SHA-256, as releases before 0.4 know them."""
-    if not isinstance(data, Packed) or data.parts is None:
-        return bytes(data)
-    return _assembly(*data.parts, read_only=data.is_read_only, chunked=False)
-
-
-def _assembly(pieces: list[Piece], buffers: list[Blob | Packed], *, read_only: bool, chunked: bool) -> bytes:
+def _assembly(pieces: list[Piece], buffers: list[Blob | Packed], *, read_only: bool) -> bytes:
     """Returns the pickle that has a worker put a value together from these parts."""
-    nested = bytes if chunked else without_chunks
-    ranges = [one if isinstance(one, bytes) else (one.blob.name(chunked=chunked), one.begin, one.end) for one in pieces]
-    named = [one.name(chunked=chunked) if isinstance(one, Blob) else nested(one) for one in buffers]
+    ranges = [one if isinstance(one, bytes) else (one.blob.digest, one.begin, one.end) for one in pieces]
+    named = [one.digest if isinstance(one, Blob) else bytes(one) for one in buffers]
     return pickle.dumps(Applied(loading.assemble, ranges, named, read_only), PROTOCOL)
 
 
@@ -312,7 +304,7 @@ class _Dump:
         pieces += self._pieces_of(b"".join(small))
         if len(pieces) == 1 and isinstance(pieces[0], bytes) and not self._buffers:
             return pieces[0]
-        packed = Packed(_assembly(pieces, self._buffers, read_only=self._stored, chunked=True))
+        packed = Packed(_assembly(pieces, self._buffers, read_only=self._stored))
         packed.is_read_only = self._stored
         blobs = [piece.blob for piece in pieces if isinstance(piece, BlobRange)]
         for buffer in self._buffers:

@@ -192,9 +192,7 @@ def test_what_the_masters_have_just_confirmed_is_not_asked_for(client: Client, m
     def requests(*pickles: bytes) -> list[str]:
         sent: list[str] = []
         call = uploads.upload_attachments(pickles, confirmed)
-        assert api_call.run(
-            call, lambda request: sent.append(request.method) or client._core.connections.call(request)
-        ).data
+        api_call.run(call, lambda request: sent.append(request.method) or client._core.connections.call(request))
         return sent
 
     upload = ["POST", "PUT", "POST", "PUT", "POST"]  # the question, the manifest, the holder, the chunks, the commit
@@ -224,7 +222,6 @@ def test_a_handle_outlives_the_leader_and_the_masters_copies(fresh_cluster: Call
     cluster = fresh_cluster(masters=3, agents=1)
     with cluster.client() as client:
         held = client.map(len, [client.put(bytes(MIB))], hold=True)
-        assert client.post("/v1/attachments", {"digests": []})["everywhere"]
         cluster.kill(cluster.leader())
         held.release()
         assert list(held.results()) == [MIB]

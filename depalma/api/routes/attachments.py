@@ -31,7 +31,7 @@ async def missing(api: Api, request: web.Request) -> web.StreamResponse:
             check_digest(digest, "digests")
         held = await asyncio.gather(*(_is_held(api, digest) for digest in some))
         lacking += [digest for digest, is_held in zip(some, held, strict=True) if not is_held]
-    answer = AttachmentsMissing(tuple(lacking), True, blobs.limit_bytes, True, True)
+    answer = AttachmentsMissing(tuple(lacking), blobs.limit_bytes)
     return api.reply(request, for_client(request.headers, answer, IN_MISSING_ATTACHMENTS))
 
 

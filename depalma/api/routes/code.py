@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import hashlib
+from operator import methodcaller
+
 from aiohttp import web
 
 from depalma.api.context import Api, now
@@ -22,6 +26,7 @@ from depalma.api.schemas import (
     Rollback,
 )
 from depalma.api.submission import check_digest, require_blob
+from depalma.blobs.service import BlobService
 from depalma.joining import is_signed
 from depalma.leader.change_notifier import CODE, HOSTS
 from depalma.model import CodeView
@@ -67,9 +72,18 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         # No host can work without the whole log, so the masters and their backups keep it even beyond their budget.
         await api.services.blobs.fetch(wanted.digest)
         await api.services.blobs.ensure_majority(wanted.digest)
-        sha256, chunked = await api.services.blobs.plain_names.name_of(wanted.digest), wanted.digest
+        sha256, chunked = await _sha256_of(api.services.blobs, wanted.digest), wanted.digest
     key, values = idempotency_key(request), (wanted.name, wanted.kind, sha256, size, wanted.by, now())
     return await _append(api, request, AddCode(key, *values, wanted.requirements, chunked=chunked))
+
+
+async def _sha256_of(blobs: BlobService, digest: str) -> str:
+    """Returns the SHA-256 of the bytes of a chunked blob. Errors: UnknownBlob, BadBlob."""
+    manifest = await blobs.read_chunked(digest, methodcaller("manifest", digest))
+    found = hashlib.sha256()
+    async for data in blobs.stream(manifest, 0, manifest.size_bytes):
+        await asyncio.to_thread(found.update, data)
+    return found.hexdigest()
 
 
 async def rollback(api: Api, request: web.Request) -> web.StreamResponse:

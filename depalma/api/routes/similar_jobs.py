@@ -244,7 +244,7 @@ async def _require_data(api: Api, job: Job, earlier: JobSpec, copy: JobSpec) -> 
     blobs = api.services.blobs
     try:
         for needed in set(payloads_of_spec(copy)).intersection(payloads_of_spec(earlier)):
-            for digest in needed.digests(await blobs.attachments(needed.payload)):
+            for digest in needed.digests(await blobs.attachments(needed.payload, needed.stated)):
                 await blobs.ensure_majority(digest)
     except UnknownBlob:
         why = "the data that its calls were sent with was deleted after they had succeeded"

@@ -147,7 +147,7 @@ def arguments_problem(field: str, arguments: Payload, count: int) -> LogCommandR
 
 def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses a spec that could never run, by the first field that is wrong."""
-    options = replace(spec, function_pickle=None, arguments=None, sources=())
+    options = replace(spec, function_pickle=None, attachments=None, arguments=None, sources=())
     # Calls in a row mostly have the same options, which need not be checked again.
     if options in _last_good:
         return _work_problem(spec) or _tasks_problem(spec)

@@ -18,6 +18,8 @@ _FORMS = {
     "layers.digest": f"sha256:{_DIGEST}",
     ".digest": _DIGEST,
     "layers.blob": _DIGEST,
+    "attachments.code": _DIGEST,
+    "attachments.data": _DIGEST,
     "hub.listing": _DIGEST,
     "hub.commit": "{}" + "0" * (40 - _MARKER_CHARACTERS),
     "data.name": "hf://lab/{}/weights",

@@ -103,12 +103,10 @@ async def test_a_late_order_does_not_delete_a_copy_that_a_leader_has_counted_sin
     assert leader.blobs.has(DIGEST)
 
 
-@pytest.mark.parametrize("host_is", ["idle", "using it", "silent", "old"])
+@pytest.mark.parametrize("host_is", ["idle", "using it", "silent"])
 async def test_every_holder_has_to_say_that_it_does_not_use_the_blob(leader: Keeping, host_is: str) -> None:
     leader.do(c.AddHost("", "h1", (), {}, 0, 1, 0, 1.0))
-    leader.do(
-        c.HostUp("h1", "i1", HostFacts(1, 1, 1, 0, "0.4.0" if host_is == "old" else __version__, "3.11", ""), 1.0)
-    )
+    leader.do(c.HostUp("h1", "i1", HostFacts(1, 1, 1, 0, __version__, "3.11", ""), 1.0))
     orders = []
 
     async def send(call: Call) -> None:

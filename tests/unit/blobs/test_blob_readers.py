@@ -64,19 +64,6 @@ async def test_a_new_leader_lets_a_host_read_the_results_that_are_its_arguments(
     assert [await master.blobs.readers.is_needed_by(host, digest) for host in ("h1", "h2", "")] == [False, True, False]
 
 
-async def test_what_was_uploaded_before_the_upgrade_can_still_be_submitted(master: Keeping, tmp_path: Path) -> None:
-    before = await master.put(b"before")
-    (tmp_path / "receipts").unlink()
-    Readers(master.blobs)
-    after = await master.put(b"after")
-
-    restarted = Readers(master.blobs)
-
-    assert await restarted.may_read(READS_ALL_JOBS, before)
-    assert not await restarted.may_read(READS_ALL_JOBS, after)
-    assert not await restarted.may_read(BOB, before)
-
-
 async def test_the_latest_receipts_outlive_a_torn_file_which_stays_small(
     master: Keeping, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

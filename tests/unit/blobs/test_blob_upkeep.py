@@ -8,9 +8,10 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
-from depalma import items
+from depalma import __version__, items
 from depalma.blobs import references, upkeep
 from depalma.blobs.attached import durable_blobs_of
 from depalma.blobs.service import BlobService, BlobStore
@@ -156,7 +157,7 @@ async def test_nothing_goes_while_somebody_saves_everything(keeping: Keeping, cl
 
 async def test_a_result_stays_while_a_silent_host_may_still_report_it(keeping: Keeping, clock: Clock) -> None:
     keeping.do(c.AddHost("", "h1", (), {}, 0, 1, 0, 1.0))
-    keeping.do(c.HostUp("h1", "i1", HostFacts(1, 1, 1, 0, "0.4.0", "3.11", ""), 1.0))
+    keeping.do(c.HostUp("h1", "i1", HostFacts(1, 1, 1, 0, __version__, "3.11", ""), 1.0))
     keeping.do(c.SubmitJob("", JobSpec(kind="command", argv=("true",)), 1.0))
     keeping.do(c.AssignTasks(host="h1", incarnation="i1", term=1, tasks=((1, 0, 1),), reason="", at=1.0))
     keeping.do(c.ExtendLeases("h1", "i1", (((1, 0, 1), 5 * GRACE_S),), 1.0))
@@ -281,16 +282,28 @@ async def test_time_without_a_leader_does_not_count(keeping: Keeping, clock: Clo
     assert not keeping.blobs.has(digest)
 
 
-async def test_attachments_stay_as_long_as_a_task_may_need_them(keeping: Keeping, clock: Clock) -> None:
+def opcodes_of_0_6(attached: Attached) -> bytes:
+    table = b"DPA1" + msgspec.msgpack.encode([(0, (attached.code, attached.data))])
+    return b"B" + len(table).to_bytes(4, "little") + table + b"0"
+
+
+@pytest.mark.parametrize("form", ["today's", "0.6, inline", "0.6, in a blob"])
+async def test_attachments_stay_as_long_as_a_task_may_need_them(keeping: Keeping, clock: Clock, form: str) -> None:
     """Also if the arguments that name them are a blob, and while the job stays open."""
     digests = of_function, *of_calls = [await keeping.put(data) for data in (b"code", b"ok", b"fails", b"waits")]
-    pickled = Payload(inline=header([Attached(code=(of_function,))]) + b"pickle")
-    keeping.do(c.SubmitJob("", JobSpec(kind="function", function_pickle=pickled, count=0, open=True), 1.0))
+    is_old, attached = form != "today's", Attached(code=(of_function,))
+    data = opcodes_of_0_6(attached) + b"pickle" if is_old else b"pickle"
+    pickled = Payload(digest=await keeping.put(data)) if form == "0.6, in a blob" else Payload(inline=data)
+    spec = JobSpec(
+        kind="function", function_pickle=pickled, attachments=None if is_old else attached, count=0, open=True
+    )
+    keeping.do(c.SubmitJob("", spec, 1.0))
     for digest in of_calls:
-        packed = items.pack([b"call"], header([Attached(data=(digest,))]))
+        attached = Attached(data=(digest,))
+        packed = items.pack([b"call"], opcodes_of_0_6(attached) if is_old else header([attached]))
         keeping.do(c.AddTasks("", 1, Payload(digest=await keeping.put(packed)), 1, 1.0))
     keeping.do(c.AddHost("", "h1", (), {}, 0, 2, 0, 1.0))
-    keeping.do(c.HostUp("h1", "life", HostFacts(2, 2, 1 << 30, 0, "0.1.0", "3.11", ""), 1.0))
+    keeping.do(c.HostUp("h1", "life", HostFacts(2, 2, 1 << 30, 0, __version__, "3.11", ""), 1.0))
     keeping.do(c.AssignTasks(1, "h1", "life", ((1, 0, 1), (1, 1, 1)), 2.0, ""))
 
     async def kept() -> list[bool]:
@@ -314,15 +327,15 @@ def succeed(keeping: Keeping, spec: JobSpec, result: Payload | None = None) -> N
     """Runs the first job of a cluster, which has one task."""
     keeping.do(c.SubmitJob("", spec, 1.0))
     keeping.do(c.AddHost("", "h1", (), {}, 0, 2, 0, 1.0))
-    keeping.do(c.HostUp("h1", "life", HostFacts(2, 2, 1 << 30, 0, "0.4.0", "3.11", ""), 1.0))
+    keeping.do(c.HostUp("h1", "life", HostFacts(2, 2, 1 << 30, 0, __version__, "3.11", ""), 1.0))
     keeping.do(c.AssignTasks(1, "h1", "life", ((1, spec.first_index, 1),), 2.0, ""))
     keeping.do(c.FinishTasks("h1", "life", (Report(1, spec.first_index, 1, "succeeded", result=result),), 3.0))
 
 
 async def test_a_job_that_can_only_be_copied_keeps_its_code_but_not_its_data(keeping: Keeping) -> None:
     code, data = await keeping.put(b"code"), await keeping.put(b"data")
-    pickled = Payload(inline=header([Attached(code=(code,), data=(data,))]) + b"pickle")
-    succeed(keeping, JobSpec(kind="function", function_pickle=pickled))
+    attached = Attached(code=(code,), data=(data,))
+    succeed(keeping, JobSpec(kind="function", function_pickle=Payload(inline=b"pickle"), attachments=attached))
 
     await keeping.round()
 

@@ -11,7 +11,7 @@ from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.model.blob_protocol import Holding, Holdings
 from depalma.state import commands as c
-from tests.unit.state.conftest import Bench, facts
+from tests.unit.state.conftest import Bench
 
 
 class Leader:
@@ -88,16 +88,6 @@ def test_a_silent_host_is_not_needed_for_what_the_masters_have_fetched_since():
     leader.review()
     assert not leader.obstacle("suspect")
     assert not leader.copies.has_last_copy("h1")
-
-
-def test_an_agent_that_would_not_hand_over_is_no_peer():
-    leader = Leader()
-    leader.connect("h2", "result")
-    leader.connect("h3")
-    assert len(leader.copies.peers("result", 1)) == 2
-
-    leader.bench.ok(c.HostUp("h3", "h3-1", facts(version="0.5.0"), leader.bench.now))
-    assert leader.copies.peers("result", 1) == []
 
 
 def test_a_drain_waits_for_the_notes_of_the_checkpoints_that_it_has_moved():

@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
+from depalma import __version__
 from depalma.agent.blobs import blob_cache
 from depalma.agent.blobs.blob_cache import BlobCache
 from depalma.agent.blobs.blob_transfer import BlobTransfer
@@ -67,12 +68,9 @@ def connect(leader: Keeping, host: BlobTransfer) -> None:
     leader.blobs.hosts.receive(link, Holdings(host.cache.changes(everything=True), 0))
 
 
-@pytest.mark.parametrize(
-    ("ago_s", "release", "on_master", "on_host"),
-    [(HOLD_S - HOUR_S, "0.6.0", 1, 1), (HOUR_S, "0.5.0", 1, 2), (HOLD_S + HOUR_S, "0.6.0", 0, 0)],
-)
+@pytest.mark.parametrize(("ago_s", "on_master", "on_host"), [(HOLD_S - HOUR_S, 1, 1), (HOLD_S + HOUR_S, 0, 0)])
 async def test_a_restarted_leader_holds_what_is_older_than_the_restore(
-    leader: Keeping, host: BlobTransfer, ago_s: float, release: str, on_master: int, on_host: int
+    leader: Keeping, host: BlobTransfer, ago_s: float, on_master: int, on_host: int
 ) -> None:
     restored_at = time.time() - ago_s
     digests = [await leader.put(data) and await add(host, data) for data in (b"before", b"after")]
@@ -80,7 +78,7 @@ async def test_a_restarted_leader_holds_what_is_older_than_the_restore(
         os.utime(file, (restored_at - 1, restored_at - 1))
     leader.machine.begin_anew("restored")
     leader.do(c.AddHost("", "h1", (), {}, 0, 1, 0, 1.0))
-    facts = HostFacts(slots=1, cpus=1, memory_bytes=1, gpus=0, version=release, python="3.11", address="127.0.0.1")
+    facts = HostFacts(slots=1, cpus=1, memory_bytes=1, gpus=0, version=__version__, python="3.11", address="127.0.0.1")
     leader.do(c.HostUp("h1", "first", facts, restored_at))
     leader.machine.restore(list(leader.machine.snapshot()))
     leader.do(c.HostUp("h1", "second", facts, time.time()))

@@ -11,14 +11,18 @@ from typing import Any
 import pytest
 
 from depalma.leader.failure_attribution import JOBS, TASKS
+from depalma.model.faults import NO_ROOM, NOT_STARTED, Fault
 from depalma.model.health import HostProblem
 from depalma.state import commands as c
 from tests.unit.leader.model_lab import SLOTS, Fate, Lab, on_virtual_time
 
 PLAIN: Fate = 0.01, {"outcome": "failed", "exit_code": 1, "error": "exit code 1"}
-NOT_FOUND: Fate = 0.01, {"outcome": "failed", "exit_code": 127, "error": "work: command not found"}
+NOT_FOUND: Fate = (
+    0.01,
+    {"outcome": "failed", "exit_code": 127, "error": "work: command not found", "fault": Fault(NOT_STARTED)},
+)
 NO_MODULE: Fate = 0.5, {"outcome": "failed", "error": "Traceback\nModuleNotFoundError: No module named 'secret'"}
-NO_INPUTS: Fate = 0.01, {"outcome": "returned", "error": "stage:1.0.1:ab: [Errno 28] No space left on device"}
+NO_INPUTS: Fate = 0.01, {"outcome": "returned", "error": "[Errno 28] No space left on device", "fault": Fault(NO_ROOM)}
 
 
 def good(took_s: float) -> Fate:

@@ -132,10 +132,9 @@ def test_any_mixture_of_sizes_comes_back(load: Load) -> None:
         assert same
 
 
-def test_tables_are_skipped_by_other_readers_and_damage_raises_nothing() -> None:
+def test_tables_leave_the_items_alone_and_damage_raises_nothing() -> None:
     rng = random.Random(2)
     choices = [NOTHING, Attached(("a" * 64,)), Attached((), ("b" * 64, "c" * 64))]
-    assert pickle.loads(header(choices[1:]) + pickle.dumps(5, 5)) == 5
     for _ in range(500):
         attached = rng.choices(choices, k=4)
         packed = items.pack([b"a", b"", b"c", b"d"], header(attached))
@@ -144,7 +143,9 @@ def test_tables_are_skipped_by_other_readers_and_damage_raises_nothing() -> None
         assert items.read(packed, 0) == b"a"
         at = rng.randrange(len(packed))
         for damaged in (packed[:at], packed[:at] + rng.randbytes(1) + packed[at + 1 :]):
-            assert all(len(bytes.fromhex(one)) == 32 for _, row in table_of(damaged) for one in row.code + row.data)
+            assert all(
+                len(bytes.fromhex(one)) == 32 for _, row in table_of(damaged) or () for one in row.code + row.data
+            )
 
 
 def test_what_cannot_be_pickled_is_named() -> None:
