@@ -21,7 +21,6 @@ from depalma.api.problems import Problem
 from depalma.api.redaction import Redaction, may_hold
 from depalma.api.request_parsing import LARGE_BODY_BYTES, BodyDecoder, query_integer, query_wait_s, read_body
 from depalma.api.storage_quotas import admit_work
-from depalma.api.stored_names import as_stored
 from depalma.event_loop import in_slices
 from depalma.leader.change_notifier import ANY, LEADER, Key, state_at_rest
 from depalma.leader.known_masters import known_masters, urls
@@ -30,6 +29,7 @@ from depalma.state.commands import AddCode, AddSchedule, AnyLogCommand, Applied,
 from depalma.state.commands.origin import Origin
 from depalma.state.steps import listed
 from depalma.upgrades.previous_client import is_previous_client
+from depalma.upgrades.stored_names import as_stored
 from depalma.upgrades.values import upgraded
 
 if TYPE_CHECKING:

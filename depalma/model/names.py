@@ -1,7 +1,7 @@
 """Names that look the same are the same: `grün` has one code for its `ü`, or two if a Mac wrote it. [pure]
 
 Names are normalised (NFC) before they enter the log. The state itself compares them as they are, so that it does not
-depend on a Python's tables of Unicode. What release 0.1 stored otherwise: see api/stored_names.py.
+depend on a Python's tables of Unicode. What release 0.1 stored otherwise: see upgrades/stored_names.py.
 """
 
 from __future__ import annotations

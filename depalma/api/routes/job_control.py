@@ -14,7 +14,6 @@ from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.schemas import FunctionJob
-from depalma.api.stored_names import spec_as_stored
 from depalma.api.views.function_jobs import function_jobs
 from depalma.event_loop import in_slices
 from depalma.model import JobSpec
@@ -30,6 +29,7 @@ from depalma.state.commands import (
 )
 from depalma.state.handlers.job_changes import was_cancelled
 from depalma.state.queries.never_starts import never_warnings
+from depalma.upgrades.stored_names import spec_as_stored
 
 #: Jobs of one request.
 MAX_JOBS = 10_000

@@ -27,7 +27,6 @@ from depalma.api.schemas import (
     TasksToAdd,
     WorkersToEnd,
 )
-from depalma.api.stored_names import spec_as_stored
 from depalma.api.submission import check_spec, prepare_items, prepare_spec
 from depalma.api.views.function_jobs import function_jobs
 from depalma.api.views.job_details import with_details
@@ -53,6 +52,7 @@ from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view
 from depalma.state.queue.dependencies import jobs_after_problem
 from depalma.state.steps import at_once
+from depalma.upgrades.stored_names import spec_as_stored
 
 _SPEC = BodyDecoder(JobSpec)
 _ADD = BodyDecoder(TasksToAdd)

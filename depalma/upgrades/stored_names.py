@@ -1,4 +1,4 @@
-"""Spells the names in a log command as the state has them.
+"""Spells the names in a new log command as the state has them.
 
 Release 0.1 stored names without Unicode normalisation, also with decomposed accents, and the state compares names
 exactly. As long as a limit, quota, share, label or webhook has such a name, it stands for the normalised one
