@@ -36,7 +36,7 @@ from depalma.agent.core.agent_core import STOP_GRACE_S, AgentCore
 from depalma.agent.core.disk_use import may_wait_for_room, needs_blob, needs_home
 from depalma.agent.core.needs import BlobNeed
 from depalma.agent.directory.agent_directory import ReportJournal, empty_directory
-from depalma.agent.directory.disk_space import Ballast, write_problem
+from depalma.agent.directory.disk_space import Ballast, write_error
 from depalma.agent.directory.report_store import ReportStore
 from depalma.agent.exec_sessions import ExecSessions
 from depalma.agent.gangs.feature import GangFeature
@@ -49,7 +49,7 @@ from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
 from depalma.agent.host.hanging_tasks import HangingTasks
 from depalma.agent.host.health_checks import HealthChecks
-from depalma.agent.host.host_facts import describe_limits, facts, python_version
+from depalma.agent.host.host_facts import facts, python_version, with_limits
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
@@ -189,7 +189,7 @@ class Agent:
     async def _claim_directory(self) -> None:
         """Locks the agent's directory, and takes over or kills what an earlier agent has left running."""
         self._reserve = Ballast(self._root)
-        if write_problem(self._root):
+        if write_error(self._root):
             self._reserve.release()  # the disk may be full, and the start needs some room
         self._lock, self._inheritance = await asyncio.to_thread(claim_directory, self._root, _LOCK_WAIT_S)
         if self._inheritance is not None:
@@ -774,8 +774,8 @@ class Agent:
                 case msg.Ready(found):
                     method = "accounts" if self._settings.run_as == "person" else found["people"]
                     weaker = "" if found["people"] in (method, "namespaces") else found["people"]
-                    isolation = Isolation(method, os.getuid() == 0, self._keys, weaker).text()
-                    self._facts = msgspec.structs.replace(self._facts, limits=f"{describe_limits(found)}, {isolation}")
+                    isolation = Isolation(method, os.getuid() == 0, self._keys, weaker)
+                    self._facts = with_limits(self._facts, found, isolation)
                     self._monitor_ready.set()
                 case msg.Expired(late_s):
                     self.deliver(ev.LeaseLost(f"the monitor saw the lease end {late_s:.2f} s ago"))

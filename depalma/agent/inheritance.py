@@ -19,6 +19,7 @@ from depalma.agent.monitor import takeover
 from depalma.agent.monitor.channel import Message, MonitorChannel
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.model.protocol import Welcome
+from depalma.upgrades.previous_monitor import upgraded_message
 from depalma.upgrades.values import upgraded
 
 _ASK_EVERY_S = 0.05
@@ -107,5 +108,5 @@ def _receive(channel: MonitorChannel, end_s: float) -> tuple[int, Inheritance]:
     placed = on_distinct_slots([each.command for each in commands])
     commands = [each._replace(command=command) for each, command in zip(commands, placed, strict=True)]
     notes = msgspec.msgpack.decode(notes, type=AgentNotes)
-    unhandled = list(map(msg.decode_from_monitor, messages))
+    unhandled = [msg.decode_from_monitor(upgraded_message(wire)) for wire in messages]
     return lock_fd, Inheritance(channel, unhandled, monitor_pid, Deadlines(*deadlines), notes, commands, sandboxes)

@@ -22,6 +22,7 @@ from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.monitor.program import MONITOR_PROGRAM
 from depalma.agent.watchdog_link import WatchdogLink
+from depalma.upgrades.previous_monitor import upgraded_message
 
 log = logging.getLogger(__name__)
 
@@ -79,7 +80,7 @@ class MonitorConnection:
         if self._channel is None:
             return False
         try:
-            messages = list(map(msg.decode_from_monitor, self._channel.receive()))
+            messages = [msg.decode_from_monitor(upgraded_message(wire)) for wire in self._channel.receive()]
         except (EOFError, OSError, ValueError):
             self._on_end()
             return False

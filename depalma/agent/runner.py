@@ -290,16 +290,15 @@ class Runner:
         self.queues[command.slot].refs.pop(ref, None)
         user = command.attempt.job.template.proven_user
         self.directories.of(user).collect(ref, "", wrote=end.wrote, left_files=end.left_files)
-        error, _, warning = end.error.partition(msg.BEFORE_WARNING)
-        if warning:
-            command.attempt.warnings[DROPPED_FILES] = as_warning(warning)
-        code, error = os.waitstatus_to_exitcode(end.status), printable(error)
+        if end.warning:
+            command.attempt.warnings[DROPPED_FILES] = as_warning(end.warning)
+        code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
         outcome = "failed" if code or end.error_code else "succeeded"
         if code and not end.error_code:
             error = error or (f"killed by {signal_name(-code)}" if code < 0 else self._exit_error(ref, code))
         exit_code, number = (None, -code) if code < 0 else (code, None)
         # These are a shell's codes for a program that cannot be started. If a shell has run, the words are its own.
-        has_run = end.wrote or end.error_code or end.error.startswith(msg.SKIPPED_COMMAND)
+        has_run = end.wrote or end.error_code or end.has_skipped_command
         was_not_started = code in (126, 127) and end.error and not has_run
         fault = Fault(faults.NOT_STARTED) if was_not_started else None
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)

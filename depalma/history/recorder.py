@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from depalma.history.database import HistoryRows
-from depalma.model.health import failed_check
 from depalma.state.cluster_state import ClusterState
 from depalma.state.event_log import KEEP_EVENTS, EventRecord
 from depalma.state.queries.obstacles import public_reason
@@ -30,7 +29,7 @@ _MARKED = {
     "host.recovered": "{name} recovered",
     "host.removed": "{name} was removed",
     "host.removing": "{name} is being removed",
-    "host.suspect": "{name} went silent",
+    "host.suspect": "{name} gets no work",
     "host.undrained": "{name} was put back to work",
     "host.up": "{name} came up",
     "master.added": "master {name} was added",
@@ -142,8 +141,6 @@ def _mark(record: EventRecord) -> tuple[float, str, str, str]:
     detail = record.detail or {}
     name = record.host or str(detail.get("master", ""))
     text = _MARKED[record.kind].format(name=name, index=detail.get("code_index"))
-    if record.kind == "host.suspect" and failed_check(str(detail.get("reason", ""))):
-        text = f"{name} gets no work"
     if by := detail.get("by"):
         text += f" by {by}"
     if record.kind.startswith("host.") and (why := detail.get("reason") or detail.get("fields")):

@@ -59,6 +59,7 @@ class AgentSession:
         self.code_sent = 0  #: the last code index that was sent over this connection
         self.code_sent_whole = False  #: the whole code log was sent, because the host had another tree
         self.killed: dict[tuple[AttemptRef, str], str] = {}  #: (attempt to end, its outcome) → the reason given
+        self.preempted_for: dict[AttemptRef, int] = {}  #: of some of these attempts, the job that needs their room
         self.faults: dict[AttemptRef, Fault] = {}  #: of the attempts that the leader takes back because of a fault
         self.slots_told = 0  #: in the last welcome
         self.policy_told = OwnerPolicy()  #: in the last welcome
@@ -173,6 +174,7 @@ class AgentSession:
         if self.killed:
             over = frozenset(refs)
             self.killed = {each: why for each, why in self.killed.items() if each[0] not in over}
+            self.preempted_for = {ref: job for ref, job in self.preempted_for.items() if ref not in over}
             self.faults = {ref: fault for ref, fault in self.faults.items() if ref not in over}
 
     async def ask(self, question: Callable[[int], ToAgent]) -> Answer:

@@ -61,6 +61,7 @@ from depalma.model.protocol import (
     Welcome,
 )
 from depalma.model.views import Outage
+from depalma.scheduler.preemption import Eviction
 from depalma.state.commands import (
     AckCode,
     AnyLogCommand,
@@ -131,10 +132,12 @@ class AgentSessions:
         session = self.by_host.get(host)
         return session.load if session is not None else Load()
 
-    def why_ending(self, host: str, ref: AttemptRef) -> str:
-        """Returns why this leader told the host to end a live attempt; empty if it did not."""
-        killed = self.by_host[host].killed if host in self.by_host else {}
-        return killed.get((ref, "moved"), "")
+    def why_ending(self, host: str, ref: AttemptRef) -> Eviction:
+        """Returns why this leader told the host to end a live attempt, if it did."""
+        session = self.by_host.get(host)
+        if session is None:
+            return Eviction()
+        return Eviction(session.killed.get((ref, "moved"), ""), session.preempted_for.get(ref, 0))
 
     def clones(self) -> dict[str, str]:
         """Returns the hosts whose name a second agent asks for, with its address."""

@@ -179,6 +179,7 @@ class DispatchLoop:
             session = sessions.get(each.host)
             if session is not None:
                 log.info("%d tasks on host %s: %s", len(each.refs), each.host, each.reason)
+                session.preempted_for.update(dict.fromkeys(each.refs, each.for_job))
                 self._sessions.orders.kill(session, list(each.refs), outcome="moved", reason=each.reason, warn=True)
 
     async def _commit(self, commands: list[dispatcher.Assignment]) -> bool:

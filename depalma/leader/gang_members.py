@@ -18,8 +18,6 @@ from depalma.state.queue.gangs import gang_of, members
 
 _ANSWER_S = 5.0
 _AGAIN_S = 0.25
-#: How the reason begins with which a warning is passed on. Such a warning is not passed on again.
-_MOVED_ALONG = "its gang has to move"
 
 
 class GangMembers:
@@ -29,6 +27,7 @@ class GangMembers:
         self._context = context
         self._orders = orders
         self._sessions = sessions
+        self._moved_along: set[AttemptRef] = set()  #: members that got another's warning, which they only repeat
 
     async def take_offer(self, session: AgentSession, frame: RendezvousOffer) -> None:
         """Handles a gang member's offer in the rendezvous, the exchange by which the members start together.
@@ -66,11 +65,13 @@ class GangMembers:
     def warn_others(self, session: AgentSession, ref: AttemptRef, reason: str) -> None:
         """Passes the warning of a member that will be moved on to the rest of its gang, since ranks save together."""
         live = self._live_members(ref)
-        if ref not in live or live[ref].host != session.host or reason.startswith(_MOVED_ALONG):
+        if ref not in live or live[ref].host != session.host or ref in self._moved_along:
             return
-        reason = f"{_MOVED_ALONG}: task {ref[0]}.{ref[1]} on {session.host}: {reason}"
+        reason = f"its gang has to move: task {ref[0]}.{ref[1]} on {session.host}: {reason}"
+        self._moved_along = {other for other in self._moved_along if self._live_members(other)}
         for other, attempt in live.items():
             if other != ref and attempt.host in self._sessions:
+                self._moved_along.add(other)
                 self._orders.kill(self._sessions[attempt.host], [other], outcome="moved", reason=reason, warn=True)
 
     def may_be_consequence(self, report: Report) -> bool:

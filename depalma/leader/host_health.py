@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator, Mapping
 from math import inf
 
@@ -10,7 +9,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.failure_attribution import WINDOW_S
 from depalma.leader.failure_review import FailureReview
-from depalma.model.health import HealthReport, HostProblem, failed_check
+from depalma.model.health import HealthReport, HostProblem
 from depalma.state.commands import HostRecovered, HostSuspect
 from depalma.state.hosts import Host
 
@@ -21,8 +20,6 @@ CLOCK_SHOWN_S, CLOCK_WRONG_S = 30.0, 300.0
 FIRST_QUARANTINE_S, LONGEST_QUARANTINE_S = 10, 1800
 #: A host that is tried again gets no tasks ahead for so long.
 TRIAL_S = 5.0
-#: The length of a quarantine is part of the host's reason, where the next leader finds it.
-_QUARANTINE = re.compile(r"unhealthy \(tasks\): (.* tried again after (\d+) s)$")
 _NAMED_JOBS = 5
 
 
@@ -53,10 +50,10 @@ class HostHealth:
         context = self._context
         self._settled_s = context.clock() + context.config.settings.lease_times.suspect_s
         for name, host in context.state.hosts.items():
-            if found := _QUARANTINE.match(host.reason):
-                until_s = context.clock() + int(found[2]) - max(0.0, context.wall() - host.since)
-                self._quarantines[name] = until_s, HostProblem("tasks", found[1])
-                self._last_quarantine[name] = until_s, int(found[2])
+            if host.problem is not None and (length_s := host.problem.quarantine_s):
+                until_s = context.clock() + length_s - max(0.0, context.wall() - host.since)
+                self._quarantines[name] = until_s, host.problem
+                self._last_quarantine[name] = until_s, length_s
 
     def told(self, session: AgentSession, report: HealthReport | None) -> None:
         """Stores the health report of an agent's hello or heartbeat, and decides whether its host gets work.
@@ -147,7 +144,7 @@ class HostHealth:
             # stands.
             if self._context.clock() < self._settled_s:
                 host = self._context.state.hosts.get(session.host)
-                return host is not None and failed_check(host.reason) == "clock"
+                return host is not None and host.failed_check == "clock"
             # If most hosts differ from the leader, it is the leader's clock that is wrong.
             wrong = sum(abs(each.clock_ahead_s) > CLOCK_WRONG_S for each in self._sessions.values())
             return 2 * wrong <= len(self._sessions)
@@ -160,7 +157,7 @@ class HostHealth:
         left = out = 0
         for other, host in self._context.state.hosts.items():
             session = self._sessions.get(other)
-            if other == name or (session.unhealthy if session else failed_check(host.reason)):
+            if other == name or (session.unhealthy if session else host.failed_check):
                 out += 1
             else:
                 left += host.state == "up" and host.drain is None
@@ -175,7 +172,8 @@ class HostHealth:
             ended_s, last_s = self._last_quarantine.get(name, (-inf, 0))
             is_relapse = self._review.attribution.hosts[name].is_on_trial or now < ended_s + WINDOW_S
             length_s = min(LONGEST_QUARANTINE_S, 2 * last_s) if is_relapse else FIRST_QUARANTINE_S
-            self._quarantines[name] = now + length_s, HostProblem("tasks", f"{why}; tried again after {length_s} s")
+            problem = HostProblem("tasks", f"{why}; tried again after {length_s} s", length_s)
+            self._quarantines[name] = now + length_s, problem
             self._last_quarantine[name] = now + length_s, length_s
             self._judge(self._sessions[name])
 
@@ -183,10 +181,10 @@ class HostHealth:
         """Yields the log commands that make the state show a host's current problem, or that it has none."""
         # A host that is being drained is not marked: whoever repairs it waits for the state `drained`.
         problem = session.unhealthy if host.drain is None else None
-        recorded = failed_check(host.reason) if host.state == "suspect" else ""
+        recorded = host.failed_check
         if recorded == (problem.check if problem else "") or host.incarnation != session.incarnation:
             return
         if recorded:
             yield HostRecovered(host.name, host.incarnation, self._context.wall())
         if problem and (recorded or host.state == "up"):
-            yield HostSuspect(host.name, host.incarnation, problem.reason, self._context.wall())
+            yield HostSuspect(host.name, host.incarnation, problem.reason, self._context.wall(), problem)

@@ -24,9 +24,6 @@ MAX_NAME = 200
 _MOST = 1e18
 #: `mig` or `3g`, but not `80gb`. Stored logs were read with `re.IGNORECASE`, which also takes two Turkish letters as i.
 _MIG_PROFILE = re.compile(r"[Mm][Ii\u0130\u0131][Gg]|[0-9][Gg](?![Bb])")
-#: How the reasons begin for which an agent ends a task, and their error codes.
-OVER_ITS_PART, IDLE = "GPU memory limit exceeded", "its GPU was idle"
-ERROR_CODES = {OVER_ITS_PART: "gpu_memory_limit", IDLE: "gpu_idle"}
 
 
 class Card(Struct, frozen=True, array_like=True, gc=False):

@@ -7,6 +7,7 @@ from typing import Literal
 from msgspec import Struct
 
 from depalma.model.identity import HostIdentity
+from depalma.model.isolation import Isolation
 
 HostState = Literal["up", "suspect", "lost", "draining", "drained", "lagging", "kicked", "owner", "down"]
 
@@ -27,6 +28,8 @@ class HostFacts(Struct, frozen=True, array_like=True, gc=False):
     identity: HostIdentity = HostIdentity()
     has_long_leases: bool = False  #: an attempt of this incarnation has had a lease of its own; the masters fill it in
     finds_cards: bool = False  #: it has a GPU driver, and tells its cards after each welcome
+    isolation: Isolation = Isolation()
+    limit_methods: dict[str, str] = {}  #: how each limit is enforced, such as `memory` by `cgroup v2`
 
 
 class GpuLoad(Struct, frozen=True, gc=False):

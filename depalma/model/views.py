@@ -13,6 +13,7 @@ from depalma.model.checkpoints import CheckpointView
 from depalma.model.health import HostProblem
 from depalma.model.hosts import HostState, Load, LoadHistory
 from depalma.model.images import Image
+from depalma.model.isolation import Isolation
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
@@ -237,6 +238,9 @@ class HostView(Struct, frozen=True, kw_only=True):
     cluster_file: str = ""  #: the path that its agent was started with
     problems: tuple[HostProblem, ...] = ()  #: what is wrong with it, also if it still gets work
     outliving: int = 0  #: of `running`, the commands that a restart of its agent would not end
+    failed_check: str = ""  #: of a `suspect` host that is connected: the `check` of the problem that keeps work from it
+    isolation: Isolation = Isolation()  #: how it keeps users apart
+    limit_methods: dict[str, str] = {}  #: how each limit of tasks is enforced there
 
 
 class BackupView(Struct, frozen=True, kw_only=True):

@@ -12,8 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from math import inf
+from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.model import AttemptRef
 from depalma.scheduler.lent_slots import keeping_slots, waiting_tasks
@@ -37,12 +39,20 @@ _NAMED = 5
 Loss = tuple[int, float, AttemptRef]
 
 
+class Eviction(NamedTuple):
+    """Why a host was told to end an attempt that is to run elsewhere."""
+
+    reason: str = ""  #: empty if it was not told so
+    for_job: int = 0  #: the job that preempts it, if one does
+
+
 class Preemption(Struct, frozen=True):
     """Attempts on a host that are to end, and why."""
 
     host: str
     refs: tuple[AttemptRef, ...]
     reason: str
+    for_job: int = 0
 
 
 def preemptions(
@@ -78,7 +88,8 @@ def preemptions(
                     if job in paused:
                         continue
                     left -= job_class.request.gang or 1
-                    yield from _make_room_for_all(fitting, job_class, f"{_by(job)}of priority {priority}")
+                    found = _make_room_for_all(fitting, job_class, f"preempted by job {job} of priority {priority}")
+                    yield from (replace(each, for_job=job) for each in found)
 
 
 def highest_preempting(state: ClusterState) -> float:
@@ -93,30 +104,25 @@ def highest_preempting(state: ClusterState) -> float:
     return -inf
 
 
-def _by(job: int) -> str:
-    """Returns how the reason of a preemption begins. `ending_lines` finds a job's victims by this prefix."""
-    return f"preempted by job {job} "
-
-
 def ending_lines(
-    state: ClusterState, job: Job, index: int | None, why_ending: Callable[[str, AttemptRef], str]
+    state: ClusterState, job: Job, index: int | None, why_ending: Callable[[str, AttemptRef], Eviction]
 ) -> Iterator[str]:
     """Yields lines for `explain` about preemption: that the task was told to end, or which tasks end for this job.
 
-    `why_ending` is what the leader knows: why a host was told to end an attempt; empty if it was not.
+    `why_ending` is what the leader knows: why a host was told to end an attempt.
     """
     if index is None and job.total == 1:
         index = job.first
     attempt = job.running.get(index) if index is not None else None
     if index is not None and attempt is not None:
-        if reason := why_ending(attempt.host, (job.id, index, attempt.number)):
+        if reason := why_ending(attempt.host, (job.id, index, attempt.number)).reason:
             yield f"told to end within {job.spec.grace_s:g} s: {reason}"
     elif job.request.preempts and job.ready:
         candidates = [
             f"task {ref[0]}.{ref[1]} on {host.name}"
             for host in state.hosts.values()
             for ref in host.attempts
-            if why_ending(host.name, ref).startswith(_by(job.id))
+            if why_ending(host.name, ref).for_job == job.id
         ]
         if candidates:
             more = f" and {len(candidates) - _NAMED} more" if len(candidates) > _NAMED else ""

@@ -10,9 +10,8 @@ from msgspec import Struct
 from depalma.model import AttemptRef, GpuLoad, HostFacts, HostState, Load
 from depalma.model.cards import MAX_GPUS, Card, CardFilter
 from depalma.model.gpu_fractions import WHOLE
-from depalma.model.health import failed_check
+from depalma.model.health import HostProblem
 from depalma.model.identity import HostIdentity
-from depalma.model.isolation import Isolation
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.releases import RELEASE, release_name, release_of
 from depalma.state.jobs import Attempt
@@ -94,8 +93,8 @@ class Host:
         "_fits", "_fits_made_of", "acknowledgements", "added_at", "attempts", "awaiting_room", "by_job", "cards",
         "code_index", "configured_slots", "drain", "environments", "facts", "from_file", "gpus", "groups",
         "incarnation", "installing", "labels", "lag", "name", "over", "owner_given", "owner_policy", "pause", "person",
-        "presence", "priority", "reason", "removing", "resources", "runs", "since", "stamp", "state", "taken",
-        "used", "withheld_cards", "workers",
+        "presence", "priority", "problem", "reason", "removing", "resources", "runs", "since", "stamp", "state",
+        "taken", "used", "withheld_cards", "workers",
     )  # fmt: skip
 
     def __init__(
@@ -121,6 +120,7 @@ class Host:
         self.added_at = added_at
         self.state: HostState = "down"
         self.reason = "its agent has not connected yet"
+        self.problem: HostProblem | None = None  #: why it is suspect although its agent is heard
         self.since = added_at  #: of the state
         self.incarnation = ""  #: of the agent process that counts; empty = none yet
         self.over: list[str] = []  #: the latest incarnations that will never count again
@@ -174,9 +174,14 @@ class Host:
         return self.state == "up" and free and not kicked
 
     @property
+    def failed_check(self) -> str:
+        """Returns the health check that keeps work from the host, such as `disk`; empty if there is none."""
+        return self.problem.check if self.problem is not None else ""
+
+    @property
     def is_silent(self) -> bool:
         """Returns whether the host is suspect because its agent is silent, rather than for a failed health check."""
-        return self.state == "suspect" and not failed_check(self.reason)
+        return self.state == "suspect" and self.problem is None
 
     @property
     def longest_lease_s(self) -> float:
@@ -309,7 +314,7 @@ class Host:
     @property
     def runs_images(self) -> bool:
         """Whether its agent may make the user namespaces that container images need."""
-        return self.facts is not None and not Isolation.of(self.facts.limits).denies_namespaces
+        return self.facts is not None and not self.facts.isolation.denies_namespaces
 
     def lacks(self, request: ResourceRequest) -> str:
         """Returns a message about the first resource of which even the empty host has too little; empty if there is
@@ -442,8 +447,9 @@ class Host:
             if (attempt.worker is None and not attempt.awaits_room) or ref in running
         }
 
-    def set_state(self, state: HostState, reason: str, at: float) -> None:
+    def set_state(self, state: HostState, reason: str, at: float, problem: HostProblem | None = None) -> None:
         self.state = state
+        self.problem = problem
         self.reason = reason
         self.since = at
 

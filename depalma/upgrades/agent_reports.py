@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from depalma.model import HostFacts, Report
+from depalma.upgrades.host_sentences import with_isolation
 
 
 def upgraded_facts(facts: HostFacts) -> HostFacts:
     """Returns the facts of a host in today's form. Those that have that form already are returned as they are."""
-    return facts
+    return with_isolation(facts)
 
 
 def upgraded_report(report: Report) -> Report:

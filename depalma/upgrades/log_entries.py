@@ -18,12 +18,14 @@ from depalma.state.commands import (
     Applied,
     AssignGang,
     AssignTasks,
+    HostSuspect,
     LogCommand,
     LogCommandRejected,
     LogEntry,
     RetryJobs,
 )
 from depalma.state.commands.origin import Origin
+from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.values import upgraded
 
 
@@ -75,6 +77,8 @@ def decode(data: bytes) -> LogEntry:
             command = replace(command, revives_dependents=False)
         case _AssignNested():
             command = replace(command.assignment, at=command.at, nested=True)
+        case HostSuspect():
+            command = replace(command, problem=problem_in(command.reason))
     return LogEntry(upgraded(command), origin)
 
 

@@ -11,6 +11,7 @@ from depalma.state.request_dedup import Answer
 from depalma.state.snapshot import pieces
 from depalma.state.snapshot.records import HostRecord, JobRecord
 from depalma.upgrades.agent_reports import upgraded_facts
+from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.specs import upgraded_spec
 from depalma.upgrades.values import upgraded
 
@@ -60,6 +61,7 @@ def upgraded_piece(piece: pieces.AnyPiece) -> pieces.AnyPiece:
         case pieces.HostsPiece():
             for host in piece.hosts:
                 host.facts = host.facts and upgraded_facts(host.facts)
+                host.problem = problem_in(host.reason)
         case pieces.SchedulesPiece():
             piece.schedules = list(map(upgraded, piece.schedules))
     return piece

@@ -246,7 +246,7 @@ def models_images_and_compact_files_reach_both_hosts(client: Client, ids: dict[s
     expected = {"hub": "pinned\n"} | dict.fromkeys(("data-path", "inherits"), COMPACT_FILES)
     # These are packed anew from h1's directory, in which `packing.py` has turned the hard link into a copy.
     expected["unnamed-files"] = COMPACT_FILES.replace("\n2 ", "\n1 ")
-    has_namespaces = not Isolation.of(client.get("/v1/hosts/h1")["limits"]).denies_namespaces
+    has_namespaces = not Isolation(**client.get("/v1/hosts/h1")["isolation"]).denies_namespaces
     if has_namespaces and platform.machine() == "x86_64":  # for which the image's program was compiled
         expected["image"] = "from the image\n"
     for host in AGENTS:

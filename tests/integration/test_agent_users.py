@@ -159,7 +159,7 @@ def only(kind: str) -> pytest.MarkDecorator:
 
 
 async def test_no_secret_is_in_reach_of_commands_functions_and_exec_sessions(host: Host) -> None:
-    assert Isolation.of(host.leader.hellos[-1].facts.limits) == Isolation(host.kind, False, ("ssh-key",))
+    assert host.leader.hellos[-1].facts.isolation == Isolation(host.kind, False, ("ssh-key",))
     blob = Payload(digest=host.leader.put(b"secret-blob"), size_bytes=11)
     assert await host.output("ann", shell("cat", stdin=blob)) == "secret-blob"
     ann, process = await host.sleeper("ann", "echo secret-file | tee file", env={"DB": "secret-password"})

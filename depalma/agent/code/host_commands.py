@@ -85,7 +85,7 @@ class HostCommands:
             raise
         finally:
             self._waiting.pop(key, None)
-        if "lease is over" in end.error or end.error_code == LEASE_OVER:
+        if end.error_code == LEASE_OVER:
             raise Interrupted(end.error)
         code = os.waitstatus_to_exitcode(end.status)
         code = 128 - code if code < 0 else code

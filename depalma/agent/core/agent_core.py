@@ -720,6 +720,7 @@ class AgentCore:
         """Ends a running attempt that a feature has found over a limit; with `event.warn`, after time to save."""
         attempt = self.attempts.get(event.attempt)
         if attempt is not None and self.is_running(attempt) and not attempt.is_being_ended:
+            attempt.limit_code = event.error_code
             self._evict(attempt, event.outcome, event.reason, warnings.lead_time_s(attempt) if event.warn else 0.0, now)
 
     def _on_warn_user(self, event: ev.WarnUser, now: float) -> None:

@@ -209,6 +209,7 @@ class OutlivingCommand(Struct, frozen=True):
     notice: Notice | None = None
     ports: dict[str, int] = {}
     warnings: dict[str, str] = {}
+    limit_code: str = ""
 
     @property
     def ref(self) -> AttemptRef:
@@ -243,6 +244,7 @@ class LimitReached(Event, frozen=True):
     outcome: str
     reason: str
     warn: bool = False  #: it may save its work first
+    error_code: str = ""  #: of the outcome `failed`
 
 
 class Ending(Event, frozen=True):
@@ -344,8 +346,8 @@ class LocalAttempt:
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
         "exited_ago_s", "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "is_interrupted",
-        "job", "last_values", "may_have_checkpoint", "missing_needs", "notice", "outliving", "polls", "ports",
-        "preparation", "reason", "ref", "state", "undisturbed_until_s", "warnings", "was_used", "worker_key",
+        "job", "last_values", "limit_code", "may_have_checkpoint", "missing_needs", "notice", "outliving", "polls",
+        "ports", "preparation", "reason", "ref", "state", "undisturbed_until_s", "warnings", "was_used", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -367,6 +369,7 @@ class LocalAttempt:
         self.is_cancelled = False  #: the leader has cancelled it, perhaps only after its process had ended
         self.forced_outcome = ""  #: it was told to end, and this is to be reported; `forget` = report nothing
         self.reason = ""  #: why
+        self.limit_code = ""  #: the error code of the limit for which it is to fail
         self.grace_s: float = job.spec.grace_s  #: between SIGTERM and SIGKILL
         self.was_used = False  #: a user has sent it something since agent/idle_tasks.py last looked
         self.idle_in_gang_s: float | None = None  #: for its samples, if it is to end only when its whole gang is idle

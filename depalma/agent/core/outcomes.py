@@ -8,7 +8,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
-from depalma.model import Report, cards, faults
+from depalma.model import Report, faults
 from depalma.model.faults import Fault
 from depalma.model.reports import ERROR_CODES
 
@@ -20,7 +20,7 @@ _FAULTS = {STUCK: Fault(faults.HANGING), "bad_outputs": Fault(faults.LOST_OUTPUT
 def _forced_code(attempt: LocalAttempt) -> str:
     """Returns the error code of an outcome that the agent brought about."""
     if attempt.forced_outcome == "failed":
-        return next((code for words, code in cards.ERROR_CODES.items() if attempt.reason.startswith(words)), "")
+        return attempt.limit_code
     return "time_limit" if attempt.forced_outcome == "timed_out" else ""
 
 

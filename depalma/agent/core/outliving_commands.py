@@ -29,6 +29,7 @@ def describe(executor: SlotExecutor, template: JobTemplate) -> OutlivingCommand:
         suspended_since_s=executor.suspended_since_s,
         forced_outcome="" if attempt.forced_outcome == "returned" else attempt.forced_outcome,
         reason=attempt.reason,
+        limit_code=attempt.limit_code,
         grace_s=attempt.grace_s,
         polls=attempt.polls,
         notice=attempt.notice,
@@ -43,7 +44,7 @@ def restore(command: OutlivingCommand, job: LocalJob, executors: SlotExecutors, 
     attempt.job.attempt_count += 1
     attempt.outliving, attempt.grace_s = command, command.grace_s
     attempt.forced_outcome, attempt.reason = command.forced_outcome, command.reason
-    attempt.polls, attempt.notice = command.polls, command.notice
+    attempt.polls, attempt.notice, attempt.limit_code = command.polls, command.notice, command.limit_code
     attempt.ports, attempt.warnings = command.ports, dict(command.warnings)
     attempt.may_have_checkpoint = True  # The former agent may have committed one.
     executor = executors.adopt(attempt, command.slot)

@@ -33,15 +33,15 @@ def shortage(directory: Path | str, margin: float = 1.0) -> str:
     return ""
 
 
-def write_problem(directory: Path) -> str:
-    """Writes a test file, and returns why that failed; empty if it worked. Only this reveals quotas and bad disks."""
+def write_error(directory: Path) -> OSError | None:
+    """Writes a test file, and returns why that failed; None if it worked. Only this reveals quotas and bad disks."""
     probe = directory / "probe"
     try:
         probe.write_bytes(bytes(4096))
         probe.unlink(missing_ok=True)
     except OSError as error:
-        return f"{directory} cannot be written: {error.strerror}" if error.errno != errno.EMFILE else ""
-    return ""
+        return error if error.errno != errno.EMFILE else None
+    return None
 
 
 def layout_problem(root: Path) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 
 from depalma.model.amounts import size_text
-from depalma.model.cards import IDLE, OVER_ITS_PART, Card, CardUse, GpuUse
+from depalma.model.cards import Card, CardUse, GpuUse
 from depalma.model.gpu_fractions import WHOLE
 
 #: After this share of its `--idle-gpu`, a task's user is told.
@@ -41,7 +41,8 @@ class GpuRecord(Struct):
         limit_bytes, used_bytes = card.memory_bytes * parts // WHOLE, self.now[0].memory_bytes or 0
         if parts == WHOLE or not 0 < limit_bytes < used_bytes:
             return ""
-        return f"{OVER_ITS_PART}: it used {size_text(used_bytes)}, and its part of the card is {size_text(limit_bytes)}"
+        used, limit = size_text(used_bytes), size_text(limit_bytes)
+        return f"GPU memory limit exceeded: it used {used}, and its part of the card is {limit}"
 
     def warning(self, limit_s: float) -> str:
         """Returns a line for the user while the attempt is near its limit of idleness; empty otherwise."""
@@ -52,4 +53,4 @@ class GpuRecord(Struct):
 
     def idleness(self, limit_s: float) -> str:
         """Returns the reason to end the attempt if its GPUs have been idle for `limit_s`; else an empty string."""
-        return f"{IDLE} for {limit_s:g} s (--idle-gpu)" if 0 < limit_s <= self.idle_s else ""
+        return f"its GPU was idle for {limit_s:g} s (--idle-gpu)" if 0 < limit_s <= self.idle_s else ""

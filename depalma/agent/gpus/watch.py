@@ -88,9 +88,9 @@ class GpuWatch(AttemptListener):
             if spec.idle_gpu_s and not attempt.should_stop:
                 events.append(ev.WarnUser(attempt.ref, "idle GPU", record.warning(spec.idle_gpu_s)))
             if reason := record.excess(cards[0], parts):
-                events.append(ev.LimitReached(attempt.ref, "failed", reason))
+                events.append(ev.LimitReached(attempt.ref, "failed", reason, error_code="gpu_memory_limit"))
             elif reason := record.idleness(spec.idle_gpu_s):
-                events.append(ev.LimitReached(attempt.ref, "failed", reason, warn=True))
+                events.append(ev.LimitReached(attempt.ref, "failed", reason, warn=True, error_code="gpu_idle"))
         for event in events:
             self._deliver(event)
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 
-from depalma.agent.directory.disk_space import Ballast, layout_problem, shortage, write_problem
+from depalma.agent.directory.disk_space import Ballast, layout_problem, shortage, write_error
 from depalma.agent.host.check_program import CheckProgram
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.mounts import MayHang, Mounts
@@ -124,8 +124,8 @@ class HealthChecks:
 
     def _is_short(self) -> bool:
         """Returns whether files should be removed: free space is low, or a write fails for lack of space or quota."""
-        if _WRITING in self._problems and (problem := write_problem(self._root)):
-            return problem.endswith((os.strerror(errno.EDQUOT), os.strerror(errno.ENOSPC)))
+        if _WRITING in self._problems and (error := write_error(self._root)):
+            return error.errno in (errno.EDQUOT, errno.ENOSPC)
         return bool(shortage(self._root, _CLEAN_MARGIN))
 
     def _look(self, *, writes: bool) -> None:
@@ -138,7 +138,8 @@ class HealthChecks:
             if os.stat(temporary).st_dev != os.stat(self._root).st_dev and os.access(temporary, os.W_OK):
                 self._look_at_space(temporary)
         if writes or _WRITING in self._problems or not os.access(self._root, os.W_OK):
-            self._note(_WRITING, write_problem(self._root))
+            error = write_error(self._root)
+            self._note(_WRITING, f"{self._root} cannot be written: {error.strerror}" if error else "")
         missing = [path for path in (sys.executable, __file__) if not os.path.exists(path)]
         self._note(("python", ""), f"{missing[0]} is gone; install the agent again" if missing else "")
         self._note(("gpu", ""), self._gpu_problem())

@@ -7,10 +7,12 @@ import time
 from collections.abc import Iterable
 
 import psutil
+from msgspec.structs import replace
 
 import depalma
 from depalma.agent.host import allotment
 from depalma.model import HostFacts, ProcessView
+from depalma.model.isolation import Isolation
 
 #: What can be limited, in the order in which it is shown, and how that is done without control groups.
 _LIMITED = {
@@ -24,9 +26,11 @@ _LIMITED = {
 }
 
 
-def describe_limits(by_groups: dict[str, str]) -> str:
-    """Returns how limits are applied here, for humans; `by_groups`: what control groups do."""
-    return ", ".join(f"{what}: {by_groups.get(what, other)}" for what, other in _LIMITED.items())
+def with_limits(known: HostFacts, by_groups: dict[str, str], isolation: Isolation) -> HostFacts:
+    """Adds to a host's facts how it limits and isolates tasks. `by_groups` says what control groups do."""
+    methods = {what: by_groups.get(what, other) for what, other in _LIMITED.items()}
+    text = ", ".join([*(f"{what}: {method}" for what, method in methods.items()), isolation.text()])
+    return replace(known, limits=text, limit_methods=methods, isolation=isolation)
 
 
 def facts(slots: int, gpus: int, address: str) -> HostFacts:

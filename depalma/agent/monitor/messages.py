@@ -45,17 +45,6 @@ class ExecRequest(NamedTuple):
     isolated: bool  #: the task is a process below its worker, which alone knows the limits
 
 
-#: In `ProcessExit.error`, a warning for the user follows this.
-BEFORE_WARNING = "\nwarning: "
-#: The one error that comes with the exit code 126 although a program has run.
-SKIPPED_COMMAND = (
-    "the image's entry point has ended without running the script or shell line; "
-    "if stderr names no other cause, leave the entry point out with --entrypoint '', "
-    "or give it plain arguments after -- (a single one with spaces or a shell's signs counts as a shell line); "
-    "with sbatch and srun, drop --container-entrypoint"
-)
-
-
 class ProcessExit(NamedTuple):
     """How a process ended, or why it was not started."""
 
@@ -71,6 +60,8 @@ class ProcessExit(NamedTuple):
     in_submit_dir: bool = False
     left_running: tuple[str, ...] = ()  #: names of the processes that were killed because it had ended
     deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
+    warning: str = ""  #: for its user
+    has_skipped_command: bool = False  #: its image's entry point has run, and has ended without running the command
 
 
 #: Makes a worker that a fork server has started known under a key. `start` tells it from a later process with its id.

@@ -614,11 +614,10 @@ class Monitor:
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
         cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem or image_problem)
         error = "; ".join(filter(None, (cause.words, process.stuck)))
-        if warning:
-            error += msg.BEFORE_WARNING + warning
         began, ended = process.started_at, process.ended_at
         traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
-        self.exits.add(ProcessExit(process.key, status, began, ended, error, cause.code, *traces, deciding_exits))
+        notes = deciding_exits, warning, bool(image_problem) and not problem
+        self.exits.add(ProcessExit(process.key, status, began, ended, error, cause.code, *traces, *notes))
         if process.slot >= 0:
             self._start_next(process.slot)
         else:

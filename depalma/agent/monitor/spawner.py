@@ -38,7 +38,7 @@ from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.monitor.kept_files import KeptFiles
 from depalma.agent.monitor.lifeline import DEADLINE
-from depalma.agent.monitor.messages import SKIPPED_COMMAND, ExecRequest, SpawnRequest
+from depalma.agent.monitor.messages import ExecRequest, SpawnRequest
 from depalma.agent.monitor.mounts import MayHang
 from depalma.agent.monitor.output_pipes import OutputPipe
 from depalma.agent.monitor.process_tree import MARKER
@@ -70,6 +70,14 @@ _PEAK_ERROR_KIB = 1024  #: the kernel's counters of memory are not exact
 def marker(key: int) -> str:
     """Returns the marker in the environment of process `key` of this monitor; no other monitor uses the same."""
     return f"{os.getpid()}:{key}"
+
+
+SKIPPED_COMMAND = (
+    "the image's entry point has ended without running the script or shell line; "
+    "if stderr names no other cause, leave the entry point out with --entrypoint '', "
+    "or give it plain arguments after -- (a single one with spaces or a shell's signs counts as a shell line); "
+    "with sbatch and srun, drop --container-entrypoint"
+)
 
 
 class _OwnPeak:

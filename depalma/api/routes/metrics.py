@@ -13,7 +13,6 @@ from depalma.api.event_loop_lag import BOUNDS_S, EventLoopLag
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.views.gpus import gpu_metrics
 from depalma.event_loop import in_slices
-from depalma.model.health import failed_check
 from depalma.model.views import BackupView
 
 
@@ -78,7 +77,7 @@ def _add_many(lines: list[str], name: str, kind: str, help_text: str, label: str
 def _add_health(lines: list[str], api: Api) -> None:
     """Appends the Prometheus metrics of failing health checks, and of task failures that were blamed on hosts."""
     hosts, sessions = api.state.hosts, api.services.sessions
-    unhealthy = {(name, check) for name, host in hosts.items() if (check := failed_check(host.reason))}
+    unhealthy = {(name, host.failed_check) for name, host in hosts.items() if host.failed_check}
     problems = {(name, problem.check) for name in hosts for problem in sessions.health.problems_of(name)}
     for name, help_text, found in (
         ("depalma_host_unhealthy", "1 if a host gets no work because a check fails", unhealthy),

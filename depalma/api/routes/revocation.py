@@ -17,7 +17,6 @@ from depalma.joining import CredentialsAnswer, CredentialsRequest
 from depalma.leader.known_masters import known_masters
 from depalma.leader.renamed_hosts import doubled
 from depalma.model.identity import HostRevoked, TrustView
-from depalma.model.isolation import Isolation
 from depalma.security.tokens import token_hash
 from depalma.state.commands import RevokeHost
 from depalma.state.hosts import Host
@@ -33,7 +32,7 @@ async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
     is_known = host is not None or name in state.removed or name in state.revocations.hosts
     if not (is_known or force):
         raise Problem("unknown_host", f"there is no host {shown(name)}; if it was removed before, force")
-    keys = Isolation.of(host.facts.limits).keys if host is not None and host.facts is not None else ()
+    keys = host.facts.isolation.keys if host is not None and host.facts is not None else ()
     jobs = sorted(host.by_job) if host is not None else []
     has_own = host is not None and host.identity.joined and not host.from_file
     token = "" if has_own else token_hash(api.authentication.common_token())

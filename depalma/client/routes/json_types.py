@@ -524,6 +524,7 @@ class HostPauseJson(TypedDict, total=False):
 class HostProblemJson(TypedDict, total=False):
     check: str
     text: str
+    quarantine_s: int
 
 
 class HostRemovalJson(TypedDict, total=False):
@@ -614,6 +615,9 @@ class HostViewJson(TypedDict, total=False):
     cluster_file: str
     problems: list[HostProblemJson]
     outliving: int
+    failed_check: str
+    isolation: IsolationJson
+    limit_methods: dict[str, str]
 
 
 class HostedBlobJson(TypedDict, total=False):
@@ -684,6 +688,13 @@ class InvitedJson(TypedDict, total=False):
     cluster: str
     masters: list[str]
     authority_sha256: str
+
+
+class IsolationJson(TypedDict, total=False):
+    method: str
+    is_root: bool
+    keys: list[str]
+    weaker_method: str
 
 
 class JobAddedJson(TypedDict, total=False):

@@ -158,7 +158,6 @@ def _versions(session: CliSession) -> Iterator[Finding]:
 
 def _hosts(session: CliSession) -> Iterator[Finding]:
     """Yields how many hosts are up, their health problems, and whether they can run images and isolate users."""
-    from depalma.model.health import failed_check
 
     hosts = session.run(host_routes.hosts())
     # After a restart of all masters, the replicated state still lists hosts as up that the leader has not heard from
@@ -180,7 +179,7 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
     detail = f"{len(up)} of {len(hosts)} up with {count(slots, 'slot')}"
     yield Finding(status, "hosts", detail + (f"; not up: {listed(other, limit=10)}" if other else ""))
     for host in hosts:
-        status, effect = ("fail", "; it gets no work") if failed_check(host["reason"]) else ("warn", "")
+        status, effect = ("fail", "; it gets no work") if host["failed_check"] else ("warn", "")
         for problem in host["problems"]:
             yield Finding(status, "health", f"{host['name']}: {problem['text']}{effect}")
     is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
@@ -196,11 +195,13 @@ def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local:
     Without personal users (`has_people`), everybody shares one token and nobody has to be isolated, so problems are
     only warnings. If the whole cluster is also on this machine (`is_local`), nothing is reported.
     """
+    import msgspec
+
     from depalma.model.isolation import Isolation
 
     if is_local and not has_people:
         return
-    known = {host["name"]: Isolation.of(host["limits"]) for host in hosts if host["limits"]}
+    known = {host["name"]: one for host in hosts if (one := msgspec.convert(host["isolation"], Isolation)).method}
     keys = listed(sorted({key for one in known.values() for key in one.keys}), limit=10)
     grave = "fail" if has_people else "warn"
     checks: list[tuple[Callable[[Isolation], object], str, str]] = [

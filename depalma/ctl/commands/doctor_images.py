@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.render.text_format import listed
 from depalma.model.isolation import Isolation
@@ -22,7 +24,7 @@ _STEP = f"printf '%s\\n' {_SETTINGS} | sudo tee /etc/sysctl.d/99-depalma.conf | 
 
 def image_findings(hosts: list[HostViewJson]) -> Iterator[Finding]:
     """Yields a warning that names the hosts which deny user namespaces, with the shell line that allows them."""
-    names = [host["name"] for host in hosts if Isolation.of(host["limits"] or "").denies_namespaces]
+    names = [host["name"] for host in hosts if msgspec.convert(host["isolation"], Isolation).denies_namespaces]
     if names:
         problem = f"{listed(names, limit=10)}: user namespaces are denied, so jobs with --image do not run there"
         advice = f"To allow them for all programs of a host, run this there and restart its agent: {_STEP}"

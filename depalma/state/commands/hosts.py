@@ -6,6 +6,7 @@ import msgspec
 
 from depalma.model import AttemptRef, HostFacts
 from depalma.model.cards import Card
+from depalma.model.health import HostProblem
 from depalma.state.commands.base import LogCommand
 
 
@@ -46,6 +47,7 @@ class HostSuspect(LogCommand, frozen=True, tag="host.suspect"):
     incarnation: str
     reason: str
     at: float
+    problem: HostProblem | None = None  #: None if it went silent
 
 
 class HostRecovered(LogCommand, frozen=True, tag="host.recovered"):

@@ -135,7 +135,7 @@ def host_suspect(state: ClusterState, command: HostSuspect) -> Applied | LogComm
     refusal = refusal_for(host, command.host, command.incarnation, ("up",))
     if host is None or refusal:
         return refusal or unknown_host(command.host)
-    host.set_state("suspect", command.reason, command.at)
+    host.set_state("suspect", command.reason, command.at, command.problem)
     state.events.add("host.suspect", command.at, host=host.name, detail={"reason": command.reason})
     state.changes.hosts.add(host.name)
     return Applied(None, state.version)

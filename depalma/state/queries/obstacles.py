@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Generator, Mapping
 
-from depalma.model.health import failed_check
 from depalma.model.job_views import HostObstacle, Obstacle
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
@@ -98,7 +97,7 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
     if broken(request.labels, host.labels):
         return "label"
     if not host.takes_work:
-        return "unhealthy" if failed_check(host.reason) else _OF_STATE.get(host.shown_state, "down")
+        return "unhealthy" if host.failed_check else _OF_STATE.get(host.shown_state, "down")
     if host.is_outdated:
         return "release"
     if not can_install(request, host):

@@ -21,6 +21,7 @@ from depalma.model import (
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
 from depalma.model.exception_lines import without_exit_code
+from depalma.model.isolation import Isolation
 from depalma.model.jobs import shown_argv
 from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.model.typed_commands import shell_line
@@ -371,6 +372,9 @@ def host_view(state: ClusterState, host: Host, load: Load, last_seen_s: float | 
         since=host.shown_since,
         deadline_at=host.drain.deadline_at if host.drain is not None else None,
         limits=facts.limits if facts else "",
+        limit_methods=facts.limit_methods if facts else {},
+        isolation=facts.isolation if facts else Isolation(),
+        failed_check=host.failed_check,
         owner_policy=host.owner_policy,
         owner_step=host.presence.step if host.presence is not None else "",
         resources=host.resources,

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from depalma.model import Dependency, HostFacts, HostState, JobSpec, Payload
 from depalma.model.cards import Card
+from depalma.model.health import HostProblem
 from depalma.model.jobs import Alternative
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.storage_holds import StorageHold
@@ -106,6 +107,7 @@ class HostRecord(Struct, array_like=True, gc=False):
     cards: tuple[Card, ...] = ()
     withheld_cards: tuple[str, ...] = ()
     workers: list[KeptWorker] = []  #: without their calls
+    problem: HostProblem | None = None
 
 
 class SchedulingPolicyRecord(Struct, array_like=True, gc=False):
@@ -242,13 +244,14 @@ def host_record(host: Host) -> HostRecord:
         host.cards,
         host.withheld_cards,
         workers=[replace(worker, calls={}) for worker in host.workers.values()],
+        problem=host.problem,
     )
 
 
 def host_of(record: HostRecord) -> Host:
     """Builds a host from its snapshot record. Its attempts are added later, from the jobs."""
     host = Host(record.name, record.groups, record.labels, record.priority, record.slots, record.gpus, record.added_at)
-    host.set_state(record.state, record.reason, record.since)
+    host.set_state(record.state, record.reason, record.since, record.problem)
     host.incarnation, host.over = record.incarnation, record.over
     host.facts, host.code_index, host.acknowledgements = record.facts, record.code_index, record.acknowledgements
     host.from_file, host.drain, host.removing = record.from_file, record.drain, record.removing

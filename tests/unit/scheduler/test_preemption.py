@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from depalma.dispatcher import HostOffer
+from depalma.model.quotes import ALL_QUOTES
 from depalma.scheduler import preemption
-from depalma.scheduler.preemption import MOST, ending_lines, preemptions
+from depalma.scheduler.preemption import MOST, Eviction, ending_lines, preemptions
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain
 
@@ -50,7 +51,7 @@ def test_what_is_ending_is_not_asked_for_again(bench):
     bench.finish(*refs, outcome="moved", error=reason)
     assert [ref for _, ref in bench.dispatch()] == [(2, 0, 1)]
     assert "attempt 1 on h1: moved: preempted by job 2 of priority 0; queued again" in explain(
-        bench.state, bench.state.jobs[1], 0
+        bench.state, bench.state.jobs[1], 0, ALL_QUOTES
     )
     bench.finish((2, 0, 1))
     assert [ref for _, ref in bench.dispatch()] == [(1, 0, 2)]
@@ -129,7 +130,8 @@ def test_what_is_under_way_is_said_of_both_sides(bench):
     ((host, (ref,), reason),) = wanted(bench)
 
     def lines(job, index=None):
-        return list(ending_lines(bench.state, job, index, lambda name, told: reason if told == ref else ""))
+        eviction = Eviction(reason, 3)
+        return list(ending_lines(bench.state, job, index, lambda name, told: eviction if told == ref else Eviction()))
 
     said = [f"room is made for it; told to end: task 1.{ref[1]} on {host}"]
     assert (lines(job), lines(job, 0)) == (said, said)

@@ -29,8 +29,8 @@ export const ifMeasured = (host, text) =>
   host.load.memory_total_bytes && !["down", "lost"].includes(host.state) ? text : NOTHING;
 
 /** The reason of the host's state, unless `HostProblems` tells it. */
-export const reasonOf = ({ reason, problems }) =>
-  problems?.length && reason.startsWith("unhealthy") ? "It gets no new tasks until it is well." : capital(reason);
+export const reasonOf = ({ reason, problems, failed_check }) =>
+  problems?.length && failed_check ? "It gets no new tasks until it is well." : capital(reason);
 
 export const HostProblems = ({ host: { problems = [] } }) =>
   problems.map(({ check, text }) => html`<${Notice}><span class="tag">${check}</span> ${capital(text)}<//>`);

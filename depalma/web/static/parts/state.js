@@ -63,8 +63,8 @@ export const State = ({ state, children }) => html`
 export const shownState = (job) => (job.never_starts && job.state === "queued" ? "cannot_start" : job.state);
 
 /** A host is suspect when it is silent, and when it fails a check of its health: users need to know which. */
-export const HostState = ({ host: { state, reason } }) =>
-  html`<${State} state=${state}>${state === "suspect" && reason.startsWith("unhealthy") ? "Unhealthy" : null}<//>`;
+export const HostState = ({ host: { state, failed_check } }) =>
+  html`<${State} state=${state}>${failed_check ? "Unhealthy" : null}<//>`;
 
 /** Counts by state, in words: the legend of a bar or a map. */
 export const Counts = ({ counts, states = Object.keys(counts) }) => html`

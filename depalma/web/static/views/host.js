@@ -82,9 +82,15 @@ const factsOf = (host) => ({
   Agent: host.version && `${host.version} on Python ${host.python}`,
 });
 
-function Limits({ text }) {
-  const ways = text.replace("cpu time", "CPU time").split(/, (?=[\w ]+: )/);
-  const facts = Object.fromEntries(ways.map((pair) => capital(pair).split(/: (.*)/s)));
+function Limits({ host: { limit_methods, isolation } }) {
+  const ways = Object.entries(limit_methods).map(([what, how]) => [what === "cpu time" ? "CPU time" : capital(what), how]);
+  const facts = {
+    ...Object.fromEntries(ways),
+    People: isolation.method,
+    Account: isolation.is_root && "root",
+    Keys: isolation.keys.join(" "),
+    "Without accounts": isolation.weaker_method,
+  };
   return html`
     <details>
       <summary>How it limits tasks</summary>
@@ -108,7 +114,7 @@ export default function Host({ id, query, me }) {
       <div class="stack">
         <${Card} title="Details">
           <${Facts} facts=${factsOf(host)} />
-          ${host.limits && html`<${Limits} text=${host.limits} />`}
+          ${host.limits && html`<${Limits} host=${host} />`}
         <//>
         <${Card}
           title="History"

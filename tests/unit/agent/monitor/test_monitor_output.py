@@ -9,7 +9,7 @@ import psutil
 import pytest
 
 from depalma.agent.monitor.last_filters import cut_output_warning
-from depalma.agent.monitor.messages import BEFORE_WARNING, SpawnRequest
+from depalma.agent.monitor.messages import SpawnRequest
 from depalma.model.in_task import OUTPUT_NOT_WRITTEN
 
 REOPENS = "echo a; echo b > /dev/stdout; echo c | sort -o /dev/stdout; echo d >&2; echo e > /dev/stderr; echo f"
@@ -109,7 +109,8 @@ def test_a_filter_that_is_killed_gives_a_warning(monitor: Any, script: str, code
     monitor.lease()
     monitor.spawn(1, "bash", "-c", script)
     warning = cut_output_warning({name})
-    assert monitor.exit(1) == (code, BEFORE_WARNING + warning)
+    assert monitor.exit(1) == (code, "")
+    assert monitor.exits[1].warning == warning
     assert (monitor.root / "output/1.err").read_text() == f"depalma: {warning}\n"
     assert name in monitor.exits[1].left_running
 

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from depalma import config
@@ -52,11 +53,10 @@ else:
         (Isolation("namespaces", False, ("token", "ca.key")), "fail", ["warn"], "ca.key"),
         (Isolation("landlock", False, ()), "warn", [], "only Landlock"),
         (Isolation("none", False, ()), "fail", [], "not kept apart"),
-        (Isolation("", False, ()), "fail", [], "too old"),
     ],
 )
 def test_what_doctor_says_of_a_host(host: Isolation, with_people: str, without: list[str], words: str) -> None:
-    hosts = [{"name": "ws1", "limits": f"memory: cgroup v2, {host.text()}"}, {"name": "never seen", "limits": ""}]
+    hosts = msgspec.to_builtins([{"name": "ws1", "isolation": host}, {"name": "never seen", "isolation": Isolation()}])
     (found,) = isolation_findings(hosts, has_people=True, is_local=True)
     assert (found.status, words in found.detail) == (with_people, True)
     assert [one.status for one in isolation_findings(hosts, has_people=False, is_local=False)] == without
