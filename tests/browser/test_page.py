@@ -558,7 +558,9 @@ def test_a_job_that_ran_out_of_memory_is_retried_with_more_and_its_time_is_exten
 
 
 def test_a_cancelled_array_has_a_row_for_each_task_and_can_be_retried(page: Page) -> None:
-    act(page, button(page, "Submit a job"), text="cd /\ntrue", array="3-5", label="disk=none")
+    mail = {"mail-type": "end,fail"}
+    typed = act(page, button(page, "Submit a job"), text="cd /\ntrue", array="3-5", label="disk=none", **mail)
+    assert "--mail-type end,fail " in typed
     expect(state(page)).to_have_text("Cannot start")
     act(page, button(page, "Cancel"))
 

@@ -41,6 +41,8 @@ MOVING = {
     "/v1/audit": {"next": "more happens"},
     "/v1/events": {"latest": "more happens"},
 }  # fmt: skip
+#: The owner of a schedule saw these among the names of its variables. They are fields now, which nobody sees.
+FORMER_VARIABLES = re.compile(r"DEPALMA_(MAIL_TYPE|MAIL_USER|PARENT|SUBMIT_DIR|SUBMIT_DIR_ID)")
 
 
 def read_all(cluster: StoredCluster) -> dict[str, Any]:
@@ -126,7 +128,10 @@ def differences(expected: Any, found: Any, where: str = "") -> Iterator[str]:
         return
     if isinstance(expected, dict) and isinstance(found, dict):
         for name, value in expected.items():
-            if name in found:
+            if name == "env":
+                variables = {key: text for key, text in value.items() if not FORMER_VARIABLES.fullmatch(key)}
+                yield from differences(variables, found.get(name, {}), f"{where} {name}")
+            elif name in found:
                 yield from differences(value, found[name], f"{where} {name}")
             else:
                 yield f"{where}: {name} is missing (it was {value!r:.200})"
