@@ -65,7 +65,7 @@ from depalma.model.faults import Fault
 from depalma.model.in_task import report_file_name
 from depalma.model.jobs import JOB_SLOT
 from depalma.model.protocol import UNAWAITED, EndPrivateWorkers
-from depalma.model.working_directory import KILLED_AT_END, DirectoryReport
+from depalma.model.working_directory import DirectoryReport
 
 log = logging.getLogger(__name__)
 
@@ -294,8 +294,11 @@ class Runner:
             command.attempt.warnings[DROPPED_FILES] = as_warning(end.warning)
         code, error = os.waitstatus_to_exitcode(end.status), printable(end.error)
         outcome = "failed" if code or end.error_code else "succeeded"
-        if code and not end.error_code:
-            error = error or (f"killed by {signal_name(-code)}" if code < 0 else self._exit_error(ref, code))
+        exception = None
+        if code and not (end.error_code or error):
+            exception = self._printed_exception(ref) if code > 0 else ""
+            status = f"exit code {code}" if code > 0 else f"killed by {signal_name(-code)}"
+            error = f"{status}: {exception}" if exception else status
         exit_code, number = (None, -code) if code < 0 else (code, None)
         # These are a shell's codes for a program that cannot be started. If a shell has run, the words are its own.
         has_run = end.wrote or end.error_code or end.has_skipped_command
@@ -303,24 +306,23 @@ class Runner:
         fault = Fault(faults.NOT_STARTED) if was_not_started else None
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
         if end.left_running and outcome == "succeeded":
-            note = printable(KILLED_AT_END + ", ".join(end.left_running[:5]))
+            note = printable(f"processes that it left running were killed: {', '.join(end.left_running[:5])}")
             error = f"{note}; {error}" if error else note
-            directory = directory or DirectoryReport()  # the masters look for such notes only in jobs that have one
+            directory = replace(directory or DirectoryReport(), has_killed_processes=True)
         command.attempt.deciding_exits = end.deciding_exits
         if not end.error_code:  # A time limit also has to end output that hangs after the exit.
             command.attempt.exited_ago_s = time.time() - end.ended_at
         report = replace(bare_report(command.attempt, outcome, error), exit_code=exit_code, signal=number, fault=fault)
         report = replace(report, started_at=end.started_at, finished_at=end.ended_at, usage=end.usage)
-        return replace(report, error_code=end.error_code, directory=directory)
+        return replace(report, error_code=end.error_code, exception=exception, directory=directory)
 
-    def _exit_error(self, ref: AttemptRef, code: int) -> str:
-        """Returns the exit code in words, with the exception that the command has printed last."""
+    def _printed_exception(self, ref: AttemptRef) -> str:
+        """Returns the exception that a command has printed last; empty if there is none."""
         try:
             stderr, _ = read_slice(self.output.final(*ref, "stderr"), -SEARCHED_BYTES, SEARCHED_BYTES)
         except OSError:  # The upload of the output reports this.
             stderr = b""
-        exception = exception_in(stderr.decode(errors="replace"))
-        return f"exit code {code}: {exception}" if exception else f"exit code {code}"
+        return exception_in(stderr.decode(errors="replace"))
 
     def _fail(self, attempt: LocalAttempt, problem: str) -> None:
         """Reports an attempt as failed because it could not be started."""

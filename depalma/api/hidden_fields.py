@@ -22,7 +22,7 @@ _MASKED: dict[type, tuple[str, ...]] = {
     JobSpec: ("argv", "function"),
     Dependency: ("files",),
     JobView: ("command", "command_line"),
-    TaskView: ("error", "folder"),
+    TaskView: ("error", "cause", "folder"),
     AttemptView: ("reason",),
 }
 

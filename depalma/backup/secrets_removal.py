@@ -26,9 +26,11 @@ NO_STATE_HASH = "0" * 32
 #: Fields and details of events whose text is a secret, a command line or output, or may quote one.
 _TEXTS = frozenset(
     {
+        "checkpoint_problem",
         "command",
         "ending",
         "error",
+        "exception",
         "hash",
         "login",  # No view shows the login of a job.
         "output",

@@ -14,7 +14,6 @@ from depalma.client.routes import jobs as job_routes
 from depalma.errors import DepalmaError
 from depalma.model import JobSpec
 from depalma.model.jobs import wants_gpus
-from depalma.model.nesting import DEADLOCK
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 1.5, 60.0
 #: The latest jobs that this process has submitted from a task, and that need resources which the task may hold.
@@ -46,9 +45,7 @@ class DeadlockWatch:
         for job in [job for job in at_risk.copy() if job in awaited]:
             self._pause_s = min(2 * self._pause_s, _LONGEST_PAUSE_S)
             answer = yield from job_routes.explanation_unless_refused(job)
-            lines = answer["lines"] if answer else []
-            line = next((line for line in lines if line.startswith(f"{DEADLOCK}job {job} ")), None)
-            if line is None:
+            if not (answer and answer["deadlock"]):
                 break  # a task is not stuck while one of its jobs can go on
-            errors[job] = DepalmaError(f"{line}. Job {job} stays queued")
+            errors[job] = DepalmaError(f"{answer['deadlock']}. Job {job} stays queued")
         return errors

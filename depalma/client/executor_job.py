@@ -214,7 +214,7 @@ class ExecutorJob:
         return True
 
     def _was_cancelled(self, job: int) -> bool:
-        return self._core.run(calls.job(job)).reason.startswith("cancelled")
+        return self._core.run(calls.job(job)).is_cancelled
 
     def _begin_job(self, batch: list[Call], together: SentTogether) -> None:
         """Submits a new open job with this batch as its first tasks, and begins to watch its results.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import re
 import sys
 import threading
 import warnings
@@ -28,8 +27,6 @@ log = logging.getLogger("depalma")
 _CATCH_UP_S = 2.0
 #: Each task of a large job may have a warning in other words. After so many, only new kinds are shown, up to as many.
 _WARNINGS_OF_A_JOB = 5
-#: In the view of a job of several tasks, each warning begins so.
-_NAME_OF_TASK = re.compile(r"(task \d+\.\d+): ")
 
 
 class Expected(NamedTuple):
@@ -117,11 +114,10 @@ class Notices:
 
     def show_warnings_of(self, view: JobView) -> None:
         """Logs the warnings in the view of an ended job, whose results the program may never ask for."""
-        for warning in view.warnings:
-            if name := _NAME_OF_TASK.match(warning):
-                self.show_warning(view.id, name[1], warning[name.end() :])
-            else:
-                self.show_warning(view.id, f"job {view.id}", warning)
+        for warned in view.warned_tasks:
+            source = f"job {view.id}" if view.tasks.total == 1 else f"task {view.id}.{warned.task}"
+            for warning in warned.warnings:
+                self.show_warning(view.id, source, warning)
 
     def warn_of_files(self, job: int, result: TaskResult) -> None:
         """Warns, once for each client, that a task has left files in its scratch directory."""

@@ -7,8 +7,6 @@ from typing import Any, NamedTuple
 from depalma.client.combined_errors import CombinedFailure, combined
 from depalma.client.remote_errors import remote_exception
 from depalma.errors import DepalmaError, HostMismatch, JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
-from depalma.model.exception_lines import without_exit_code
-from depalma.model.sources import DEPENDS_ON
 from depalma.model.wire import TaskResult
 from depalma.shipping import results
 from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
@@ -65,15 +63,12 @@ def error_of(job: int, result: TaskResult, data: Data | None) -> DepalmaError:
         where += f", attempt {result.attempt}"
     message = result.error.strip()
     if result.state == "cancelled":
-        why = f": it {message}" if message.startswith(DEPENDS_ON) else ""
+        why = f": it {message}" if result.has_lacked_result else ""
         return JobCancelled(f"{where} was cancelled{why}")
     if result.state == "lost":
         return JobLost(f"{where} was lost: {message or 'its host was lost and it may not run twice'}")
     if result.state == "timed_out":
-        how = message if message.startswith("stopped at the warning") else "ran longer than its limit"
-        if how != message and ", while " in message:  # The time went into an initializer or `setup`.
-            how += message[message.index(", while ") :]
-        late = JobTimeout(f"{where} {how}")
+        late = JobTimeout(f"{where} {message or 'ran longer than its limit'}")
         late.code = "time_limit"
         return late
     if data is None and message.startswith("HostMismatch"):
@@ -96,7 +91,7 @@ def _failed(where: str, message: str, result: TaskResult, data: Data | None) -> 
     host = result.host or "its host"
     cause = remote_exception(data, host, message) if data else None
     if cause is None:
-        summary = without_exit_code(message.splitlines()[-1]) if message else ""
+        summary = result.exception or (message.splitlines()[-1] if message else "")
     elif isinstance(cause, RemoteError):
         summary = str(cause)  # begins with the name of the class that it stands for
     else:

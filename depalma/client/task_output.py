@@ -311,5 +311,5 @@ def _how_it_ended(attempt: AttemptViewJson) -> str:
         return "the details are no longer kept"
     reason = f": {attempt['reason']}" if attempt["reason"] else ""
     if attempt["state"] == "returned":
-        return f"{attempt['host']} gave it back to the queue, which uses no retry{reason.replace('not counted, ', '')}"
+        return f"{attempt['host']} gave it back to the queue, which uses no retry{reason}"
     return f"{attempt['state']} on {attempt['host']}{reason}"

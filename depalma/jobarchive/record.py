@@ -32,6 +32,7 @@ from depalma.state.queries.views import command_of, job_cause, job_reason
 from depalma.state.snapshot.records import JobRecord, job_of, job_record
 from depalma.state.task_states import CANCELLED, FAILED, FINAL_CODES, LOST, SUCCEEDED, TIMED_OUT, WORDS
 from depalma.upgrades.job_variables import archived_with_fields
+from depalma.upgrades.task_sentences import says_cancelled
 
 #: The last characters of an error that are kept, for the first LONG_ERRORS tasks; the others keep LINE_CHARACTERS.
 ERROR_CHARACTERS = 1_000
@@ -75,6 +76,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     paused_s: float = 0.0
     cause: str = ""
     removed: bool = False
+    is_cancelled: bool | None = None  #: None in the records of releases before 0.7
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -150,7 +152,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tuple(job.tally[code] for code in _TALLIED),
         job.exit_code, job_reason(job, ALL_QUOTES)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
-        job.paused_s, job_cause(job), job.removed,
+        job.paused_s, job_cause(job), job.removed, job.cancelled,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     stored.spec = replace(spec, **_NOT_ARCHIVED)
@@ -194,7 +196,8 @@ def _shortened(table: list[SharedOutcome]) -> list[SharedOutcome]:
             long += 1
             error = error[-ERROR_CHARACTERS:] if long <= LONG_ERRORS else error.strip()[-LINE_CHARACTERS:]
         directory = note.directory and DirectoryReport(note.directory.in_submit_dir, note.directory.disk_bytes)
-        made.append(replace(note, error=error, outputs=None, directory=directory))
+        exception = note.exception and note.exception[: len(error)]
+        made.append(replace(note, error=error, exception=exception, outputs=None, directory=directory))
     return made
 
 
@@ -308,6 +311,7 @@ def view(record: Record) -> JobView:
         paused_s=head.paused_s,
         cause=head.cause,
         removed=head.removed,
+        is_cancelled=says_cancelled(head.reason) if head.is_cancelled is None else head.is_cancelled,
     )
 
 

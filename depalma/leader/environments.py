@@ -21,7 +21,6 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import protocol
 from depalma.model.environments import EnvironmentCheck, Platform, PlatformNeeds, digest_of, is_image, user_of
-from depalma.model.exit_words import IMAGE_NOT_INSTALLED, NOT_INSTALLED
 from depalma.model.images import Image, ImageAnswer, layer_name, packages_layer_name
 from depalma.scheduler.installations import Failure, InstallationPlanner, Installer, queues_with_environments
 from depalma.state.commands import AnyLogCommand, FailQueuedTasks, NoteEnvironments
@@ -415,4 +414,5 @@ class EnvironmentService:
 def _error_of(key: str, failure: Failure) -> str:
     """Returns the error for tasks whose environment could not be installed. Summaries show its last line."""
     details, _, headline = failure.error.rpartition("\n")
-    return f"{details}\n{IMAGE_NOT_INSTALLED if is_image(key) else NOT_INSTALLED} on {failure.host}: {headline}".strip()
+    what = "the image" if is_image(key) else "the project's environment"
+    return f"{details}\n{what} cannot be installed on {failure.host}: {headline}".strip()

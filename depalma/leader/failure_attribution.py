@@ -19,7 +19,6 @@ from math import inf
 from typing import Literal
 
 from depalma.leader.failure_causes import Cause
-from depalma.model.old_wording import NOT_COUNTED
 from depalma.state.attempt_history import PastAttempt
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
@@ -99,12 +98,7 @@ def past_attempts(job: Job, index: int) -> list[PastAttempt]:
 
 def hosts_at_fault(job: Job, index: int) -> list[str]:
     """Returns the hosts that were blamed for earlier attempts of a task, once for each such attempt."""
-    return [past.host for past in past_attempts(job, index) if _blames_host(past)]
-
-
-def _blames_host(past: PastAttempt) -> bool:
-    """Returns whether an attempt was not counted because of its host. Older records say so only in their reason."""
-    return past.fault.blames_host if past.fault is not None else past.reason.startswith(NOT_COUNTED)
+    return [past.host for past in past_attempts(job, index) if past.fault is not None and past.fault.blames_host]
 
 
 class FailureAttribution:

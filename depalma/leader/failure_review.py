@@ -29,7 +29,6 @@ from depalma.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef, Report, faults
 from depalma.model.faults import Fault
 from depalma.model.health import HostProblem
-from depalma.model.old_wording import NOT_COUNTED, without_prefix
 from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.scheduler.pauses import Pauses
 from depalma.state.attempt_history import NO_SETBACKS, is_setback
@@ -109,7 +108,7 @@ class FailureReview:
             return replace(report, fault=session.faults[ref])
         if report.outcome != "returned":
             return report
-        return await self.missing_data.reviewed(job, replace(report, error=without_prefix(report.error)), available)
+        return await self.missing_data.reviewed(job, report, available)
 
     def _unless_endless(self, session: AgentSession, report: Report, judged: Report) -> Report:
         """Returns `judged`, or a final failure if the task has come back to the queue too often without using a retry.
@@ -200,7 +199,7 @@ class FailureReview:
                 self._keep_away(session, job, HANGING)
                 self.not_counted_total += 1
                 fault = Fault(faults.HANGING, blames_host=True)
-                self._orders.take_back(session, ref, fault, f"{NOT_COUNTED}{HANGING.words}", outcome="moved")
+                self._orders.take_back(session, ref, fault, f"not counted, {HANGING.words}", outcome="moved")
 
     def pause_reason(self, job: int, quotes: Quotes = NO_QUOTES) -> str:
         """Returns in one line how a job is held back after failures; empty if it is not."""
@@ -339,8 +338,8 @@ class FailureReview:
         self.not_counted_total += 1
         said = report.error.rstrip().rpartition("\n")[2][:_QUOTED_CHARACTERS]
         outcome = "moved" if cause.has_begun else "returned"
-        error, fault = f"{NOT_COUNTED}{why}: {said}", replace(report.fault or Fault(), blames_host=True)
-        return replace(report, outcome=outcome, error=error, fault=fault, result=None, finished_at=None)
+        error, fault = f"not counted, {why}: {said}", replace(report.fault or Fault(), blames_host=True)
+        return replace(report, outcome=outcome, error=error, exception=None, fault=fault, result=None, finished_at=None)
 
     def _pause_task(self, job: Job, report: Report) -> None:
         """Delays the next attempt of a task that has failed quickly, for longer after each failure.

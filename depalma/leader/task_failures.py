@@ -14,14 +14,13 @@ from msgspec.structs import replace
 from depalma import items
 from depalma.blobs.service import BlobService, UnknownBlob
 from depalma.blobs.store import BadBlob
-from depalma.model.exit_words import cause_of
 from depalma.model.output_tail import OutputTail, unpack
 from depalma.model.task_parameters import named_argument
 from depalma.model.typed_commands import command_line
 from depalma.model.views import EventView, JobView, TaskFailure, TaskView
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queries.views import command_of
+from depalma.state.queries.views import command_of, task_cause
 
 View = TypeVar("View", JobView, TaskView, EventView)
 _BAD_STATES = frozenset({"failed", "timed_out", "lost"})
@@ -88,7 +87,8 @@ class FailureReader:
         return TaskFailure(
             task=f"{job.id}.{index}",
             state=record.state,
-            cause=cause_of(record.exit_code, record.signal, record.error)[:_TEXT_BYTES] or record.state,
+            cause=task_cause(record)[:_TEXT_BYTES] or record.state,
+            error_code=record.error_code,
             exit_code=record.exit_code,
             signal=record.signal,
             host=record.host,

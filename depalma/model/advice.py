@@ -38,7 +38,7 @@ def retry_with_higher_limit(job: Mapping[str, Any]) -> Advice | None:
         limit = f"{minutes}m" if minutes % 60 else f"{minutes // 60}h"
         return Advice("to try again with more time", f"{retry} --timeout {limit}")
     mebibytes = ceil(2 * max(asked["memory_bytes"], asked["memory_max_bytes"]) / 2**20)
-    if failure["cause"].startswith("memory limit") and mebibytes:
+    if failure["error_code"] == "memory_limit" and mebibytes:
         limit = f"{mebibytes}M" if mebibytes % 1024 else f"{mebibytes // 1024}G"
         return Advice("to try again with more memory", f"{retry} --memory {limit}")
     return None

@@ -6,8 +6,11 @@ from msgspec import Struct
 
 #: How many commits a member may be ahead of the slowest one of its gang. Their archives have to be kept meanwhile.
 MAX_PENDING = 16
-#: In the error of an attempt, this stands before the cause for which its last state is missing.
-NOT_COMMITTED = "its checkpoint was not committed: "
+
+
+def with_checkpoint_problem(error: str, problem: str) -> str:
+    """Returns an attempt's error, followed by why its last state was not committed if there is such a `problem`."""
+    return "; ".join(filter(None, (error, problem and f"its checkpoint was not committed: {problem}")))
 
 
 class CommitRequest(Struct, frozen=True, tag="commit"):

@@ -46,8 +46,3 @@ def exception_in(stderr: str) -> str:
         else:
             lines_after += 1
     return found if lines_after <= _MAX_LINES_AFTER else ""
-
-
-def without_exit_code(error: str) -> str:
-    """Returns the exception of `exit code 1: KeyError: 'lr'`, and any other error as it is."""
-    return re.sub(r"^exit code [0-9]+: ", "", error)

@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-from depalma.model.checkpoints import NOT_COMMITTED
-
-#: How the last line of a task's error begins if no host could install its packages. The installer's lines come before.
-NOT_INSTALLED = "the project's environment cannot be installed"
-IMAGE_NOT_INSTALLED = "the image cannot be installed"
 #: By the numbers of Linux, on which tasks run, whatever system reads this.
 _SIGNALS = {
     1: "SIGHUP: hang-up",
@@ -33,14 +28,10 @@ _EXIT_CODES = {126: "not executable", 127: "command not found"} | {
 }
 
 
-def cause_of(exit_code: int | None, signal: int | None, error: str) -> str:
-    """Returns in one line what ended a task: its error, if that says more than a number."""
-    lines = error.strip().splitlines()
-    if lines and (NOT_COMMITTED in lines[0] or not error.startswith(("exit code ", "killed by "))):
-        ends_with_cause = error.startswith("Traceback") or lines[-1].startswith((NOT_INSTALLED, IMAGE_NOT_INSTALLED))
-        return lines[-1] if ends_with_cause else lines[0]
+def status_in_words(exit_code: int | None, signal: int | None) -> str:
+    """Returns a signal or an exit code with what it usually means; empty for a success."""
     if signal:
         return f"signal {signal}" + (f" ({_SIGNALS[signal]})" if signal in _SIGNALS else "")
     if exit_code:
         return f"exit code {exit_code}" + (f" ({_EXIT_CODES[exit_code]})" if exit_code in _EXIT_CODES else "")
-    return lines[0] if lines else ""
+    return ""

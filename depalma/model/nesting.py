@@ -12,8 +12,6 @@ JOB_USER = "DEPALMA_JOB_USER"
 AGENT_SOCKET = "DEPALMA_AGENT_SOCKET"
 #: The variables that name a cluster.
 CLUSTER_VARIABLES = ("DEPALMA_MASTERS", "DEPALMA_CONTEXT")
-#: How the line of `explain` begins that says why a nested job can never start; `job N ` follows.
-DEADLOCK = "deadlock: "
 #: Of a task in an array with gaps: its id, `JOB.TASK`, which cannot be told from its DEPALMA_TASK_INDEX.
 TASK_ID = "DEPALMA_TASK_ID"
 #: Of a task: the JSON of its job's `Project`, which the jobs that it submits get too.

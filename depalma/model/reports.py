@@ -41,6 +41,10 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     #: of a gang's member: the positions in its job's `outputs` of the names that it has not written; since 0.6
     unwritten_outputs: tuple[int, ...] = ()
     has_unkept_checkpoint: bool = False  #: it has written checkpoint files, but only rank 0's are kept; since 0.6
+    checkpoint_problem: str = ""  #: why its last state was not committed; `error` says that too
+    #: Of a command whose `error` is only its exit code or signal: the exception that it printed last, or an empty text.
+    #: None if the error says anything else.
+    exception: str | None = None
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 MAX_SOURCES = 100_000
 #: As the `job` of a source: the task is submitted together with the one that needs it, and `task` counts from 0.
 SAME_SUBMISSION = 0
-#: How the reason begins when a task is cancelled for lack of a result. Releases before 0.5 go by these words.
-DEPENDS_ON = "depends on task "
 
 
 class Source(Struct, frozen=True, array_like=True, gc=False):

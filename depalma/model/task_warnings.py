@@ -9,7 +9,8 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import NamedTuple
+
+from msgspec import Struct
 
 #: The view of a job has the warnings of so many tasks.
 WARNED_TASKS = 5
@@ -18,10 +19,10 @@ _QUOTED = re.compile(r"""(?<!\w)(['"`]).*?\1(?!\w)""", re.ASCII)
 _PLAIN_WORD = re.compile(r"[A-Za-z]+")
 
 
-class WarnedTask(NamedTuple):
+class WarnedTask(Struct, frozen=True, gc=False):
     """A task with its warnings."""
 
-    task: int
+    task: int  #: its index
     warnings: tuple[str, ...]
 
 

@@ -18,6 +18,7 @@ from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Pa
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.storage import HostedBlob, Lifetime
+from depalma.model.task_warnings import WarnedTask
 from depalma.model.working_directory import LeftoverFiles
 
 
@@ -45,6 +46,7 @@ class TaskFailure(Struct, frozen=True, kw_only=True):
     stderr: str | None  #: its last lines; None = they cannot be had now
     stderr_file: str = ""  #: where the job sends stderr instead
     named_argument: str = ""  #: `lr=0.1 wd=0` where `argument` has `_1=0.1 _2=0`
+    error_code: str = ""  #: as in `TaskView`
 
 
 class Advice(Struct, frozen=True):
@@ -131,6 +133,8 @@ class JobView(Struct, frozen=True, kw_only=True):
     paused_s: float = 0.0  #: time since its start in which it only waited for a retry; it is not run time
     paused_since: float | None = None  #: when the current such wait began, which `paused_s` does not include yet
     waits_for_storage: bool = False  #: it cannot end until stored data is removed; `reason` says why
+    is_cancelled: bool = False  #: as a whole, although tasks of it may still be on hosts
+    starts_at: float | None = None  #: the time that it waits for, if that is why it waits
     # The rest is not in lists of jobs, nor in the answer to a wait for a job that has not ended.
     asked: Asked | None = None
     advice: tuple[Advice, ...] = ()  #: after a failure
@@ -143,6 +147,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     kept_on_hosts: tuple[HostedBlob, ...] = ()  #: its data that only hosts have; the first 100 blobs
     warnings: tuple[str, ...] = ()  #: of up to five tasks; in a job of several, each begins with `task 42.7: `
     lifetimes: tuple[Lifetime, ...] = ()  #: once it has ended
+    warned_tasks: tuple[WarnedTask, ...] = ()  #: those warnings, each task with its own
 
 
 class AttemptView(Struct, frozen=True, kw_only=True):
@@ -203,6 +208,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     peak_gpu_memory_bytes: int | None = None  #: on one GPU
     warnings: tuple[str, ...] = ()  #: of its running or final attempt, such as that it is about to be ended as idle
     may_have_resumed: bool = False  #: from a checkpoint, and then it lacks the other files of its earlier attempts
+    cause: str = ""  #: the exit code, signal, limit or exception that has ended it, in one line
 
 
 class HostView(Struct, frozen=True, kw_only=True):

@@ -23,6 +23,7 @@ from depalma.model.ranking import RankedTask
 from depalma.model.restores import UnusedCheckpoint
 from depalma.model.sources import Source, SourceGroup
 from depalma.model.storage import HostedBlob, Lifetime, StoredItem
+from depalma.model.task_warnings import WarnedTask
 from depalma.model.views import (
     Advice,
     Asked,
@@ -104,8 +105,9 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     JobView: _seen_by(
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
-        "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage",
-        readers="command command_line failure cause advice checkpoint warnings",
+        "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage "
+        "is_cancelled starts_at",
+        readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),
     Asked: _seen_by(
         everybody="cpus memory_bytes memory_max_bytes gpus resources alternatives timeout_s survive_s group on_host "
@@ -114,6 +116,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         readers="checkpoint cwd inputs data outputs project image options",
     ),
     AskedOption: _seen_by(readers="field label kind value"),
+    WarnedTask: _seen_by(readers="task warnings"),
     Advice: _seen_by(readers="purpose command"),
     TaskCounts: _seen_by(everybody="total queued running succeeded failed cancelled lost"),
     Progress: _seen_by(everybody="fraction ends_at", readers="values"),
@@ -135,7 +138,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="id job index state attempt host exit_code signal started_at finished_at code_index code_digest "
         "reason attempts error_code gpus gpu_share alternative cpu_s peak_memory_bytes disk_bytes outage memory_bytes "
         "progress array_index gpu_models gpu_use gpu_busy_s peak_gpu_memory_bytes",
-        readers="error outputs failure folder left_files checkpoint warnings may_have_resumed",
+        readers="error outputs failure folder left_files checkpoint warnings may_have_resumed cause",
     ),
     RankedTask: _seen_by(
         everybody="job name archived task index array_index state host attempt started_at finished_at progress",
@@ -143,7 +146,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     ),
     AttemptView: _seen_by(everybody="number host state started_at finished_at", readers="reason"),
     TaskFailure: _seen_by(
-        readers="task state cause exit_code signal host command argument named_argument stderr stderr_file"
+        readers="task state cause exit_code signal host command argument named_argument stderr stderr_file error_code"
     ),
     CheckpointView: _seen_by(readers="version committed_at size_bytes digest resumes_from is_last_state warnings"),
     UnusedCheckpoint: _seen_by(everybody="job task name user version size_bytes is_missing", readers="digest"),

@@ -57,6 +57,8 @@ class TaskResult(Struct, frozen=True, array_like=True, gc=False):
     #: If it was cancelled because a task that it depends on has failed: the job and the result of that task.
     cause: tuple[int, TaskResult] | None = None
     warnings: tuple[str, ...] = ()  #: for its user
+    exception: str | None = None  #: as in `Report`
+    has_lacked_result: bool = False  #: it was cancelled for lack of another task's result, which `error` names
 
 
 #: `state` of a result that no longer counts, as its task was retried; a new one follows.

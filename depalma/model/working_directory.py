@@ -15,8 +15,6 @@ FILE_UNREADABLE = "the file cannot be read: "
 ALL_REMOVED = "none are kept (any more)"
 #: The `problem` of the last entry in the list when it has removed all but the named outputs.
 UNNAMED_REMOVED = "the host has removed the files that --output does not name, to make room"
-#: How the `error` of a command begins that succeeded while processes of it still ran; their names follow.
-KILLED_AT_END = "processes that it left running were killed: "
 
 
 class DirectoryReport(Struct, frozen=True, array_like=True, gc=False):
@@ -28,6 +26,7 @@ class DirectoryReport(Struct, frozen=True, array_like=True, gc=False):
     files_bytes: int = 0
     names: tuple[str, ...] = ()  #: the first of them; none if there are only caches and empty directories
     is_due: bool = False  #: the scratch directory is still to be looked at
+    has_killed_processes: bool = False  #: it succeeded while processes of it still ran; its `error` names them
 
 
 class LeftoverFiles(Struct, frozen=True):

@@ -32,6 +32,7 @@ class PastAttempt(Struct, frozen=True, gc=False, array_like=True):
     alternative: int = 0
     gpu: GpuUse | None = None
     fault: Fault | None = None
+    checkpoint_problem: str = ""  #: why its last state was not committed
 
 
 class Setbacks(Struct, frozen=True, gc=False, array_like=True):

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from depalma.model import AttemptRef
 from depalma.state.completions import reason_for
 from depalma.state.unmet_needs import UnmetNeed
+from depalma.upgrades.task_sentences import need_in
 
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
@@ -37,12 +38,15 @@ class CancelledTasks:
         """
         job = self._job
         self._refs += [(job.id, job.first + position, 0) for position in positions]
+        if self._state.replays_before(5):  # Old rule: only the reason names what was waited for.
+            need = need_in(reason)
         if self._state.replays_before(4):  # Old rule: each task has a record of its own.
             for position in positions:
-                job.cancel_waiting([position], self._at, reason_for(job.first + position, reason) if need else reason)
+                job.cancel_waiting(
+                    [position], self._at, reason_for(job.first + position, reason) if need else reason, need
+                )
             return
-        is_stored = not self._state.replays_before(5)  # Old rule: only the reason names what was waited for.
-        job.cancel_waiting(positions, self._at, reason, need if is_stored else None)
+        job.cancel_waiting(positions, self._at, reason, need)
         if len(self._refs) >= _EVENTS_PER_RECORD:
             self.add_events()
 

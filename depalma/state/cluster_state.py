@@ -37,6 +37,7 @@ from depalma.state.schedule import Schedule
 from depalma.state.steps import Steps, at_once
 from depalma.state.unmet_needs import UnmetNeed
 from depalma.state.users import Users
+from depalma.upgrades.task_sentences import need_in
 
 #: A priority that has got nothing for so long gets a task.
 AGE_S = 3600.0
@@ -190,7 +191,7 @@ class ClusterState:
         """Cancels a job and records the event. `by` is who asked, `reason` another cause. The caller
         settles the job."""
         if self.replays_before(5):  # Old rule: only the reason names what was waited for.
-            need = None
+            need = need_in(reason)
         waited = yield from job.cancel(at, by, reason, need)
         detail: Detail = {"by": by, "cancelled": waited, "running": len(job.running)}
         if reason:

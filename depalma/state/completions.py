@@ -30,7 +30,7 @@ from depalma.model.progress import LastValues
 from depalma.model.task_warnings import WarnedTask, most_varied
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.steps import BATCH, Steps, batches
-from depalma.state.unmet_needs import UnmetNeed, need_in_words
+from depalma.state.unmet_needs import UnmetNeed
 
 
 class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
@@ -52,12 +52,14 @@ class SharedOutcome(Struct, frozen=True, array_like=True, gc=False):
     gpu: GpuUse | None = None
     warnings: tuple[str, ...] = ()
     unmet_need: UnmetNeed | None = None
+    checkpoint_problem: str = ""
+    exception: str | None = None
 
 
 #: The fields of a SharedOutcome, in order.
 OutcomeKey = tuple[
     int, str, int | None, int | None, str, int, str, str, str, Payload | None, int, DirectoryReport | None, LastValues,
-    GpuUse | None, tuple[str, ...], UnmetNeed | None,
+    GpuUse | None, tuple[str, ...], UnmetNeed | None, str, str | None,
 ]  # fmt: skip
 
 
@@ -85,6 +87,8 @@ class FinishedTask(Struct, frozen=True, gc=False):
     gpu: GpuUse | None = None
     warnings: tuple[str, ...] = ()
     unmet_need: UnmetNeed | None = None  #: if it was cancelled because of another job or task
+    checkpoint_problem: str = ""
+    exception: str | None = None  #: see `Report`
 
 
 class CompletionsRecord(Struct, frozen=True, array_like=True, gc=False):
@@ -242,7 +246,7 @@ class Completions(Sequence[int]):
 
         `last_attempt` is the number of their last attempt, and `need` the job or result that they waited for in vain.
         """
-        outcome = last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, (), None, (), need
+        outcome = last_attempt, "", None, None, reason, 0, "", "", "", None, 0, None, (), None, (), need, "", None
         self.add(indices[0], outcome, None, at, None)
         others = indices[1:]
         if not others:
@@ -288,7 +292,7 @@ class Completions(Sequence[int]):
             return None
         outcome = self._table[self._outcomes[place]]
         started = self._started[place]
-        need = None if outcome.host else outcome.unmet_need or need_in_words(outcome.error)
+        need = outcome.unmet_need
         return FinishedTask(
             state,
             outcome.attempt,
@@ -311,6 +315,8 @@ class Completions(Sequence[int]):
             outcome.gpu,
             outcome.warnings,
             need,
+            outcome.checkpoint_problem,
+            outcome.exception,
         )
 
     def withdraw(self, index: int) -> None:

@@ -44,7 +44,7 @@ from depalma.state.task_states import (
     UNBLOCKED,
     WORDS,
 )
-from depalma.state.unmet_needs import UnmetNeed, need_in_words
+from depalma.state.unmet_needs import UnmetNeed
 
 if TYPE_CHECKING:
     from depalma.state.cancelled_tasks import CancelledTasks
@@ -173,7 +173,7 @@ class Job:
         self.cancelled_by = ""
         self.removed = False  #: `rm` has freed its files, results and checkpoints, and only its record is left
         self.cancel_reason = ""  #: set if no user cancelled it, but a failed dependency or a deadline
-        self.unmet_need: UnmetNeed | None = None  #: as it is stored; see `cancelled_for`
+        self.unmet_need: UnmetNeed | None = None  #: what it has waited for in vain
         #: by index, why single tasks on hosts are to be killed; a new dict whenever some are added
         self.cancelling = NONE_CANCELLING
         #: first position and time of what was added together, if its tasks have start deadlines
@@ -239,7 +239,7 @@ class Job:
     @property
     def cancelled_for(self) -> int | None:
         """Returns the job whose end has cancelled this one, if there is such a job."""
-        need = self.unmet_need or need_in_words(self.cancel_reason)
+        need = self.unmet_need
         return need.job if need is not None and need.kind == "job" else None
 
     @property
@@ -734,6 +734,8 @@ class Job:
             recorded_use(report.gpu, attempt.gpu_parts) if attempt.gpus or attempt.awaits_room else None,
             report.warnings,
             None,  # Only a task that never left the queue has an unmet need.
+            report.checkpoint_problem,
+            report.exception,
         )
         finished = at if report.finished_at is None else report.finished_at
         done.add(index, outcome, started, finished, report.result, report.tail)
@@ -771,8 +773,9 @@ class Job:
         error, tail = (report.error or reason)[-MAX_PAST_ERROR:], shared(report.tail)
         gpu = recorded_use(report.gpu, attempt.gpu_parts)
         past = PastAttempt(
-            attempt.number, attempt.host, word, started, finished, error, tail, attempt.alternative, gpu, report.fault
-        )
+            attempt.number, attempt.host, word, started, finished, error, tail, attempt.alternative, gpu, report.fault,
+            report.checkpoint_problem,
+        )  # fmt: skip
         self._put_back(index - self.first, past, wait=wait)
         self.histories[index - self.first].count_setback(at)
         self._begin_pause_if_idle(at)
@@ -791,7 +794,8 @@ class Job:
         if record.host:
             error, times = (reason or record.error)[-MAX_PAST_ERROR:], (record.started_at, record.finished_at)
             past = PastAttempt(
-                record.attempt, record.host, record.state, *times, error, record.tail, record.alternative, record.gpu
+                record.attempt, record.host, record.state, *times, error, record.tail, record.alternative, record.gpu,
+                checkpoint_problem=record.checkpoint_problem,
             )  # fmt: skip
         self._put_back(position, past, wait=wait)
         return record.attempt

@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from typing import Literal
 
 from msgspec import Struct
-
-from depalma.model.characters import ascii_int
-
-_RESULT = re.compile(r"depends on task ([0-9]+)\.([0-9]+), ")
-_JOB = re.compile(r"waited for job ([0-9]+) ")
-_SAME_TASK = re.compile(r"waited for task ([0-9]+)\.(?:[0-9]+|\{index\})([ ;])")
 
 
 class UnmetNeed(Struct, frozen=True, array_like=True, gc=False):
@@ -21,17 +14,3 @@ class UnmetNeed(Struct, frozen=True, array_like=True, gc=False):
     kind: Literal["job", "same_task", "absent_task", "result"]
     job: int
     task: int = 0
-
-
-def need_in_words(reason: str) -> UnmetNeed | None:
-    """Parses the reason of a cancellation for the job or task that was waited for in vain; None if it names none.
-
-    This serves records from before feature level 5, when the state had no field for that.
-    """
-    if match := _RESULT.match(reason):
-        return UnmetNeed("result", ascii_int(match[1]), ascii_int(match[2]))
-    if match := _JOB.match(reason):
-        return UnmetNeed("job", ascii_int(match[1]))
-    if match := _SAME_TASK.match(reason):
-        return UnmetNeed("same_task" if match[2] == " " else "absent_task", ascii_int(match[1]))
-    return None

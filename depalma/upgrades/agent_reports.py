@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from depalma.model import HostFacts, Report
 from depalma.upgrades.host_sentences import with_isolation
+from depalma.upgrades.task_sentences import with_error_facts
 
 
 def upgraded_facts(facts: HostFacts) -> HostFacts:
@@ -13,4 +14,4 @@ def upgraded_facts(facts: HostFacts) -> HostFacts:
 
 def upgraded_report(report: Report) -> Report:
     """Returns the report of an attempt in today's form. One that has that form already is returned as it is."""
-    return report
+    return with_error_facts(report)

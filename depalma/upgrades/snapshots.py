@@ -13,6 +13,7 @@ from depalma.state.snapshot.records import HostRecord, JobRecord
 from depalma.upgrades.agent_reports import upgraded_facts
 from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.specs import upgraded_spec
+from depalma.upgrades.task_sentences import need_in, upgrade_history, upgraded_outcome
 from depalma.upgrades.values import upgraded
 
 
@@ -58,6 +59,11 @@ def upgraded_piece(piece: pieces.AnyPiece) -> pieces.AnyPiece:
         case pieces.JobsPiece():
             for job in piece.jobs:
                 upgrade_job(job)
+        case pieces.DonePiece():
+            piece.done.table[:] = map(upgraded_outcome, piece.done.table)
+        case pieces.StoriesPiece():
+            for _, history in piece.histories:
+                upgrade_history(history)
         case pieces.HostsPiece():
             for host in piece.hosts:
                 host.facts = host.facts and upgraded_facts(host.facts)
@@ -69,4 +75,9 @@ def upgraded_piece(piece: pieces.AnyPiece) -> pieces.AnyPiece:
 
 def upgrade_job(job: JobRecord) -> None:
     """Brings the record of a job, from a snapshot or from the archive, into today's form, in place."""
+    job.unmet_need = job.unmet_need or need_in(job.cancel_reason)
+    for _, history in job.histories:
+        upgrade_history(history)
+    if job.done is not None:
+        job.done.table[:] = map(upgraded_outcome, job.done.table)
     job.spec = upgraded_spec(job.spec)

@@ -9,7 +9,6 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.needs import BlobNeed, Need
 from depalma.model import AttemptRef, Payload, faults
 from depalma.model.faults import Fault
-from depalma.model.old_wording import BLOB_IS_LOST
 
 _PREFIX = "result of "
 
@@ -36,6 +35,6 @@ class SimResults:
         """Answers the action Prepare. A result comes from any machine whose agent runs."""
         if isinstance(need, BlobNeed) and (digest := need.digest).startswith(_PREFIX):
             if not any(digest in self.disks[other] for other in running):
-                return ev.Unprepared(need, BLOB_IS_LOST + digest, fault=Fault(faults.MISSING_BLOB, digest))
+                return ev.Unprepared(need, "no machine has it", fault=Fault(faults.MISSING_BLOB, digest))
             self.disks[machine].add(digest)
         return ev.Prepared(need)

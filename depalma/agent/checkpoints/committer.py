@@ -41,7 +41,7 @@ from depalma.agent.scratch.staging import StagingDirectory, name_of
 from depalma.errors import CheckpointFailed
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
-from depalma.model.checkpoints import MAX_PENDING, NOT_COMMITTED, Checkpoint, CommitWarning
+from depalma.model.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
 from depalma.model.path_claims import linked_in_checkpoint
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored, FromAgent
 
@@ -291,7 +291,7 @@ class Committer(AttemptListener):
             if has_program_failed := self._crashes.may_have_committed_crash(attempt):
                 self._crashes.warn_of_suspects(ref)
             # After a warning, a failure counts as a move or a timeout, and shows only as a refused commit.
-            has_ended_badly = report is not None and (report.outcome == "failed" or NOT_COMMITTED in report.error)
+            has_ended_badly = report is not None and (report.outcome == "failed" or report.checkpoint_problem != "")
             if has_task_failed := is_soon_after and has_ended_badly:
                 text = "the checkpoint may be half written: the task failed just after --checkpoint-every had taken it"
                 self._runner.emit(WarnUser(ref, LATE_FAILURE, text))

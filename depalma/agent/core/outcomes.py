@@ -58,7 +58,9 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
         code, error = _forced_code(attempt), attempt.reason
         if report.error_code == STUCK:
             error = f"{error}; {report.error}"
-        report = msgspec.structs.replace(report, outcome=attempt.forced_outcome, error=error, error_code=code)
+        report = msgspec.structs.replace(
+            report, outcome=attempt.forced_outcome, error=error, exception=None, error_code=code
+        )
         if report.outcome == "failed":  # the result of a failed call would be taken for its exception
             report = msgspec.structs.replace(report, result=None)
     elif report.error_code == STUCK:
@@ -95,7 +97,7 @@ def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> R
         report = warnings.after_commit(attempt, report, event.checkpoint_problem)
     if event.error:
         report = msgspec.structs.replace(
-            report, outcome="failed", error=event.error, error_code=event.error_code, result=None
+            report, outcome="failed", error=event.error, exception=None, error_code=event.error_code, result=None
         )
     else:
         report = msgspec.structs.replace(report, outputs=event.outputs, unwritten_outputs=event.unwritten_outputs)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import OWN_REQUEUE, SAVERS
 from depalma.model import AttemptRef, Report
-from depalma.model.checkpoints import NOT_COMMITTED
+from depalma.model.checkpoints import with_checkpoint_problem
 from depalma.model.exception_lines import exception_in
 from depalma.model.signals import DEFAULT_WARNING_S
 
@@ -159,10 +159,11 @@ def crash_after_warning(attempt: LocalAttempt, report: Report) -> str:
 
 def without_commit(report: Report, problem: str) -> Report:
     """Returns the report of an attempt whose last state was not committed. Such an attempt has not succeeded."""
-    error = f"{report.error}; {NOT_COMMITTED}{problem}".removeprefix("; ")
+    error, first_problem = with_checkpoint_problem(report.error, problem), report.checkpoint_problem or problem
+    report = replace(report, error=error, exception=None, checkpoint_problem=first_problem)
     if report.outcome == "succeeded":  # The result is dropped, or it would be taken for the exception of the call.
-        return replace(report, outcome="failed", error=error, error_code="bad_outputs", result=None)
-    return replace(report, error=error)
+        return replace(report, outcome="failed", error_code="bad_outputs", result=None)
+    return report
 
 
 def after_commit(attempt: LocalAttempt, report: Report, problem: str) -> Report:
@@ -172,7 +173,8 @@ def after_commit(attempt: LocalAttempt, report: Report, problem: str) -> Report:
         return without_commit(report, problem)
     if _was_told_to_end(attempt) or report.outcome == "succeeded":
         return report
-    return replace(report, outcome="moved", error=f"exit code {report.exit_code}: it goes on from its checkpoint")
+    error = f"exit code {report.exit_code}: it goes on from its checkpoint"
+    return replace(report, outcome="moved", error=error, exception=None)
 
 
 def _was_told_to_end(attempt: LocalAttempt) -> bool:

@@ -27,7 +27,6 @@ from depalma.errors import ArchiveError, DepalmaError
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
 from depalma.model.jobs import checkpoint_dependency, trees_of
-from depalma.model.old_wording import NOT_STAGED
 from depalma.model.path_claims import data_claims, start_of
 from depalma.model.protocol import JobOutput
 
@@ -83,7 +82,7 @@ class AttemptInputs:
             self._deliver(ev.Unprepared(need, printable(str(error)), for_good=True))
         except _Unavailable as error:
             log.warning("%s: %s", need, error)
-            self._deliver(ev.Unprepared(need, printable(f"{NOT_STAGED}{error}"), fault=fault_of(error, error.digest)))
+            self._deliver(ev.Unprepared(need, printable(str(error)), fault=fault_of(error, error.digest)))
         else:
             self._deliver(ev.Prepared(need))
         self._blobs.cache.evict()

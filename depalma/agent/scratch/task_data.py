@@ -23,7 +23,6 @@ from depalma.files.task_files import NotWritten
 from depalma.model import AttemptRef, Payload
 from depalma.model.digests import is_chunked
 from depalma.model.faults import Fault
-from depalma.model.old_wording import BLOB_IS_LOST
 
 log = logging.getLogger(__name__)
 
@@ -58,9 +57,9 @@ class TaskData:
         try:
             await self._blobs.have(digest, _FETCH_FOR_S)
         except BlobLost as error:
-            self._give_back(need, BLOB_IS_LOST + digest, fault_of(error, digest))
+            self._give_back(need, f"no machine has blob {digest}", fault_of(error, digest))
         except _FETCH_ERRORS as error:
-            self._give_back(need, _reason(digest[:20], error), fault_of(error, digest))
+            self._give_back(need, _reason(error), fault_of(error, digest))
         else:
             self._deliver(ev.Prepared(need))
             self.evict()
@@ -70,7 +69,7 @@ class TaskData:
         try:
             digest = await self._code.have(need.index, _FETCH_FOR_S)
         except _FETCH_ERRORS as error:
-            self._give_back(need, _reason(f"tree:{need.index}", error), fault_of(error, ""))
+            self._give_back(need, _reason(error), fault_of(error, ""))
         else:
             self._deliver(ev.Prepared(need, digest))
             self.evict()
@@ -204,6 +203,6 @@ class TaskData:
         return await self._blobs.adopt(self._result_file(action), action.durable)
 
 
-def _reason(subject: str, error: Exception) -> str:
+def _reason(error: Exception) -> str:
     """Formats why a need is unprepared."""
-    return printable(f"{subject}: {str(error) or type(error).__name__}")
+    return printable(str(error) or type(error).__name__)

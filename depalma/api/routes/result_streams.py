@@ -314,6 +314,8 @@ def _task_result(job: Job, index: int, done: FinishedTask) -> TaskResult:
         leftover_files,
         is_on_host_only(job, done),
         warnings=done.warnings,
+        exception=done.exception,
+        has_lacked_result=cause_of(done) is not None,
     )
 
 

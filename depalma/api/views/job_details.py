@@ -27,7 +27,7 @@ from depalma.model.views import Asked, AskedOption
 from depalma.model.visibility import Audience, audience_of
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
-from depalma.state.queries.progress import current_use, job_warnings, time_left_s
+from depalma.state.queries.progress import current_use, job_warnings, time_left_s, warned_tasks
 from depalma.state.queries.verdict import Verdict, is_fetching_data, repeated_returns, verdict_of
 
 #: The names of inputs are only in their archive. A view reads no more of it than this.
@@ -53,6 +53,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
         command_line=command_line(spec) or view.command,
         uses=current_use(state, job),
         warnings=job_warnings(state, job),
+        warned_tasks=warned_tasks(state, job),
         time_left_s=time_left_s(state, job, now()),
         verdict=(await find_verdict(api, job)).line
         if job.queued or job.awaiting_room or is_fetching_data(job) or repeated_returns(job)

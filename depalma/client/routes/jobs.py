@@ -12,6 +12,7 @@ from depalma.client.routes.plain import ask, get, get_unless_refused
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
     from depalma.client.routes.json_types import (
+        ExplanationJson,
         JobListJson,
         JobsFoundJson,
         JobViewJson,
@@ -73,7 +74,7 @@ def explanation(job_id: int | str, index: int | None = None) -> ApiCall[LinesJso
     return get(_explanation_path(job_id, index))
 
 
-def explanation_unless_refused(job_id: int) -> ApiCall[LinesJson | None]:
+def explanation_unless_refused(job_id: int) -> ApiCall[ExplanationJson | None]:
     """Returns sentences on why a job waits or has failed, or None if the master refuses the request."""
     return get_unless_refused(_explanation_path(job_id, None))
 

@@ -92,12 +92,14 @@ class AskedOptionJson(TypedDict, total=False):
     value: bool | int | float | str | list[int | str] | dict[str, int] | None
 
 
+class AttachedJson(TypedDict, total=False):
+    code: list[str]
+    data: list[str]
+
+
 class AttachmentsMissingJson(TypedDict, total=False):
     missing: list[str]
-    everywhere: bool
     limit_bytes: int
-    chunked: bool
-    compact_files: bool
 
 
 class AttemptViewJson(TypedDict, total=False):
@@ -841,6 +843,7 @@ class JobSpecJson(TypedDict, total=False):
     shell: str
     script: bool
     columns: ColumnsJson | None
+    attachments: AttachedJson | None
 
 
 class JobUsageJson(TypedDict, total=False):
@@ -915,6 +918,8 @@ class JobViewJson(TypedDict, total=False):
     paused_s: float
     paused_since: float | None
     waits_for_storage: bool
+    is_cancelled: bool
+    starts_at: float | None
     asked: AskedJson | None
     advice: list[AdviceJson]
     command_line: str
@@ -926,6 +931,7 @@ class JobViewJson(TypedDict, total=False):
     kept_on_hosts: list[HostedBlobJson]
     warnings: list[str]
     lifetimes: list[LifetimeJson]
+    warned_tasks: list[WarnedTaskJson]
 
 
 class JobsCancelledJson(TypedDict, total=False):
@@ -1512,6 +1518,7 @@ class TaskFailureJson(TypedDict, total=False):
     stderr: str | None
     stderr_file: str
     named_argument: str
+    error_code: str
 
 
 class TaskFilesJson(TypedDict, total=False):
@@ -1589,6 +1596,7 @@ class TaskViewJson(TypedDict, total=False):
     peak_gpu_memory_bytes: int | None
     warnings: list[str]
     may_have_resumed: bool
+    cause: str
 
 
 class TasksAddedJson(TypedDict, total=False):
@@ -1704,6 +1712,11 @@ class UserViewJson(TypedDict, total=False):
 
 class VersionAddedJson(TypedDict, total=False):
     version: int
+
+
+class WarnedTaskJson(TypedDict, total=False):
+    task: int
+    warnings: list[str]
 
 
 class WebhookListJson(TypedDict, total=False):

@@ -40,7 +40,6 @@ from depalma.ctl.render.projects import image_lines, project_lines
 from depalma.ctl.render.ranking import reported_columns, with_parameters
 from depalma.ctl.render.text_format import ago, clean, duration, listed, moment, outage_text, size
 from depalma.ctl.session import CliSession
-from depalma.model.exit_words import cause_of
 from depalma.model.gpu_fractions import given
 
 if TYPE_CHECKING:
@@ -408,4 +407,4 @@ def _reason(task: TaskViewJson) -> str:
     """Returns what ended a task badly, else why it waits or was placed where it is."""
     if outage := task["outage"]:
         return outage_text(outage, "this task")
-    return cause_of(task["exit_code"], task["signal"], task["error"]) or task["reason"]
+    return task["cause"] or task["reason"]

@@ -79,7 +79,7 @@ def _example(session: CliSession, example: FailedTaskJson) -> str:
 def advice_on_limit(session: CliSession, job: JobViewJson) -> list[str]:
     """Returns how to run a job again with twice the limit, if it ran out of memory or time."""
     failure = job["failure"]
-    if not failure or not (failure["state"] == "timed_out" or failure["cause"].startswith("memory limit")):
+    if not failure or not (failure["state"] == "timed_out" or failure["error_code"] == "memory_limit"):
         return []
     advice = retry_with_higher_limit(job if job["asked"] else session.run(job_routes.job(job["id"])))
     return [f"{advice.purpose}: {advice.command}"] if advice else []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -10,9 +9,8 @@ from typing import TYPE_CHECKING
 from depalma.ctl.render.eta import is_job, progress_bar, tasks_over
 from depalma.ctl.render.job_ending import FINAL, cause
 from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows
-from depalma.ctl.render.text_format import ago, duration, listed
+from depalma.ctl.render.text_format import ago, clean, duration, listed
 from depalma.ctl.session import CliSession
-from depalma.model.exception_lines import without_exit_code
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AttemptViewJson, JobViewJson
@@ -46,7 +44,8 @@ def remark(job: JobViewJson) -> str:
     """Returns what a job's state does not say: that it can never start, why it waits, or why it failed."""
     if job["never_starts"]:
         return "no host can run it"
-    return without_exit_code(re.sub(r"^task [\d.]+ \w+: ", "", cause(job))) if job["reason"] else ""
+    has_ended_by_failure = job["cause"] and job["finished_at"] is not None and not job["is_cancelled"]
+    return clean(job["cause"]) if has_ended_by_failure else cause(job)
 
 
 def _status(job: JobViewJson) -> str:

@@ -163,7 +163,7 @@ class Row:
     @property
     def reason(self) -> str:
         """Slurm's word for why the row waits or has failed."""
-        if self.state == "PENDING" and self.job.view["reason"].startswith("starts at "):
+        if self.state == "PENDING" and self.job.view["starts_at"] is not None:
             return "BeginTime"
         return _REASONS.get(self.view["state"], "None")
 

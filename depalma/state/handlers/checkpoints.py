@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from depalma.model import Report
-from depalma.model.checkpoints import MAX_PENDING, NOT_COMMITTED, CommitWarning
+from depalma.model.checkpoints import MAX_PENDING, CommitWarning
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommitCheckpoint, LogCommandRejected
 from depalma.state.handlers.validation import bad_digest, range_problem
@@ -101,8 +101,7 @@ def with_earlier_refusal(job: Job, attempt: Attempt, report: Report) -> Report:
         report = replace(report, warnings=(f"in an earlier attempt: {_UNPAIRED_EXIT.text}", *report.warnings))
     history = job.histories.get(report.task - job.first)
     for past in reversed(history.attempts if history is not None else []):
-        _, _, problem = past.reason.partition(NOT_COMMITTED)
-        if problem:
+        if problem := past.checkpoint_problem:
             text = f"what attempt {past.number} had written since its last commit was dropped: {problem}"
             return replace(report, warnings=(text, *report.warnings))
     return report

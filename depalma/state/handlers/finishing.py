@@ -18,7 +18,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from depalma.model import AttemptRef, Report
-from depalma.model.checkpoints import NOT_COMMITTED
+from depalma.model.checkpoints import with_checkpoint_problem
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, FinishOutcome, FinishTasks, LogCommandRejected
 from depalma.state.event_log import MOVED, RETURNED
@@ -29,6 +29,7 @@ from depalma.state.queue import memory_ranges
 from depalma.state.queue.gangs import GangRun, gang_of, members
 from depalma.state.steps import Steps
 from depalma.state.task_states import BLOCKED, CANCELLED, FAILED, LOST, OUTCOMES, SUCCEEDED, TIMED_OUT, WORDS
+from depalma.upgrades.task_sentences import upgrade_history
 
 #: The longest pause between two attempts.
 MAX_BACKOFF_S = 3600.0
@@ -120,11 +121,12 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             report = replace(report, fault=None)
         if job.resumption is not None and report.task in job.resumption.requeuing:
             # A program that asks to be queued again often exits at once, before its agent has heard of that.
-            reason = job.resumption.requeuing[report.task]
-            _, _, problem = report.error.partition(NOT_COMMITTED)
-            if problem and not state.replays_before(6):  # Old rule: the problem is dropped.
-                reason = f"{reason}; {NOT_COMMITTED}{problem}"
-            report = replace(report, outcome="moved", error=reason, error_code="", result=None, outputs=None)
+            if state.replays_before(6):  # Old rule: the problem is dropped.
+                report = replace(report, checkpoint_problem="")
+            reason = with_checkpoint_problem(job.resumption.requeuing[report.task], report.checkpoint_problem)
+            report = replace(
+                report, outcome="moved", error=reason, exception=None, error_code="", result=None, outputs=None
+            )
         if job.resumption is not None:
             report = checkpoints.with_earlier_warnings(job, attempt, report)
         if job.spec.checkpoint and not state.replays_before(6):  # Old rule: an earlier refusal is forgotten.
@@ -239,9 +241,18 @@ def _end_attempt(
             _use_retry(state, job, index - job.first, decision.code, at)
     else:
         job.finish_task(index, decision.code, attempt, report, at)
+    if again:
+        _keep_old_problems(state, job, index - job.first)
     if again and decision.word != "returned":
         job.histories[index - job.first].quick_losses = quick_losses
     endings.note((job.id, index, attempt.number), decision, again=again)
+
+
+def _keep_old_problems(state: ClusterState, job: Job, position: int) -> None:
+    """Completes the history of a task that has gone back to the queue, while an old log is replayed."""
+    # Old rule: an attempt has the checkpoint problem that its reason names, which may be that of another member.
+    if job.spec.checkpoint and state.replays_before(7) and position in job.histories:
+        upgrade_history(job.histories[position])
 
 
 def _quick_losses(
@@ -345,6 +356,7 @@ def _run_gang_again(state: ClusterState, job: Job, number: int, run: GangRun, at
     for position in members(job, number):
         if job.states[position] == SUCCEEDED:
             ref = (job.id, job.first + position, job.reopen_task(position, reason=run.ending, wait=True))
+            _keep_old_problems(state, job, position)
             state.events.add(
                 "task.requeued", at, refs=(ref,), words=bytes([SUCCEEDED]), detail={"reason": run.ending}
             )  # fmt: skip

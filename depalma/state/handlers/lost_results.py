@@ -7,7 +7,6 @@ misses its own arguments, the same happens to these, and so on back to results t
 from __future__ import annotations
 
 from depalma.model import Report, faults
-from depalma.model.old_wording import fault_in_words
 from depalma.model.sources import Source, SourceGroup
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, RecomputeResult
@@ -16,6 +15,7 @@ from depalma.state.jobs import Job
 from depalma.state.queue import sources
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import LOST
+from depalma.upgrades.task_sentences import missing_blob_in
 
 #: Unless `lost_retries` says otherwise. Without a limit, results that push each other off a small disk never end.
 MOST_LOSSES = 10
@@ -55,9 +55,10 @@ def task_returned(state: ClusterState, job: Job, report: Report, at: float) -> S
     number = job.sources.group_of(report.task - job.first) if job.sources else None
     if job.sources is None or number is None or job.outcome(report.task) is not None:
         return changed
-    fault = report.fault or fault_in_words(report)
-    if fault is not None and fault.kind == faults.MISSING_BLOB:
-        digest = fault.blob
+    digest = report.fault.blob if report.fault is not None and report.fault.kind == faults.MISSING_BLOB else ""
+    if report.fault is None and state.replays_before(7):  # Old rule: the error may name the blob instead.
+        digest = missing_blob_in(report.error)
+    if digest:
         for source in (yield from _lost_sources(state, job.sources.groups[number], digest)):
             source_job = state.jobs[source.job]
             outcome = source_job.outcome(source.task)

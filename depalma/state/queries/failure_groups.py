@@ -6,7 +6,6 @@ import re
 from collections import Counter
 from dataclasses import dataclass, field
 
-from depalma.model.exception_lines import without_exit_code
 from depalma.state.completions import FinishedTask
 
 #: The state, exit code, signal and message of a task.
@@ -48,8 +47,7 @@ class FailureGroups:
         if record is None:
             return
         error = stderr.strip() or record.error.strip()
-        has_exception = without_exit_code(record.error) != record.error
-        message = ": ".join(filter(None, (_last_line(record.error), "" if has_exception else _last_line(stderr))))
+        message = ": ".join(filter(None, (_last_line(record.error), "" if record.exception else _last_line(stderr))))
         ending = record.state, record.exit_code, record.signal
         key = *ending, _general(message, argument)
         # A word of a message may equal the argument by chance, so identical messages count first.

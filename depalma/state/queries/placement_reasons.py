@@ -7,7 +7,6 @@ leader knows (which hosts are connected) is not here.
 from __future__ import annotations
 
 from depalma.model import FINAL_STATES
-from depalma.model.exception_lines import without_exit_code
 from depalma.model.gpu_fractions import given
 from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.state.cluster_state import ClusterState
@@ -290,8 +289,8 @@ def _final_lines(job: Job, index: int, quotes: Quotes) -> list[str]:
         ending += f", exit code {record.exit_code}"
     if record.signal:
         ending += f", signal {record.signal}"
-    if record.error.strip() not in ("", f"exit code {record.exit_code}"):
-        ending += f": {quotes.of_job(without_exit_code(record.error.strip().splitlines()[-1]))}"
+    if record.error.strip() and (record.exception != "" or record.signal):
+        ending += f": {quotes.of_job(record.exception or record.error.strip().splitlines()[-1])}"
     lines = [ending, f"placed there: {record.reason}"] if record.reason else [ending]
     if record.tail is not None and record.tail.lost:
         lines.append(f"output not kept by the masters: {record.tail.lost}")

@@ -106,15 +106,19 @@ def task_warnings(state: ClusterState, job: Job, index: int) -> tuple[str, ...]:
     return record.warnings if record is not None else ()
 
 
-def job_warnings(state: ClusterState, job: Job) -> tuple[str, ...]:
-    """Returns the warnings of a few tasks. Running tasks come first, because their user can still act."""
-    if job.total == 1:
-        return task_warnings(state, job, job.first)
+def warned_tasks(state: ClusterState, job: Job) -> tuple[WarnedTask, ...]:
+    """Returns a few tasks with their warnings. Running tasks come first, because their user can still act."""
     running = sorted(sample.task for sample in live_samples(state, job) if sample.warnings)
     ended = [*reversed(job.done.warned_failures), *reversed(job.done.warned_successes)]
     indices = dict.fromkeys([*running, *(each.task for each in ended)])
-    shown = most_varied([WarnedTask(index, task_warnings(state, job, index)) for index in indices])
-    return tuple(f"task {job.id}.{index}: {text}" for index, warnings in shown for text in warnings)
+    return tuple(most_varied([WarnedTask(index, task_warnings(state, job, index)) for index in indices]))
+
+
+def job_warnings(state: ClusterState, job: Job) -> tuple[str, ...]:
+    """Returns the warnings of `warned_tasks` as lines. In a job of several tasks, each begins with its task."""
+    if job.total == 1:
+        return task_warnings(state, job, job.first)
+    return tuple(f"task {job.id}.{one.task}: {text}" for one in warned_tasks(state, job) for text in one.warnings)
 
 
 def time_left_s(state: ClusterState, job: Job, now: float) -> float | None:

@@ -20,7 +20,7 @@ from depalma.model import (
 )
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
-from depalma.model.exception_lines import without_exit_code
+from depalma.model.exit_words import status_in_words
 from depalma.model.isolation import Isolation
 from depalma.model.jobs import shown_argv
 from depalma.model.quotes import NO_QUOTES, Quotes
@@ -39,8 +39,8 @@ from depalma.state.queue.resource_requests import gpu_share, shown
 from depalma.state.task_states import QUEUED, UNBLOCKED, UNENDED, WAITING_WORDS, WORDS
 
 __all__ = [
-    "code_view", "command_of", "host_view", "is_awaited", "job_cause", "job_reason", "job_view", "task_view",
-    "task_views",
+    "code_view", "command_of", "host_view", "is_awaited", "job_cause", "job_reason", "job_view", "task_cause",
+    "task_view", "task_views",
 ]  # fmt: skip
 _CAUSE_CHARACTERS = 300
 _AWAITS_ROOM = "has ended, and waits for room in the store"
@@ -76,6 +76,8 @@ def job_view(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> JobVi
         paused_s=job.paused_s,
         paused_since=job.paused_since,
         waits_for_storage=job.waits_for_storage,
+        is_cancelled=job.cancelled,
+        starts_at=spec.start_at if job.asleep and not (job.held or job.suspension or job.cancelled) else None,
     )
 
 
@@ -107,7 +109,16 @@ def job_reason(job: Job, quotes: Quotes = NO_QUOTES) -> str:
 def job_cause(job: Job) -> str:
     """Returns in a few words why the first task has failed; empty if none has."""
     record = job.outcome(job.first_bad) if job.first_bad >= 0 else None
-    return without_exit_code(_why(record))[:_CAUSE_CHARACTERS] if record else ""
+    return (record.exception or _why(record))[:_CAUSE_CHARACTERS] if record else ""
+
+
+def task_cause(record: FinishedTask) -> str:
+    """Returns in one line what ended a task: its error, if that says more than a number; empty for a plain success."""
+    lines, status = record.error.strip().splitlines(), status_in_words(record.exit_code, record.signal)
+    if not lines or (status and record.exception is not None):
+        return status
+    # Python's traceback ends with the cause, and so does an installer's output in a task that never had a host.
+    return lines[-1] if record.error.startswith("Traceback") or not record.host else lines[0]
 
 
 def _why(record: FinishedTask) -> str:
@@ -260,6 +271,7 @@ def _final_view(
         code_index=record.code_index or job.code_index,
         code_digest=record.code_digest,
         error=record.error,
+        cause=task_cause(record),
         reason=record.reason
         if record.host
         else why_never_started(job, record, quotes) or "cancelled while it was queued",

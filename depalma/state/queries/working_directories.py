@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 
 from depalma.model.slurm_scripts import script_path
-from depalma.model.working_directory import KILLED_AT_END, JobDirectories, LeftoverFiles, left_files
+from depalma.model.working_directory import JobDirectories, LeftoverFiles, left_files
 from depalma.state.jobs import Job
 
 _ROWS = 2_000
@@ -30,7 +30,7 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
                 tasks += 1
                 if tasks <= _NAMED:
                     first[f"{job.id}.{index}"] = left
-            if outcome.error.startswith(KILLED_AT_END):
+            if outcome.directory is not None and outcome.directory.has_killed_processes:
                 tasks_with_killed += 1
                 if tasks_with_killed <= _NAMED:
                     first_killed[f"{job.id}.{index}"] = outcome.error

@@ -22,7 +22,6 @@ from msgspec.structs import replace
 
 from depalma.model import JobSpec
 from depalma.model.sources import (
-    DEPENDS_ON,
     MAX_SOURCES,
     SAME_SUBMISSION,
     Source,
@@ -297,7 +296,8 @@ def _positions(job: Job, group: SourceGroup, *codes: int) -> Iterator[int]:
 
 def depends_on(source: Source, what: str) -> Cancellation:
     """Returns why tasks are cancelled for lack of a result. `what` is the last clause of the reason."""
-    return Cancellation(f"{DEPENDS_ON}{source.job}.{source.task}, {what}", UnmetNeed("result", source.job, source.task))
+    reason = f"depends on task {source.job}.{source.task}, {what}"
+    return Cancellation(reason, UnmetNeed("result", source.job, source.task))
 
 
 def as_verb(word: str) -> str:

@@ -6,9 +6,8 @@ import pytest
 
 from depalma.leader import endless_returns
 from depalma.leader.endless_returns import MOST_SETBACKS
-from depalma.model import Report, faults
+from depalma.model import faults
 from depalma.model.faults import Fault
-from depalma.model.old_wording import fault_in_words, without_prefix
 from depalma.model.quotes import ALL_QUOTES
 from depalma.state import commands as c
 from depalma.state.handlers.finishing import MOST_QUICK_LOSSES, QUICK_LOSS_S
@@ -17,8 +16,6 @@ from depalma.state.queries.verdict import verdict_of
 from depalma.state.steps import at_once
 from tests.unit.leader.model_lab import SLOTS, Fate, Lab
 from tests.unit.leader.test_bad_hosts import good, virtual
-
-DIGEST = "ab" * 32
 
 
 def returned(kind: str) -> Fate:
@@ -96,19 +93,3 @@ async def test_a_task_that_brings_down_its_host_each_time_ends(lost_retries: int
         lab.machine.apply(c.encode(c.AssignTasks(1, "h1", "i1", refs, 0.0, "")), 1)
         lab.machine.apply(c.encode(c.LoseAttempts("h1", "i1", refs, "its agent died", ran_s)), 1)
     assert (job.state(), job.last_attempt(0)) == (state, MOST_QUICK_LOSSES)
-
-
-@pytest.mark.parametrize(
-    ("prefix", "words", "fault"),
-    [
-        ("", f"no machine has blob {DIGEST}", Fault(faults.MISSING_BLOB, DIGEST)),
-        ("stage: ", f"the checkpoint: no master and no live host has blob {DIGEST}", Fault(faults.UNPREPARED, DIGEST)),
-        ("stage: ", "data set x: the disk of /d has no room for 5 bytes", Fault(faults.NO_ROOM)),
-        (f"{DIGEST[:20]}: ", "blob abab cannot be fetched: HTTP 404", Fault(faults.UNPREPARED)),
-        ("tree:3: ", "TimeoutError", Fault(faults.UNPREPARED)),
-        ("", "no slot became free", None),
-    ],
-)
-def test_the_words_of_older_agents_are_understood(prefix: str, words: str, fault: Fault | None) -> None:
-    assert fault_in_words(Report(1, 0, 1, "returned", error=prefix + words)) == fault
-    assert without_prefix(prefix + words) == words

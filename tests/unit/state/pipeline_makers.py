@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from depalma.model import JobSpec, Payload, Report
-from depalma.model.old_wording import BLOB_IS_LOST
+from depalma.model import JobSpec, Payload, Report, faults
+from depalma.model.faults import Fault
 from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.state import commands as c
 
@@ -73,7 +73,7 @@ def _run(fuzzer: Any) -> c.AnyLogCommand:
     bench = fuzzer.bench
     endings: list[dict[str, Any]] = [
         *[{"outcome": "succeeded", "result": large(1)}] * 5,
-        *[{"outcome": "returned", "error": BLOB_IS_LOST + large(1).digest}] * 2,
+        *[{"outcome": "returned", "fault": Fault(faults.MISSING_BLOB, large(1).digest)}] * 2,
         {"outcome": "failed"},
     ]
     reports = tuple(Report(*ref, **fuzzer.rng.choice(endings)) for ref in bench.state.hosts["h1"].attempts)

@@ -68,7 +68,7 @@ def test_waiting_for_a_retry_is_not_run_time(bench: Any) -> None:
     run(bench, job, 0, outcome="failed", exit_code=1)
     bench.ok(c.RetryJobs("", (job.id,), bench.tick(3600)))
     run(bench, job, 0, outcome="failed", exit_code=1)
-    run(bench, job, 0, outcome="failed", exit_code=1, error="exit code 1: KeyError: 1")
+    run(bench, job, 0, outcome="failed", exit_code=1, error="exit code 1: KeyError: 1", exception="KeyError: 1")
     archived = record.pack(at_once(record.take(job)))
     assert record.use(archived).run_s == record.use(archived).attempt_s == 8
     assert (record.view(archived).paused_s, record.view(archived).cause) == (job.paused_s, "KeyError: 1")

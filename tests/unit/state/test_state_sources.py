@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from depalma.model import Dependency, JobSpec
+from depalma.model import Dependency, JobSpec, faults
 from depalma.model.faults import MISSING_BLOB, Fault
-from depalma.model.old_wording import BLOB_IS_LOST
 from depalma.model.sources import SAME_SUBMISSION, Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.handlers.lost_results import MOST_LOSSES
@@ -41,7 +40,7 @@ def run(bench: Any, job: Job, task: int = 0, host: str = "h1", **report: Any) ->
 
 
 def miss(bench: Any, job: Job, source: Job) -> None:
-    run(bench, job, outcome="returned", error=BLOB_IS_LOST + large(source.id).digest, result=None)
+    run(bench, job, outcome="returned", fault=Fault(faults.MISSING_BLOB, large(source.id).digest), result=None)
 
 
 def states(*jobs: Job) -> list[str]:
@@ -65,16 +64,6 @@ def test_the_first_cause_passes_down_and_its_retry_brings_all_back(cluster: Any)
     assert {job.outcome(0).error for job in chain[1:]} == {"depends on task 1.0, which timed out"}
     cluster.ok(c.RetryJobs("", (1,), cluster.tick()))
     assert states(*chain) == ["queued", "blocked", "blocked", "blocked"]
-
-
-def test_a_retry_brings_back_what_was_cancelled_in_other_words(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.state.queue.sources.DEPENDS_ON", "lacks the result of ")
-    first = call(cluster)
-    last = call(cluster, call(cluster, first))
-    run(cluster, first, outcome="failed")
-    assert last.outcome(0).error == "lacks the result of 1.0, which failed"
-    cluster.ok(c.RetryJobs("", (1,), cluster.tick()))
-    assert states(first, last) == ["queued", "blocked"]
 
 
 def test_a_snapshot_keeps_for_what_a_job_was_cancelled(cluster: Any) -> None:

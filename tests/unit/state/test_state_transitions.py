@@ -10,8 +10,8 @@ import pytest
 
 import depalma.state
 from depalma import items
-from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState
-from depalma.model.old_wording import BLOB_IS_LOST
+from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState, faults
+from depalma.model.faults import Fault
 from depalma.model.sources import Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.task_states import TRANSITIONS, transitions_markdown
@@ -174,7 +174,7 @@ def moves_after_lost_results(make_bench):
         bench.ok(before)
         bench.submit(2, **CALL, sources=(SourceGroup(0, 2, (Source(0, 2, 0),)),))
         bench.assign((3, 0, 1))
-        bench.finish((3, 0, 1), outcome="returned", error=BLOB_IS_LOST + large(2).digest)
+        bench.finish((3, 0, 1), outcome="returned", fault=Fault(faults.MISSING_BLOB, large(2).digest))
         found |= bench.seen
     return found
 

@@ -354,7 +354,7 @@ def test_of_a_job_of_one_task_all_is_explained(bench):
     ]
     bench.assign((1, 0, 2))
     bench.finish((1, 0, 2))
-    assert explain(bench.state, job) == [
+    assert explain(bench.state, job, None, ALL_QUOTES) == [
         "succeeded: 1 of 1 tasks succeeded, 0 failed, 0 cancelled, 0 lost",
         "task 1.0: attempt 1 on h1: failed: Boom; queued again",
         "task 1.0: attempt 2 on h1: succeeded",
