@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS
 
-ARCHIVE = "cluster.tar.xz"
+ARCHIVE, BACKUPS = "cluster.tar.xz", "backups.tar.xz"
 #: A master's own log of commands; three conditions of it are kept. All else in its directory is the same everywhere.
 RAFT = "raft"
 CONDITIONS = ("snapshot-and-journal", "journal", "snapshot")

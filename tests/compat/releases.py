@@ -69,7 +69,7 @@ def today() -> Release:
 
 
 def released(version: str, temporary: pytest.TempPathFactory) -> Release:
-    """Returns the source of a release, given by number or commit, from the history of the checkout.
+    """Returns the source of a release from the history of the checkout.
 
     Skips the test if it is not there; under CI that is a failure, as nothing would be tested.
     """
@@ -79,9 +79,15 @@ def released(version: str, temporary: pytest.TempPathFactory) -> Release:
     source = run_directory / f"released-{version}"
     release = Release(version, source)
     if not source.exists():
-        _unpack(_archive(COMMITS.get(version, version)), source)
+        source_of(version, source)
         release.check(run_directory)
     return release
+
+
+def source_of(version: str, directory: Path) -> Path:
+    """Makes a directory with the source of a release, and returns it."""
+    _unpack(_archive(COMMITS[version]), directory)
+    return directory
 
 
 def _archive(commit: str) -> bytes:

@@ -37,6 +37,8 @@ SMTP = ("127.86.0.9", 7425)
 CLUSTER_FILE = "cluster.yaml"
 #: The directory in which h1 looks for the stand-in for NVIDIA's driver, and the card that it has had since 0.4.
 DRIVER, CARD = "driver", Device("GPU-stored", "NVIDIA A100-SXM4-80GB", 80)
+#: While the reads are compared, no leader is replaced, and no host becomes suspect before its stored lease has ended.
+CALM = {"lease_s": 600.0, "election_s": [2.0, 3.0]}
 START_S = 60.0
 wait_until = partial(waiting.wait_until, within_s=START_S, what="the stored cluster", every_s=0.05)
 
