@@ -35,23 +35,23 @@ from depalma.jobarchive.arguments import ArgumentReader, results_to_archive
 from depalma.jobarchive.database import Database
 from depalma.local import directory as folder
 from depalma.model import JobSpec, Payload
-from depalma.model.map_template import Template
+from depalma.model.jobs import Columns
+from depalma.model.map_rows import argument_of
 from depalma.state.completions import Completions
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import at_once
 from depalma.state.task_states import SUCCEEDED
 
-TEMPLATE = Template(["python train.py --lr {1} --seed {2}"], 2, 2)
-ARGV = tuple(TEMPLATE.argv())
+LINE, COLUMNS = "python train.py --lr {1} --seed {2}", Columns(count=2, in_rows=True)
 WORKS = {"show": "`show --sort`", "jobs": "`jobs --sort`", "all_rows": "`client.compare`, all rows with parameters"}
 
 
 def finished_sweep(job_id: int, tasks: int, rng: random.Random) -> Job:
     """Returns a job whose tasks have two parameters, and have reported three values."""
     at = time.time() - 40 * 86_400
-    job = Job(job_id, JobSpec(kind="command", argv=ARGV, name="sweep", user="ann", count=tasks), 0, at)
-    data = items.pack([TEMPLATE.argument((f"{rng.random():.4f}", str(seed)), 1).encode() for seed in range(tasks)])
+    job = Job(job_id, JobSpec(kind="command", line=LINE, columns=COLUMNS, name="sweep", user="ann", count=tasks), 0, at)
+    data = items.pack([argument_of(COLUMNS, (f"{rng.random():.4f}", str(seed))).encode() for seed in range(tasks)])
     job.chunks = [(0, tasks, Payload(inline=data, size_bytes=len(data)))]
     job.done = Completions(0)
     for index in range(tasks):

@@ -65,6 +65,7 @@ from depalma.model.faults import Fault
 from depalma.model.in_task import report_file_name
 from depalma.model.jobs import JOB_SLOT
 from depalma.model.protocol import UNAWAITED, EndPrivateWorkers
+from depalma.model.typed_commands import needs_slot
 from depalma.model.working_directory import DirectoryReport
 
 log = logging.getLogger(__name__)
@@ -200,7 +201,7 @@ class Runner:
                 directory.hand_over(attempt)
                 stdin = stdin_of(job.spec, directory.blob)
                 plan = queue.plan = self.plan(job, str(slot), queue.plan)
-                job_slot = self._job_slot(job, slot) if JOB_SLOT in "".join(job.spec.argv) else 0
+                job_slot = self._job_slot(job, slot) if needs_slot(job.spec) else 0
                 process = plan.command(attempt, job_slot_variables(job_slot))
                 argv, variables = process.encoded_argv, process.encoded_variables
             except PLANNING_ERRORS as error:

@@ -19,7 +19,7 @@ _Filter = Callable[[Any], Any]
 
 #: These fields read `(hidden)` if they have a value. Other hidden fields go back to their defaults.
 _MASKED: dict[type, tuple[str, ...]] = {
-    JobSpec: ("argv", "function"),
+    JobSpec: ("argv", "line", "function"),
     Dependency: ("files",),
     JobView: ("command", "command_line"),
     TaskView: ("error", "cause", "folder"),

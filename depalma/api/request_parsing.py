@@ -35,7 +35,7 @@ LARGE_BODY_BYTES = 32 * 1024
 _MAX_LENGTH = 16_384
 _MAX_LENGTHS = {
     "argv": 131_072, "env": 131_072, "cursors": 131_072, "digests": 131_072, "without": 131_072,
-    "reports": 131_072,
+    "reports": 131_072, "line": 131_072, "command_line": 1 << 20,
 }  # fmt: skip
 #: Decoding holds the GIL even in a thread, for 0.3 s if the body is one large map. Counting commas bounds the number of
 #: entries far more quickly.

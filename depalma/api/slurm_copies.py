@@ -16,7 +16,6 @@ from depalma.model import JobSpec
 from depalma.model.arrays import indices_of
 from depalma.model.images import variables_left_to
 from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG, TAGGED_OPTIONS
-from depalma.model.typed_commands import has_script
 from depalma.state.jobs import Job
 
 #: By this variable, the launcher of images knows the task of a Slurm script.
@@ -48,7 +47,7 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
     Errors: Problem.
     """
     earlier, has_new_array = job.spec, not _ARRAY_FIELDS.isdisjoint(asked)
-    if "argv" in asked and has_script(copy) and asked.get("slurm_script"):
+    if asked.get("script") and asked.get("slurm_script"):
         if not has_new_array and _is_array(earlier) and earlier.arguments is None:
             why = f"this Slurm script does not state the array or the nodes of job {job.id}"
             raise Problem("bad_field", f"{why}; add them to it, or give --like {job.id} with --array or --hosts")
@@ -58,7 +57,7 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
         return copy, ""
 
     layout = [tag for tag in earlier.tags if tag.startswith((ARRAY_TAG, NODES_TAG))]
-    if "argv" in asked or not has_script(copy):  # Without the prologue, no task gets the indices that these tags name.
+    if asked.get("script") or not copy.script:  # Without the prologue, no task gets the indices that these tags name.
         if "inputs" in asked:  # They replace the Slurm script.
             env = {name: value for name, value in copy.env.items() if name != _SIGN_OF_SLURM}
             copy = replace(copy, slurm_script=None, env=env)
@@ -81,7 +80,7 @@ def fitted_to_image(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -
     if earlier.slurm_script is None or "image" not in asked:
         return copy, ""
     image, warnings = copy.image, []
-    keeps_script = "argv" not in asked and has_script(copy)
+    keeps_script = copy.script and not asked.get("script")
     if keeps_script and (image is None) != (earlier.image is None):
         warnings.append(
             f"the Slurm script was stored for a job {'without' if image else 'with'} an image, so its PATH may lead "

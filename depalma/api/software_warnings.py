@@ -9,8 +9,7 @@ from typing import Any
 from depalma.api.problems import Problem
 from depalma.model import JobSpec
 from depalma.model.images import ANY_PYTHON, IMAGE_PYTHON, Image, packages_without
-from depalma.model.jobs import shown_argv
-from depalma.model.typed_commands import has_script
+from depalma.model.typed_commands import first_word
 
 _NAME_IT_AGAIN = "name the script again, with any files of --input"
 _SHELL_SUFFIXES = (".sh", ".bash", ".sbatch", ".slurm")
@@ -20,7 +19,7 @@ def software_warnings(earlier: JobSpec, copy: JobSpec, changes: Mapping[str, Any
     """Yields the warnings. Errors: Problem if it is certain that the copy would ignore its `--python`."""
     if lost := " ".join(_lost_options(earlier, copy)):
         yield f"with another image or project, the copy does not inherit {lost}"
-    if has_script(copy) and "inputs" not in changes:
+    if copy.script and "inputs" not in changes:
         yield from _of_stored_script(earlier, copy)
     if copy.kind == earlier.kind == "function":
         yield from _of_stored_function(earlier, copy)
@@ -51,7 +50,7 @@ def _has_added_packages(spec: JobSpec) -> bool:
 
 def _of_stored_script(earlier: JobSpec, copy: JobSpec) -> Iterator[str]:
     """A script is stored apart from the project, together with its interpreter. Errors: Problem."""
-    name = "".join(shown_argv(copy)[:1])  # Only the client has read the script's first line.
+    name = first_word(copy)  # Only the client has read the script's first line.
     has_other_python = _interpreter(copy) != _interpreter(earlier)
     names_python_of_image = earlier.image and copy.image and copy.image.interpreter != IMAGE_PYTHON
     if has_other_python and names_python_of_image and name.endswith(".py"):

@@ -17,9 +17,15 @@ from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
 from depalma.model.attachments import NOTHING, Table, attached_to, digests_in, table_of
+from depalma.model.map_template import TemplateError
 from depalma.model.path_claims import claims_problem
+from depalma.model.shell_lines import shell_for
+from depalma.model.typed_commands import template_of
 from depalma.state.handlers.validation import spec_problem
 from depalma.upgrades.job_variables import without_passed_on
+
+MAX_COLUMNS = 999_999
+MAX_HEADINGS_CHARACTERS = 131_072
 
 
 async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
@@ -30,7 +36,7 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
     if spec.sources and spec.hosts:
         # The state refuses this too, but speaks of a gang, which the user has not asked for.
         raise Problem("bad_field", "a job with `hosts` cannot take futures as arguments: pass their result() instead")
-    spec = without_passed_on(spec)
+    spec = await prepare_command(without_passed_on(spec))
     if _is_ready(spec) and spec_problem(spec) is None and not claims_problem(spec):
         check_options(spec)
         return spec
@@ -59,6 +65,39 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
         if layer.blob:
             await require_blob(layer.blob, layer.size_bytes, "image", blobs)
     return spec
+
+
+async def prepare_command(spec: JobSpec) -> JobSpec:
+    """Checks the fields of a typed command, and returns the spec with the shell for its line. Errors: Problem."""
+    if not (spec.line or spec.shell or spec.script or spec.columns):
+        return spec
+    if spec.kind != "command":
+        raise Problem("bad_field", "line, shell, script and columns: given for a function; allowed: for commands")
+    if spec.line and spec.argv:
+        raise Problem("bad_field", "argv and line given; allowed: one of the two")
+    if columns := spec.columns:
+        if not 1 <= columns.count <= (MAX_COLUMNS if columns.in_rows else 1):
+            raise bad_field("columns.count", columns.count, f"1, or with in_rows up to {MAX_COLUMNS}")
+        if sum(len(name) + 1 for name in columns.names) > MAX_HEADINGS_CHARACTERS:
+            raise bad_field("columns.names", "more", f"at most {MAX_HEADINGS_CHARACTERS} characters together")
+    if not (spec.line or (spec.columns and spec.argv)):
+        return spec
+    try:
+        return await asyncio.to_thread(_with_shell, spec)  # A line may be long.
+    except TemplateError as error:
+        raise Problem("bad_field", f"{'line' if spec.line else 'argv'}: {error}") from None
+
+
+def _with_shell(spec: JobSpec) -> JobSpec:
+    """Returns the spec with the shell that its line needs. Errors: TemplateError if it is a map that cannot run."""
+    template = template_of(spec) if spec.arguments is not None or spec.open else None
+    if spec.shell or not spec.line:
+        return spec
+    # The braces of `{1},{2}` are no list of bash's, and the shell never sees them.
+    shell = shell_for(template.line(("",), 1)[0] if template else spec.line)
+    if shell != "bash" and template and template.evaluates_values:
+        return spec  # Each task's values decide.
+    return msgspec.structs.replace(spec, shell=shell)
 
 
 def check_spec(spec: JobSpec) -> None:

@@ -1,31 +1,22 @@
-"""The tasks of a copy and their arguments: `--like 42.7`, `--like 42 --array 1,3`, or a new command for a map."""
+"""The tasks of a copy and their arguments: `--like 42.7` or `--like 42 --array 1,3`."""
 
 from __future__ import annotations
 
 import posixpath
 from bisect import bisect_left
 from collections.abc import Sequence
-from functools import partial
 
 from msgspec.structs import replace
 
 from depalma import items
-from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.blobs.service import BlobService
 from depalma.model import JobSpec, Payload, attachments
-from depalma.model.amounts import size_text
 from depalma.model.arrays import MAX_LISTED_INDICES, indices_of
 from depalma.model.jobs import Dependency
-from depalma.model.map_copies import drops_values, mapped_again, plain_argv
-from depalma.model.task_parameters import has_assignments
-from depalma.model.typed_commands import TypedCommand
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import positions_with
-
-#: The most bytes of a map's arguments that are rewritten. They take about a second, after which clients retry.
-MAX_REWRITTEN_BYTES = 2 << 20
 
 
 async def spec_of_task(state: ClusterState, blobs: BlobService, job: Job, task: int) -> JobSpec:
@@ -94,29 +85,10 @@ async def _arguments_at(blobs: BlobService, job: Job, positions: Sequence[int]) 
     return Payload(inline=data, size_bytes=len(data))
 
 
-async def with_mapped_command(
-    api: Api, earlier: JobSpec, copy: JobSpec, command: TypedCommand, *, is_task: bool
-) -> JobSpec:
-    """Returns the copy of a map with the `argv` and the arguments that a new command needs. Errors: ValueError."""
-    packed = copy.arguments
-    if packed and copy.count and packed.size_bytes <= MAX_REWRITTEN_BYTES and not copy.open:
-        data = await api.services.blobs.read(packed.digest) if packed.digest else packed.inline
-        return await api.in_thread(partial(_rewritten, earlier, copy, command, data, is_task=is_task))
-    argv = await api.in_thread(partial(plain_argv, command))
-    if argv is None or has_assignments(earlier.argv):
-        which = f"that is open or has more than {size_text(MAX_REWRITTEN_BYTES)} of arguments"
-        raise ValueError(f"the copy of a map {which} can only use {{}}, for a single column; use `depalmactl map`")
-    return replace(copy, argv=argv)
-
-
-def _rewritten(earlier: JobSpec, copy: JobSpec, command: TypedCommand, data: bytes, *, is_task: bool) -> JobSpec:
-    """Returns the copy of a map with a new command, and with the packed arguments in `data` rewritten to fit it."""
-    arguments = [items.read(data, place).decode("utf-8", "surrogateescape") for place in range(items.count(data))]
-    # Whoever writes a value in place of the `{}` of a single task does not want the former value appended.
-    if is_task and drops_values(command, earlier.argv, arguments[0]):
-        return replace(copy, arguments=None)
-    argv, rewritten = mapped_again(command, earlier.argv, arguments, indices_of(copy))
-    if rewritten == arguments:
-        return replace(copy, argv=argv)
-    data = items.pack([argument.encode("utf-8", "surrogateescape") for argument in rewritten])
-    return replace(copy, argv=argv, arguments=Payload(inline=data, size_bytes=len(data)))
+async def first_argument(blobs: BlobService, spec: JobSpec) -> str | None:
+    """Returns the argument of a command's first task; None if it has none."""
+    packed = spec.arguments
+    if packed is None or not spec.count:
+        return None
+    data = await blobs.item(packed.digest, 0) if packed.digest else items.read(packed.inline, 0)
+    return data.decode(errors="replace")

@@ -20,7 +20,6 @@ from depalma.errors import DepalmaError
 from depalma.model import Dependency
 from depalma.model.id_lists import parse_ids
 from depalma.model.names import normalised
-from depalma.model.shell_lines import shell_for
 
 _WHENS = ("ok", "fail", "any")
 
@@ -158,8 +157,8 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
             raise GraphError(f"{name!r}: allowed: a name, and under it a mapping with command")
         values = dict(entry)
         command = values.pop("command", None)
-        if isinstance(command, str):
-            command = [shell_for(command), "-c", command]
+        if is_line := isinstance(command, str) and bool(command):
+            command = [command]
         if not isinstance(command, list) or not command or not all(isinstance(word, str) for word in command):
             raise GraphError(f"{name}: command: {command!r} given; allowed: a list of words, or a line for the shell")
         for option in ("after", "after_each"):
@@ -172,7 +171,9 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
         try:
             if arguments is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
                 arguments = several("arguments", arguments, str)
-            prepared = specs.command_job(command, cwd=cwd, indices=array, arguments=arguments, options=options)
+            prepared = specs.command_job(
+                command, cwd=cwd, indices=array, arguments=arguments, options=options, is_line=is_line
+            )
             # The dependencies were checked when they were read, and may still have names in place of ids.
             msgspec.convert(msgspec.to_builtins(prepared.spec) | {"after": ()}, type=type(prepared.spec))
         except msgspec.ValidationError as error:

@@ -215,8 +215,12 @@ def command_job(
     indices: int | str | None = None,
     arguments: Iterable[CommandArgument] | None = None,
     options: Mapping[str, Any],
+    is_line: bool = False,
 ) -> PreparedJob:
-    """Returns a command job: one task an index, or one an argument (which replaces `{}`). Errors: ValueError."""
+    """Returns a command job: one task an index, or one an argument (which replaces `{}`).
+
+    With `is_line`, the only word of `argv` is a line for a shell. Errors: ValueError.
+    """
     if indices is not None and arguments is not None:
         raise bad_option("array", indices, "no array beside arguments, which say themselves how many tasks there are")
     words = tuple(_word("argv", part) for part in listed("argv", argv, "the program and its arguments"))
@@ -225,10 +229,11 @@ def command_job(
     options = rereadable(options)
     values = fields(options, ("arguments", "command"), cwd=cwd, array=indices)
     values.setdefault("name", default_name(words))
+    values |= {"line": words[0]} if is_line else {"argv": words}
     items = None if arguments is None else _for_each_host(_encoded("arguments", arguments), values)
     if items is not None:
         values["count"] = len(items)
-    return _prepared(JobSpec(kind="command", argv=words, **values), b"", items, {**options, "cwd": cwd})
+    return _prepared(JobSpec(kind="command", **values), b"", items, {**options, "cwd": cwd})
 
 
 def rereadable(options: Mapping[str, Any]) -> dict[str, Any]:

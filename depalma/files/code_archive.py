@@ -24,7 +24,6 @@ from depalma.model.manifests import Chunk, Manifest
 from depalma.model.package_sources import decides_packages, inline_metadata
 from depalma.model.path_claims import OWN_DIRECTORY
 from depalma.model.projects import FETCHED_FILES, FETCHED_LOCK, Environment, FetchedSettings
-from depalma.model.typed_commands import has_script
 
 _PIECE_BYTES = 1 << 20
 #: A script and a lock are held in memory.
@@ -57,9 +56,9 @@ class CodeArchive:
         self._script_metadata = b""
         script = ""
         try:
-            if has_script(spec) and not with_script:
+            if spec.script and not with_script:
                 self._texts["SCRIPT-NOT-INCLUDED.txt"] = (_WITHHELD, 0o644)
-            elif has_script(spec) and spec.inputs:
+            elif spec.script and spec.inputs:
                 script = self._add_script(spec.inputs)
             if project.environment:
                 self._add_lock(job, project, project.environment, script)

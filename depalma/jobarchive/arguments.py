@@ -14,9 +14,11 @@ from depalma.event_loop import Slices
 from depalma.jobarchive.results import JobResults, packed, results_of
 from depalma.model.call_text import call_text, shortened
 from depalma.model.task_parameters import edited_argument
+from depalma.model.typed_commands import typed_words
 from depalma.model.users import HIDDEN
 from depalma.state.jobs import Job
 from depalma.state.queries.task_results import task_results
+from depalma.upgrades.commands import with_columns_in
 
 log = logging.getLogger(__name__)
 
@@ -93,13 +95,14 @@ class ArgumentReader:
 async def results_to_archive(job: Job, reader: ArgumentReader) -> JobResults:
     """Returns the last values and the arguments of a finished job's tasks. Works in slices."""
     batches, slices, position = [], Slices(), 0
-    command_has_hint = any(map(_HINT_OF_SECRET.search, job.spec.argv))
+    headings = job.spec.columns.names if job.spec.columns else ()
+    command_has_hint = any(map(_HINT_OF_SECRET.search, (*typed_words(job.spec), *headings)))
     for tasks in task_results(job):
         for task in tasks:
             if task.argument is None and (task.values or job.spec.kind == "command" or position < SILENT_CALLS):
                 text = await reader.text(job, job.first + position)
                 if text and (command_has_hint or _HINT_OF_SECRET.search(text)):
-                    text = edited_argument(job.spec.argv, text, without_secrets)
+                    text = edited_argument(with_columns_in(job.spec, text), text, without_secrets)
                 task.argument = text
                 await slices.pause_if_due()
             position += 1

@@ -269,7 +269,8 @@ def read_results(detail: bytes) -> JobResults:
     if results is not None:
         return results
     job = unpack(detail)
-    had_arguments = job.spec.kind == "function" or any("{}" in word for word in job.spec.argv)
+    spec = job.spec
+    had_arguments = spec.kind == "function" or spec.columns is not None or any("{}" in word for word in spec.argv)
     argument = None if had_arguments else ""
     batches = ([replace(task, argument=argument) for task in tasks] for tasks in task_results(job))
     return results_of(job, list(map(packed, batches)))

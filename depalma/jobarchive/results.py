@@ -12,8 +12,10 @@ from collections.abc import Iterator
 import msgspec
 from msgspec import Struct
 
+from depalma.model import JobSpec
 from depalma.state.jobs import Job
 from depalma.state.queries.task_results import TaskResult
+from depalma.upgrades.commands import command_of_results
 
 #: A detail that has results ends with their length and this mark.
 _MARK = b"results1"
@@ -22,7 +24,7 @@ _MARK_AT = -len(_MARK)
 _LENGTH_AT = _MARK_AT - _LENGTH_BYTES
 #: Shorter pieces are not compressed, which would save nothing and slow the ranking of many small jobs.
 _SHORT_BYTES = 200
-#: The first byte of zlib's output. No list in msgpack starts with it.
+#: The first byte of zlib's output. No list or map in msgpack starts with it.
 _COMPRESSED = b"\x78"
 #: What reading damaged results may raise.
 DAMAGE = (zlib.error, msgspec.MsgspecError, ValueError)
@@ -37,19 +39,18 @@ class JobResults(Struct, frozen=True, array_like=True, gc=False):
     kind: str
     first_index: int
     has_values: bool
-    packed_argv: bytes
+    packed_command: bytes
     packed_tasks: list[bytes]
 
-    def argv(self) -> tuple[str, ...]:
-        """Returns the command, which names the parameters. Errors: DAMAGE."""
-        return _argv.decode(_unpacked(self.packed_argv))
+    def command(self) -> JobSpec:
+        """Returns a specification that has only the command, which names the parameters. Errors: DAMAGE."""
+        return command_of_results(_unpacked(self.packed_command))
 
     def tasks(self) -> Iterator[list[TaskResult]]:
         """Yields all tasks by index, in batches of one step. Errors: DAMAGE."""
         return map(_tasks.decode, map(_unpacked, self.packed_tasks))
 
 
-_argv = msgspec.msgpack.Decoder(tuple[str, ...])
 _tasks = msgspec.msgpack.Decoder(list[TaskResult])
 _results = msgspec.msgpack.Decoder(JobResults)
 
@@ -57,13 +58,14 @@ _results = msgspec.msgpack.Decoder(JobResults)
 def results_of(job: Job, packed_tasks: list[bytes]) -> JobResults:
     """Returns the results of a job, given its `packed` batches of tasks."""
     spec = job.spec
+    command = JobSpec(kind=spec.kind, argv=spec.argv, line=spec.line, script=spec.script, columns=spec.columns)
     return JobResults(
-        spec.name, spec.user, job.submitted_by, spec.kind, job.first, job.done.has_values, packed(spec.argv),
+        spec.name, spec.user, job.submitted_by, spec.kind, job.first, job.done.has_values, packed(command),
         packed_tasks,
     )  # fmt: skip
 
 
-def packed(piece: list[TaskResult] | tuple[str, ...]) -> bytes:
+def packed(piece: list[TaskResult] | JobSpec) -> bytes:
     """Returns a batch of tasks, or a command, as it is stored."""
     data = msgspec.msgpack.encode(piece)
     return data if len(data) < _SHORT_BYTES else zlib.compress(data, 2)

@@ -16,11 +16,11 @@ from depalma.blobs.service import BlobService, UnknownBlob
 from depalma.blobs.store import BadBlob
 from depalma.model.output_tail import OutputTail, unpack
 from depalma.model.task_parameters import named_argument
-from depalma.model.typed_commands import command_line
 from depalma.model.views import EventView, JobView, TaskFailure, TaskView
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queries.views import command_of, task_cause
+from depalma.upgrades.commands import with_columns_in
 
 View = TypeVar("View", JobView, TaskView, EventView)
 _BAD_STATES = frozenset({"failed", "timed_out", "lost"})
@@ -92,9 +92,9 @@ class FailureReader:
             exit_code=record.exit_code,
             signal=record.signal,
             host=record.host,
-            command=(command_line(spec) or command_of(spec))[:_TEXT_BYTES],
+            command=command_of(spec)[:_TEXT_BYTES],
             argument=argument,
-            named_argument=named_argument(spec.argv, argument or ""),
+            named_argument=named_argument(with_columns_in(spec, argument or ""), argument or ""),
             stderr=stderr,
             stderr_file=spec.stderr if record.host else "",
         )

@@ -36,8 +36,6 @@ EXIT_CODES, _ANY_SIZE, _ANY_TIME, _ATTEMPTS = (1, 255), (0, MAX_MEMORY_BYTES), (
 _ATTENDED = ("run", "notebook")
 #: The variable that numbers the tasks of a job which run on a host at once; for commands that name it.
 JOB_SLOT = "DEPALMA_JOB_SLOT"
-#: How the `argv` of a script begins (ctl/spec/script_files.py); its name and its arguments follow.
-SCRIPT_START = ("/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"')
 TaskState = Literal[
     "held", "blocked", "queued", "assigned", "running", "suspended",
     "succeeded", "failed", "cancelled", "timed_out", "lost",
@@ -162,9 +160,9 @@ class Columns(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
 class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
     """The specification of a job; stored once a job, not for each task.
 
-    A command job has `argv` (each `{}` in it is replaced by the task's argument, UTF-8). A function job has `function`
-    (`pkg.mod:qualname`, resolved in the synced code) or, when that is empty, `function_pickle`; when both are empty
-    each task's argument carries its own. Arguments of functions are pickles that only a worker opens.
+    A command job has `argv` or a `line`, in which `{}` stands for the task's argument (UTF-8). A function job has
+    `function` (`pkg.mod:qualname`, resolved in the synced code) or, when that is empty, `function_pickle`; when both
+    are empty each task's argument carries its own. Arguments of functions are pickles that only a worker opens.
     """
 
     # Each `Option` is a row of the table of options (ADR 0054). Add fields only at the end.
@@ -423,11 +421,6 @@ def fixed_gpus(spec: JobSpec | Alternative) -> int | float:
     The result is 0 for a request that names only GPU memory, because its fraction of a GPU depends on the card.
     """
     return spec.gpus or int(bool(spec.gpu_model) and not spec.gpu_memory_bytes)
-
-
-def shown_argv(spec: JobSpec) -> tuple[str, ...]:
-    """Returns the command as its user wrote it, without the shell wrapper that starts a script."""
-    return spec.argv[len(SCRIPT_START) :] if spec.argv[: len(SCRIPT_START)] == SCRIPT_START else spec.argv
 
 
 def has_staged_files(spec: JobSpec) -> bool:

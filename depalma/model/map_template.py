@@ -1,13 +1,8 @@
-"""The command of `map` and its replacement strings: `{}`, `{.}`, `{2/}`, `{#}`. [pure]
+"""The command of a map and its replacement strings: `{}`, `{.}`, `{2/}`, `{#}`. [pure]
 
 The command may be a shell line, and the values may be file names with any characters. A value that was pasted into the
-line could break out of its quotes and run as code. Besides, an agent knows only one argument for each task, which it
-puts in place of `{}`, while a map may have several columns and derived values such as `{.}`.
-
-So no value is ever pasted into a line that runs. Each replacement string becomes a reference to a shell variable,
-quoted as its place needs; `_ShellText` tracks which quotes are open there. A single value reaches the shell as `$1`.
-Where that is not enough, the task's argument is a list of quoted assignments (`_1=a.txt _1_noext=a`), which the line
-evaluates first (`map_preambles.py`). Agents of all releases can run that.
+line could break out of its quotes and run as code. So no value is ever pasted into a line that runs. Each replacement
+string becomes a reference to a shell variable, quoted as its place needs; `_ShellText` tracks which quotes are open.
 """
 
 from __future__ import annotations
@@ -16,23 +11,12 @@ import posixpath
 import re
 import shlex
 from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from depalma.model.amounts import counted
-from depalma.model.jobs import JOB_SLOT
-from depalma.model.map_preambles import (
-    ASSIGN,
-    CLEAR,
-    KEEP,
-    assigning,
-    may_change_arguments,
-    needs_clearing,
-    needs_exports,
-    preamble_of,
-    without_preamble,
-)
-from depalma.model.shell_lines import SHELL_CHARACTERS, shell_for
+from depalma.model.jobs import JOB_SLOT, Columns
+from depalma.model.map_rows import Row
 
-Row = tuple[str, ...]
 #: `${1}` and `${#}` are the shell's.
 REPLACEMENT = re.compile(r"\{\}|(?<!\$)\{(?:[#%]|(?P<position>-?[1-9][0-9]{0,5})?(?P<part>\.|//|/\.|/)?)\}")
 #: Perl expressions, and the strings of parallel's --plus.
@@ -42,10 +26,6 @@ _UNSUPPORTED = re.compile(
     re.DOTALL,
 )
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
-VARIABLE = r"\$\{(_seq|_(last)?([1-9][0-9]{0,2})(_noext|_base|_dir|_stem)?)(?:\+\"\$\w+\")?\}"
-#: Ends the name of the variable that holds the heading of a column: `_1_name=lr _1=0.1`.
-HEADING = "_name"
-_SLOT = f"{JOB_SLOT}:?needs a newer agent"
 
 
 class TemplateError(ValueError):
@@ -71,143 +51,136 @@ _PARTS: dict[str | None, tuple[str, Callable[[str], str]]] = {
 }
 
 
+class _Place(NamedTuple):
+    """A replacement string in a word."""
+
+    before: str  #: the text since the previous one
+    match: re.Match[str]
+    quote: str  #: the quote that is open here in a shell line; empty if none is
+
+
 class Template:
-    """A command for rows of `fewest` to `most` columns. Errors: TemplateError for what it cannot replace."""
+    """A command with places for the values of a task. Errors: TemplateError for what it cannot replace."""
 
-    def __init__(
-        self,
-        words: Sequence[str],
-        fewest: int = 1,
-        most: int = 1,
-        *,
-        literal_braces: bool = False,
-        is_word: bool = False,
-        headings: Sequence[str] = (),
-    ) -> None:
-        """Parses the command, and appends `{}` if it has no replacement string.
-
-        With `is_word`, the first word is a file or an argument, and no shell line even if it looks like one. `headings`
-        name the columns. They travel in each argument, which agents of all releases accept.
-        """
-        self._headings = dict(enumerate(headings, 1))
-        self._fewest, self._most = fewest, most
-        self._literal_braces = literal_braces
-        self._is_shell_line = len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_word
-        if not literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
+    def __init__(self, words: Sequence[str], columns: Columns, *, is_line: bool = False) -> None:
+        """Parses the words of a command, or its one shell line. `{}` is appended if it has no replacement string."""
+        self._is_line = is_line
+        words = [word if columns.literal_braces else with_positions(word, columns.names) for word in words]
+        if not columns.literal_braces and (found := _UNSUPPORTED.search(" ".join(words))):
             raise TemplateError(f"{found[0]}: Perl expressions and those of --plus are not supported ({_AS_THEY_ARE})")
-        self.has_places = any(map(self._replacements, words))  #: it says where the values go
-        if not self.has_places and self._is_shell_line and _ends_in_document(words[0]):
-            raise TemplateError("the command ends with a here-document, so write {} where the values are to go")
-        if not self.has_places:
-            words = [words[0] + " {}"] if self._is_shell_line else [*words, "{}"]
-        self._words = list(words)
-        self._used = [match for word in words for match in self._replacements(word)]
-        #: Whether a task's argument is its one value as it is.
-        self.is_plain = most == 1 and not headings and all(match[0] == "{}" for match in self._used)
-        #: Whether the values have to be in exported variables, which no part of the line changes or misses.
-        self.needs_exports = self._is_shell_line and needs_exports(words[0])
+        if not any(_replacements(word, columns) for word in words):
+            if is_line and _ends_in_document(words[0]):
+                raise TemplateError("the command ends with a here-document, so write {} where the values are to go")
+            words = [words[0] + " {}"] if is_line else [*words, "{}"]
+        self._words = [self._parsed(word, columns) for word in words]
+        self._used = {place.match[0]: place.match for places, _ in self._words for place in places}
+        #: Whether a task needs the number of its row.
+        self.is_numbered = "{#}" in self._used
         #: Whether the values are shell lines themselves, as with `eval {}`.
-        self.evaluates_values = bool(re.search(r"\beval\s+[\"']?\{", words[0]))
-        if self._is_shell_line:
-            self._line(self._reference)  # It raises for a place at which no value can stand.
+        self.evaluates_values = is_line and bool(re.search(r"\beval\s+[\"']?\{", words[0]))
 
-    def argv(self, rows: Iterable[Row] = (), starter: Sequence[str] = ()) -> list[str]:
-        """Returns the command of the job for these rows. `starter` goes before its words, to start a script."""
-        if self.is_plain and not self._is_shell_line:
-            return [*starter, *self._words]
-        line = self._line(self._reference)
-        shell = shell_for(line) if self._is_shell_line else "/bin/sh"
-        if self.evaluates_values and any(shell_for(" ".join(row)) == "bash" for row in rows):
-            shell = "bash"
-        if not self._is_shell_line:
-            line = f"{shlex.join(['exec', *starter])} {line}"
-        return [shell, "-c", self._preamble() + line, "sh", "{}"]
+    def _parsed(self, word: str, columns: Columns) -> tuple[list[_Place], str]:
+        """Returns the places in a word, and the text after the last. Errors: TemplateError."""
+        places, position, shell = [], 0, _ShellText()
+        for match in _replacements(word, columns):
+            if abs(int(match["position"] or 0)) > columns.count:
+                known = counted(columns.count, "column")
+                raise TemplateError(f"{match[0]}: the input has only {known}; see --colsep ({_AS_THEY_ARE})")
+            before, position = word[position : match.start()], match.end()
+            places.append(_Place(shell.before_value(before) if self._is_line else before, match, shell.quote))
+        return places, word[position:]
 
-    def _preamble(self) -> str:
-        """Returns the shell code that turns the task's argument into the variables that the line refers to."""
-        if not self.needs_exports:
-            return "" if self.is_plain else ASSIGN
-        used = (name for match in self._used for name in _values(match, ("",) * self._most, 0))
-        exporting = KEEP if self.is_plain else assigning(used)
-        return exporting + CLEAR if needs_clearing(self._words[0]) else exporting
+    def variables(self, row: Row, number: int) -> dict[str, str]:
+        """Returns the values that the command uses, by the names of their variables. `number` is that of `{#}`."""
+        return {name: value for match in self._used.values() for name, value in _values(match, row, number).items()}
 
-    def argument(self, row: Row, number: int) -> str:
-        """Returns the argument of the task for a row: its only value, or else shell assignments such as `_1=a _2=b`.
+    def words(self, row: Row, number: int, slot: str) -> list[str]:
+        """Returns the words of a task whose command is no shell line. `slot` is the value of `{%}`."""
+        return self._filled(lambda match: [slot] if match[0] == "{%}" else _values(match, row, number).values())
 
-        `number` is the value of `{#}`, and counts rows from 1.
-        """
-        if self.is_plain:
-            return row[0]
-        variables = {}
-        for place, value in enumerate(row, 1):  # Also those that the command does not use tell the tasks apart.
-            if heading := self._headings.get(place):
-                variables[f"_{place}{HEADING}"] = heading
-            variables[f"_{place}"] = value
-        for match in self._used:
-            variables |= _values(match, row, number)
-        return " ".join(f"{name}={shlex.quote(value)}" for name, value in variables.items())
+    def line(self, row: Row, number: int) -> tuple[str, dict[str, str]]:
+        """Returns the shell line of a task, and the variables to which that refers."""
+        line = self._joined(lambda place: _reference(_values(place.match, row, number), place))
+        return line, self.variables(row, number)
 
     def shown(self, row: Row, number: int) -> str:
         """Returns a shell line for display that does what the task of a row does, with the values written out."""
 
-        def quoted(match: re.Match[str], quote: str) -> str:
+        def quoted(place: _Place) -> str:
             """Returns the values of a replacement string, escaped for the quote that is open at its place."""
-            if match[0] == "{%}":
-                return self._reference(match, quote)
-            values = _values(match, row, number).values()
-            if quote == "$'":
+            if place.match[0] == "{%}":
+                return _reference((), place)
+            values = _values(place.match, row, number).values()
+            if place.quote == "$'":
                 return re.sub(r"(['\\])", r"\\\1", " ".join(values))
-            if quote == "'":
+            if place.quote == "'":
                 return " ".join(values).replace("'", "'\"'\"'")
-            return re.sub(r'([$`"\\])', r"\\\1", " ".join(values)) if quote else shlex.join(values)
+            return re.sub(r'([$`"\\])', r"\\\1", " ".join(values)) if place.quote else shlex.join(values)
 
-        return self._line(quoted)
+        return self._joined(quoted)
 
-    def _replacements(self, word: str) -> list[re.Match[str]]:
-        """Returns the replacement strings in a word. Errors: TemplateError if one names a column that no row has."""
-        found = []
-        for match in REPLACEMENT.finditer(word):
-            if self._literal_braces and match[0] != "{}":
-                continue
-            if abs(int(match["position"] or 0)) <= self._most:
-                found.append(match)
-            elif not word.endswith(("]", ")", r"\d", r"\w", r"\s"), 0, match.start()):  # else a regex: [0-9]{4}
-                raise TemplateError(
-                    f"{match[0]}: the input has only {counted(self._most, 'column')}; see --colsep ({_AS_THEY_ARE})"
-                )
-        return found
+    def marked(self, width: int, mark: str) -> list[str]:
+        """Returns the words, or the line, for a row of this width, with each variable's name between two marks."""
 
-    def _reference(self, match: re.Match[str], quote: str) -> str:
-        """Returns the shell code that expands to the value of a replacement string, such as `"${_2}"` for `{2}`.
+        def names(match: re.Match[str]) -> list[str]:
+            return [mark + name + mark for name in ([JOB_SLOT] if match[0] == "{%}" else _values(match, row, 0))]
 
-        `quote` is the quote that is open at that place of the line; empty if none is.
-        """
-        if match[0] == "{%}":
-            names = [_SLOT]
-        elif self.is_plain and not self.needs_exports:
-            names = ["1"]
-        else:
-            names = list(_values(match, ("",) * self._most, 0))
-        references = ["$1" if name == "1" else f"${{{name}}}" for name in names]
-        if quote:
-            # Single quotes expand nothing, so they are closed before the variables and opened again after them.
-            return f'\'"{" ".join(references)}"{quote}' if quote.endswith("'") else " ".join(references)
-        if self._fewest < self._most and match[0] != "{%}":  # a column that a row lacks is no word, not an empty one
-            return " ".join(f'${{{name}+"${name}"}}' for name in names)
-        return " ".join(f'"{reference}"' for reference in references)
+        row = ("",) * width
+        return [self._joined(lambda place: " ".join(names(place.match)))] if self._is_line else self._filled(names)
 
-    def _line(self, replace: Callable[[re.Match[str], str], str]) -> str:
-        """Returns the command as a shell line, with `replace(match, open_quote)` for each replacement string."""
-        lines = []
-        for word in self._words:
-            literal = _ShellText() if self._is_shell_line else _PlainWord()
-            line, position = "", 0
-            for match in self._replacements(word):
-                line += literal.before_value(word[position : match.start()]) + replace(match, literal.quote)
-                position = match.end()
-            rest = word[position:]
-            lines.append(line + (rest if self._is_shell_line else literal.before_value(rest)) if word else "''")
-        return " ".join(lines)
+    def _filled(self, values_of: Callable[[re.Match[str]], Iterable[str]]) -> list[str]:
+        """Returns the words with values in their places. Several values are several words, and none is no word."""
+        words = []
+        for places, rest in self._words:
+            parts, is_word = [""], not places
+            for place in places:
+                values = list(values_of(place.match))
+                parts[-1] += place.before + "".join(values[:1])
+                parts += values[1:]
+                is_word |= bool(values)
+            parts[-1] += rest
+            if is_word or parts[0]:
+                words += parts
+        return words
+
+    def _joined(self, code_of: Callable[[_Place], str]) -> str:
+        """Returns the command as a shell line, with this code at each place."""
+
+        def literal(text: str) -> str:
+            return text if self._is_line or not text else shlex.quote(text)
+
+        return " ".join(
+            "".join(literal(place.before) + code_of(place) for place in places) + literal(rest)
+            if places or rest
+            else "''"
+            for places, rest in self._words
+        )
+
+
+def count_places(text: str, columns: Columns) -> int:
+    """Returns how many replacement strings a text has."""
+    return len(_replacements(text if columns.literal_braces else with_positions(text, columns.names), columns))
+
+
+def _replacements(word: str, columns: Columns) -> list[re.Match[str]]:
+    """Returns the replacement strings in a word. A count in a regular expression, as in `[0-9]{4}`, is none."""
+    return [
+        match
+        for match in REPLACEMENT.finditer(word)
+        if match[0] == "{}" or not columns.literal_braces
+        if abs(int(match["position"] or 0)) <= columns.count
+        or not word.endswith(("]", ")", r"\d", r"\w", r"\s"), 0, match.start())
+    ]
+
+
+def _reference(names: Iterable[str], place: _Place) -> str:
+    """Returns the shell code that expands to these variables at a place, such as `"${_2}"`."""
+    references = [f"${{{name}}}" for name in ([JOB_SLOT] if place.match[0] == "{%}" else names)]
+    if place.quote.endswith("'"):
+        # Single quotes expand nothing, so they are closed before the variables and opened again after them.
+        return f'\'"{" ".join(references)}"{place.quote}'
+    # A column that a row lacks is no word, not an empty one. A variable that is never set keeps its neighbours apart.
+    return " ".join(reference if place.quote else f'"{reference}"' for reference in references) or "${_none-}"
 
 
 def _ends_in_document(line: str) -> bool:
@@ -215,67 +188,6 @@ def _ends_in_document(line: str) -> bool:
     shell = _ShellText()
     shell.before_value(f"{line} ")
     return shell.is_in_document
-
-
-def original_line(line: str, *, has_one_column: bool) -> str:
-    """Recovers the line that the user typed for a map, by turning its variables back into replacement strings.
-
-    The result is checked by translating it again, and is empty unless that gives exactly `line`.
-    """
-    reference = rf"{VARIABLE}|\$\{{{re.escape(_SLOT)}\}}" if preamble_of(line) else r"\$1"
-    forms = {"": f'"(?:{reference})"|{reference}', '"': reference, "'": f"'\"(?:{reference})\"'"}
-    rest, text, shell = without_preamble(line), "", _ShellText()
-    is_numbered = _columns(line) > 1 or not has_one_column  # `{}` would also stand for the unused columns.
-    position = 0
-    for candidate in re.finditer(r"""(?<!\\)(?='"\$|"\$|\$[{1])""", rest):
-        if candidate.start() < position:
-            continue
-        shell.before_value(rest[position : candidate.start()])
-        text, position = text + rest[position : candidate.start()], candidate.start()
-        if match := re.compile(forms.get(shell.quote, forms["'"])).match(rest, position):
-            text, position = text + _replacement_for(match[0], is_numbered=is_numbered), match.end()
-    text += rest[position:]
-    try:
-        return text if _line_like(line, text) == line else ""
-    except TemplateError:
-        return ""
-
-
-def _line_like(earlier: str, text: str) -> str:
-    """Translates a typed line into the shell line of a map that has the same columns as the `earlier` shell line.
-
-    Errors: TemplateError.
-    """
-    columns = _columns(earlier)
-    # The blank makes a shell line even of a single word.
-    template = Template([f" {text}"], 0 if '+"$_' in earlier else columns, columns)
-    template.is_plain &= not earlier.startswith(ASSIGN)
-    # Releases before 0.6 exported nothing. Their `$1` is taken for the value, unless the line itself may change it.
-    if preamble_of(earlier) in ("", ASSIGN):
-        template.needs_exports &= template.is_plain and may_change_arguments(text)
-    line = template.argv()[2]
-    return preamble_of(line) + without_preamble(line).removeprefix(" ")
-
-
-def _columns(line: str) -> int:
-    """Returns the highest column that a shell line uses."""
-    return max((int(match[3] or 1) for match in re.finditer(VARIABLE, line)), default=1)
-
-
-def _replacement_for(reference: str, *, is_numbered: bool) -> str:
-    """Returns the replacement string that a variable stands for: `{2.}` for `${_2_noext}`.
-
-    Without `is_numbered`, a column that counts from the start is not named, as in `{.}`.
-    """
-    match = re.search(VARIABLE, reference)
-    if match is None:
-        return "{%}" if _SLOT in reference else "{}"
-    name, from_end, column, ending = match.groups("")
-    if name == "_seq":
-        return "{#}"
-    part = next(part or "" for part, (known, _) in _PARTS.items() if known == ending)
-    position = f"-{column}" if from_end else column * is_numbered
-    return f"{{{position}{part}}}"
 
 
 def with_positions(text: str, headings: Sequence[str]) -> str:
@@ -307,16 +219,6 @@ def _values(match: re.Match[str], row: Row, number: int) -> dict[str, str]:
         for place in places
         if abs(place) <= len(row)
     }
-
-
-class _PlainWord:
-    """The text around the values in a word that no shell is to interpret."""
-
-    quote = ""
-
-    def before_value(self, text: str) -> str:
-        """Returns literal text, quoted so that the shell leaves it as it is."""
-        return shlex.quote(text) if text else ""
 
 
 #: Stands among the open brackets for the first of a command's `((`. It is quoted as `(` is, since sh takes these for

@@ -20,7 +20,7 @@ from enum import Enum
 from itertools import product
 from typing import NamedTuple
 
-from depalma.model.jobs import SCRIPT_START, DataVersion, JobSpec, hub_data
+from depalma.model.jobs import DataVersion, JobSpec, hub_data
 from depalma.model.projects import OWN_PACKAGES
 from depalma.model.task_parts import Part
 
@@ -151,7 +151,7 @@ def claims_of(spec: JobSpec) -> Iterator[Claim]:
         yield PROJECT_CLAIM
         if any(path.startswith(f"{OWN_PACKAGES}/") for path in project.import_paths):
             yield Claim(Kind.OWN, OWN_PACKAGES, "the project's own packages")
-    if spec.terminal or spec.argv[: len(SCRIPT_START)] == SCRIPT_START:
+    if spec.terminal or spec.script:
         yield Claim(Kind.OWN, OWN_DIRECTORY, "Depalma's own files")
     if hub_data(spec):
         yield HUB_CACHE_CLAIM

@@ -47,3 +47,4 @@ class TrialView(Struct, frozen=True, kw_only=True):
     starts_about: float | None = None  #: when a task would start, judged by earlier tasks; None = unknown
     forecast: str = ""  #: what the estimate is based on, or why there is none
     no_host: str = ""  #: why no host of the cluster could ever run it; empty if one could
+    command_line: str = ""  #: of a copy: what its first task would run, with the task's values written out

@@ -75,18 +75,18 @@ def is_several_arguments(word: str) -> bool:
     return bool(re.match(rf"\s*{_ASSIGNMENT}", word)) and not is_argument(word) and names_no_program(word.strip())
 
 
-def begins_with_argument(line: str) -> bool:
+def _begins_with_argument(line: str) -> bool:
     """Returns whether the first word of a line is an option or a setting, which may also be an assignment."""
     return bool(re.match(_ARGUMENT_START, line))
 
 
 def names_no_program(line: str) -> bool:
     """Returns whether a shell would find no command in a line, or would take an option or a setting for one."""
-    if begins_with_argument(line) and not re.match(_ASSIGNMENT, line):
+    if _begins_with_argument(line) and not re.match(_ASSIGNMENT, line):
         return True
     code, expanded = _without_literal_text(line)
     commands = (re.sub(_BEFORE_COMMAND, "", part) for part in re.split(r"[|&;\n]", code))
-    has_program = any(command[:1] not in ("", "#") and not begins_with_argument(command) for command in commands)
+    has_program = any(command[:1] not in ("", "#") and not _begins_with_argument(command) for command in commands)
     return not (has_program or "$(" in expanded or "`" in expanded)
 
 
@@ -108,25 +108,10 @@ def split_words(line: str) -> tuple[str, ...]:
     return tuple(shlex.split(re.sub(r"""(?s)'[^']*'|"(?:[^"\\]|\\.)*"|\\.""", for_shlex, line)))
 
 
-def may_need_expanding(line: str) -> bool:
-    """Returns whether a line in which `shell_syntax` finds nothing may still be meant for a shell.
-
-    That is so if a further line has a command, or if it has a glob, tilde or brace list that is no part of a setting.
-    """
+def unquoted_part(line: str) -> str:
+    """Returns the part of a line that is outside of quotes, comments and here-documents."""
     code, _ = _without_literal_text(line)
-    _first, *further_lines = code.split("\n")
-    has_second_command = not all(names_no_program(further.strip()) for further in further_lines)
-    # `~db` is one of Hydra's settings; `~ada/runs` counts as syntax.
-    has_pattern = re.search(r"(?<!\S)[^\s=]*(?:[?\[(]|~(?!\w)|\{[^{}]*(?:,|\.\.)\S)", code)
-    # After the `=` of a setting, only braces with a colon are taken for one of Hydra's dictionaries.
-    has_list = re.search(r"\{(?=[^\s{}]*(?:,|\.\.))[^\s{}:]*\}", code)
-    return bool(has_second_command or has_pattern or has_list)
-
-
-def has_operators(line: str) -> bool:
-    """Returns whether a line redirects a stream or has more than one command."""
-    code, _ = _without_literal_text(line)
-    return bool(re.search(r"[|&;<>\n]", code))
+    return code
 
 
 def expanded_part(line: str) -> str:
@@ -152,9 +137,9 @@ def has_dot_with_arguments(text: str) -> bool:
 
 
 def shell_syntax(line: str) -> str:
-    """Returns the first sign that needs a shell, such as `|`, `#` or `$`; empty for only words and quotes."""
+    """Returns the first sign that needs a shell, such as `|`, `$` or a line break; empty for words and quotes."""
     code, expanded = _without_literal_text(line)
-    found = re.search(r"[|&;<>*]|(?<!\S)#|(?<![^\s=])~(?=[\w.-]*/)", code) or re.search("[$`]", expanded)
+    found = re.search(r"[|&;<>*\n]|(?<!\S)#|(?<![^\s=])~(?=[\w.-]*/)", code) or re.search("[$`]", expanded)
     return found[0] if found else ""
 
 

@@ -1,6 +1,6 @@
 """Finds the named parameters of a task in its command and its argument: `--lr {1}` makes `lr`. [pure]
 
-The names are derived, not stored, so jobs of earlier releases have them too. docs/reference/map.md lists the rules.
+docs/reference/map.md lists the rules.
 """
 
 from __future__ import annotations
@@ -9,13 +9,15 @@ import posixpath
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from itertools import takewhile
 from typing import NamedTuple
 
-from depalma.model.jobs import SCRIPT_START
-from depalma.model.map_preambles import ASSIGN, preamble_of, without_preamble
-from depalma.model.map_template import HEADING, VARIABLE, Row
+from depalma.model.jobs import Columns, JobSpec
+from depalma.model.map_rows import ENTRY, entries_in, row_in
+from depalma.model.map_template import Template, TemplateError, count_places
+from depalma.model.typed_commands import ONE_VALUE, template_of, typed_words
 
 #: The name of a task's only value, if nothing else names it. Several such values are `_1`, `_2` and so on.
 UNNAMED = "argument"
@@ -41,11 +43,8 @@ _SETTING = re.compile(rf"(?:--?|\+\+?)?({_NAME})=(?!=)(.*)", re.DOTALL)
 _NUMBER = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][-+]?[0-9]+)?")
 #: A word with a dash that is no negative value, such as `-1,1`, `-inf` or `-{1}`.
 _NEXT_OPTION = re.compile(r"-(?![0-9.\0]|inf$)")
-#: One assignment in the argument of a map, as `shlex.quote` writes it. It may be cut anywhere.
-_ASSIGNMENT = re.compile(r"""(?<!\S)(_\w+)=((?:'[^']*'?|"'?"?|[^\s'"]+)*)""")
-_COLUMN = re.compile(r"_[0-9]+")
-#: How the name of a variable with a column, or with a part of it, begins: `_2_stem`, `_last1`.
-_FROM_COLUMN = re.compile(r"_(last)?([0-9]{1,6})")
+#: The name of a variable with a column, or with a part of it: `_2`, `_2_stem`, `_last1`.
+_FROM_COLUMN = re.compile(r"_(last)?([0-9]{1,6})(?:_noext|_base|_dir|_stem)?")
 _CALL_TOKEN = re.compile(r"""'(?:\\.|[^\\'])*'?|"(?:\\.|[^\\"])*"?|, |[\w.]+|.""", re.DOTALL)
 #: `lr=0.1` in a call, or `'lr': 0.1` in a dictionary.
 _KEYWORD = re.compile(r"(?:(\w+)=|'([^'\\]+)': )(.*)", re.DOTALL)
@@ -67,71 +66,64 @@ class _Option(NamedTuple):
     further: tuple[str, ...] = ()  #: the next words, which belong to the value if the task makes numbers of them
 
 
-def parameters_of(kind: str, argv: Sequence[str], argument: str) -> dict[str, str]:
+class _Options(NamedTuple):
+    """What the text of a command tells about the parameters of its tasks."""
+
+    varying: list[tuple[_Option, set[str]]]  #: each with the variables that it uses
+    constants: list[_Parameter]
+    variables: frozenset[str]  #: all that the command uses
+
+
+def parameters_of(spec: JobSpec, argument: str) -> dict[str, str]:
     """Returns the parameters of a task by name, as texts. Every value of the task's own is in one of them.
 
-    `kind` and `argv` are the job's. `argument` is the task's as text: for a function, what stood between the brackets
-    of the call. It may be empty, or shortened with `…`. No input is an error.
+    `argument` is the task's as text: for a function, what stood between the brackets of the call. It may be empty, or
+    shortened with `…`. No input is an error.
     """
-    if kind == "function":
+    if spec.kind == "function":
         return _by_name([_Parameter(0, name, value) for name, value in _of_call(argument)])
-    return _by_name(_of_command(tuple(argv), argument))
+    return _by_name(_of_command(spec, argument))
 
 
-def named_argument(argv: Sequence[str], argument: str) -> str:
+def named_argument(spec: JobSpec, argument: str) -> str:
     """Returns the argument of a command's task for people: `lr=0.1 wd=0` for `_1=0.1 _2=0`. Others stay as they are."""
-    if not has_assignments(argv):
+    if spec.columns is None or not (spec.columns.in_rows or spec.columns.names):
         return argument
-    own = _by_name(_of_command(tuple(argv), argument, with_constants=False))
+    own = _by_name(_of_command(spec, argument, with_constants=False))
     text = " ".join(f"{name}={shlex.quote(value)}" for name, value in own.items())
     return f"{text} {_CUT}" if argument.endswith(_CUT) and _CUT not in text else text
 
 
-def headings_in(argument: str) -> list[str]:
-    """Returns the names that `map --header` has given to the columns of a task's argument; empty ones among them."""
-    variables = _assigned(argument)
-    return [variables.get(column + HEADING, "") for column in filter(_COLUMN.fullmatch, variables)]
-
-
-def row_in(argv: Sequence[str], argument: str) -> tuple[Row, int | None]:
-    """Returns the columns of a command's task, and the number of its row if the argument has that."""
-    if not has_assignments(argv):
-        return (argument,), None
-    variables = _assigned(argument)
-    row = tuple(variables[column] for column in filter(_COLUMN.fullmatch, variables))
-    return row, int(variables["_seq"]) if variables.get("_seq", "").isdecimal() else None
-
-
-def edited_argument(argv: tuple[str, ...], argument: str, edit: Callable[[str, Iterable[str]], str]) -> str:
+def edited_argument(spec: JobSpec, argument: str, edit: Callable[[str, Iterable[str]], str]) -> str:
     """Returns the argument of a command's task with `edit(value, names)` in place of each value.
 
     The names are the heading of the value's column, and those of all options that take the column or a part of it.
     """
-    variables = _variables(argv, argument)
-    options = _options(argv)[0]
-    if not has_assignments(argv):
-        return edit(argument, [option.name for option, _ in options])
-    columns = sum(bool(_COLUMN.fullmatch(variable)) for variable in variables)
-
-    def column_of(variable: str) -> str:
-        """Returns the variable of the column from which a variable is derived: `_2` for `_2_stem`."""
-        match = _FROM_COLUMN.match(variable)
-        if match is None or variable.endswith(HEADING):
-            return variable
-        return f"_{columns + 1 - int(match[2])}" if match[1] else match[0]
-
-    names = {name.removesuffix(HEADING): [value] for name, value in variables.items() if name.endswith(HEADING)}
-    for option, used in options:
+    columns = spec.columns or ONE_VALUE
+    width = len(row_in(columns, argument)[0])
+    names = {f"_{place}": [heading] for place, heading in enumerate(columns.names, 1)}
+    for option, used in _options_of(spec, width).varying:
         for variable in used:
-            names.setdefault(column_of(variable), []).append(option.name)
+            names.setdefault(_column_of(variable, width), []).append(option.name)
+    if not columns.in_rows:
+        return edit(argument, names.get("_1", ()))
+    entries = entries_in(argument)
 
-    def assignment(match: re.Match[str]) -> str:
-        """Returns one `_1=value` of the argument with its value edited; unchanged text keeps its quoting."""
-        value = variables[match[1]]
-        edited = edit(value, names.get(column_of(match[1]), ()))
+    def entry(match: re.Match[str]) -> str:
+        """Returns one `_1=value` of the row with its value edited; unchanged text keeps its quoting."""
+        value = entries[match[1]]
+        edited = edit(value, names.get(_column_of(match[1], width), ()))
         return match[0] if edited == value else f"{match[1]}={shlex.quote(edited)}"
 
-    return _ASSIGNMENT.sub(assignment, argument)
+    return ENTRY.sub(entry, argument)
+
+
+def _column_of(variable: str, width: int) -> str:
+    """Returns the variable of the column from which a variable is derived: `_2` for `_2_stem`."""
+    match = _FROM_COLUMN.fullmatch(variable)
+    if match is None:
+        return variable
+    return f"_{width + 1 - int(match[2]) if match[1] else match[2]}"
 
 
 def _by_name(parameters: Sequence[_Parameter]) -> dict[str, str]:
@@ -145,43 +137,32 @@ def _by_name(parameters: Sequence[_Parameter]) -> dict[str, str]:
     return {name: " ".join(given) if len(set(given)) > 1 else given[0] for name, given in values.items()}
 
 
-def has_assignments(argv: Sequence[str]) -> bool:
-    """Returns whether the arguments of this command are lists of assignments, such as `_1=a _2=b`."""
-    return len(argv) > 2 and argv[2].startswith(ASSIGN)
-
-
-def _variables(argv: Sequence[str], argument: str) -> dict[str, str]:
-    """Returns a task's values by the names of their shell variables. A plain argument is `_1`."""
-    if not has_assignments(argv):
-        return {"_1": argument} if argument else {}
-    return _assigned(argument)
-
-
-def _assigned(argument: str) -> dict[str, str]:
-    """Parses the argument of a map, such as `_1=a _2='b c'`, into unquoted values by name. It may be cut off."""
-    return {
-        name: value.removeprefix("'").removesuffix("'").replace("'\"'\"'", "'")
-        for name, value in _ASSIGNMENT.findall(argument)
-    }
-
-
-def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = True) -> list[_Parameter]:
+def _of_command(spec: JobSpec, argument: str, *, with_constants: bool = True) -> list[_Parameter]:
     """Returns the parameters of a command's task: its own, and then those that are the same in the whole job.
 
     A column is named by its heading, or else by the option that takes it, or else by its position.
     """
-    variables = _variables(argv, argument)
-    columns = list(filter(_COLUMN.fullmatch, variables))
-    headed = [column for column in columns if column + HEADING in variables]
-    options, constants = _options(argv)
-    unused = _unused_columns(argv[2], len(columns), is_cut=argument.endswith(_CUT)) if has_assignments(argv) else ()
+    layout = spec.columns or ONE_VALUE
+    row, number = row_in(layout, argument) if argument else ((), None)
+    variables = {f"_{place}": value for place, value in enumerate(row, 1)}
+    columns = list(variables)
+    headings = {column: heading for column, heading in zip(columns, layout.names, strict=False) if heading}
+    is_cut = argument.endswith(_CUT)  # The row may have more columns then, so its last one is unknown.
+    width = min(layout.count, len(row) + 1) if is_cut else len(row)
+    options, constants, referred = _options_of(spec, width)
+    if referred and row and not is_cut:
+        variables |= template_of(spec).variables(row, number or 0)
+        if number is None:
+            variables.pop("_seq", None)
+    may_use_any = not referred or (is_cut and any(variable.startswith("_last") for variable in referred))
+    unused = set() if may_use_any else set(columns) - {_column_of(variable, width) for variable in referred}
 
     def of_column(column: str, name: str) -> _Parameter:
         """Returns a column of the map as the parameter `name`, marked as unused if the command ignores it."""
         return _Parameter(0, _UNUSED + name if column in unused else name, variables[column])
 
-    own = [of_column(column, variables[column + HEADING]) for column in headed]
-    named = set(headed)
+    own = [of_column(column, heading) for column, heading in headings.items()]
+    named = set(headings)
     for written, _ in options:
         option = _with_further_numbers(written, variables)
         used = set(_REFERENCE.findall(option.value))
@@ -190,7 +171,7 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
             continue
         is_derived = not _REFERENCE.fullmatch(option.value)
         # `--out runs/{1}` says nothing new beside `--lr {1}`, and a heading wins over the name of an option.
-        if not used <= variables.keys() or used <= (named if is_derived and option == written else set(headed)):
+        if not used <= variables.keys() or used <= (named if is_derived and option == written else set(headings)):
             continue
         value = _REFERENCE.sub(lambda match: variables[match[1]], option.value)
         if not option.needs_number or _NUMBER.fullmatch(value):
@@ -198,18 +179,6 @@ def _of_command(argv: tuple[str, ...], argument: str, *, with_constants: bool = 
             named |= used
     own += [of_column(column, column if len(columns) > 1 else UNNAMED) for column in columns if column not in named]
     return [*own, *constants] if with_constants else own
-
-
-@lru_cache(maxsize=256)
-def _unused_columns(line: str, columns: int, *, is_cut: bool) -> frozenset[str]:
-    """Returns the variables, such as `_2`, of the columns that the shell line of a map never refers to.
-
-    `is_cut` says that the task's argument was shortened, so that it may have more columns than `columns`.
-    """
-    places = {-int(match[3]) if match[2] else int(match[3]) for match in re.finditer(VARIABLE, line) if match[3]}
-    if is_cut and any(place < 0 for place in places):  # It is unknown which column is the last.
-        return frozenset()
-    return frozenset(f"_{place}" for place in range(1, columns + 1) if not {place, place - columns - 1} & places)
 
 
 def _with_further_numbers(option: _Option, variables: dict[str, str]) -> _Option:
@@ -232,11 +201,22 @@ def _may_be_number(word: str) -> bool:
     return bool(_NUMBER.fullmatch(_REFERENCE.sub("0", word)))
 
 
+def _options_of(spec: JobSpec, width: int) -> _Options:
+    """Returns the options of a command whose task has so many values."""
+    return _options(typed_words(spec), spec.columns or ONE_VALUE, width, is_line=bool(spec.line))
+
+
 @lru_cache(maxsize=256)
-def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], list[_Parameter]]:
-    """Returns the options that vary, each with the variables that it uses, and the names and values of the others."""
-    words, is_shell_line = _words(argv)
-    if is_shell_line and _REPORTS.search(argv[2]):
+def _options(typed: tuple[str, ...], columns: Columns, width: int, *, is_line: bool) -> _Options:
+    if is_line and len(typed[0]) > _MAX_LINE_CHARACTERS:
+        return _Options([], [], frozenset())
+    marked = list(typed)
+    if width or any(count_places(word, columns) for word in typed):
+        with suppress(TemplateError):  # In a job that is no map, the braces may be mere text.
+            marked = Template(typed, columns, is_line=is_line).marked(width or 1, "\0")
+    command = ["sh", "-c", *marked] if is_line else marked
+    words, is_shell_line = _words(command)
+    if is_shell_line and _REPORTS.search(command[2]):
         words = list(_without_printed_values(words))
     varying, constants = [], []
     for option in _options_among(words):
@@ -248,30 +228,27 @@ def _options(argv: tuple[str, ...]) -> tuple[list[tuple[_Option, set[str]]], lis
             constants.append(_Parameter(option.place, option.name, option.value))
     # An option that takes a value as it is has the first claim to name it.
     varying.sort(key=lambda pair: not _REFERENCE.fullmatch(pair[0].value))
-    return varying, constants
+    return _Options(varying, constants, frozenset(_REFERENCE.findall(" ".join(marked))))
 
 
-def _words(argv: tuple[str, ...]) -> tuple[list[str], bool]:
-    """Returns the words of a command with references in place of a task's values, and whether a shell reads them."""
+def _words(argv: list[str]) -> tuple[list[str], bool]:
+    """Returns the words of a command, also those in the line of a shell that it starts, and whether it starts one."""
     is_shell = len(argv) > 2 and posixpath.basename(argv[0]) in _SHELLS
     if is_shell and argv[1] == "-s":  # The script comes from stdin, and the next word is its first argument.
-        return [word.replace("{}", _FIRST_COLUMN) for word in argv[2:]], False
-    is_shell_line = is_shell and argv[1] in ("-c", "-lc", "-ec")
-    if not is_shell_line or argv[:3] == SCRIPT_START:
-        return [word.replace("{}", _FIRST_COLUMN) for word in argv], False
+        return argv[2:], False
+    if not (is_shell and argv[1] in ("-c", "-lc", "-ec")):
+        return argv, False
     line, further = argv[2], argv[4:]
     if len(line) > _MAX_LINE_CHARACTERS:
         return [], True
-    if preamble_of(line):
-        line = re.sub(VARIABLE, lambda match: f"\0{match[1]}\0", without_preamble(line))
-    elif further == ("{}",):
+    if further == [_FIRST_COLUMN]:
         line = line.replace("$1", _FIRST_COLUMN)
     line = _QUOTED_OR_COMMENT.sub(lambda match: match["quoted"] or "", line)
     line = re.sub(r"\\\n|(?<= )[0-9](?=>)", "", line)  # continuations, and the 2 of `2>`
     lexer = shlex.shlex(line, posix=True, punctuation_chars=_OPERATORS)
     lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t", True, ""
     try:
-        return [word.replace("{}", _FIRST_COLUMN) for word in (*lexer, ";", *further)], True
+        return [*lexer, ";", *further], True
     except ValueError:  # The shell has forms of quoting that `shlex` lacks. The task's values then have no names.
         return [], True
 

@@ -24,8 +24,7 @@ from depalma.model.images import (
     outside_prefix,
 )
 from depalma.model.job_paths import OutsideImage
-from depalma.model.jobs import JOB_SLOT, JobSpec, may_get_gpus
-from depalma.model.map_words import words_of_task
+from depalma.model.jobs import JobSpec, may_get_gpus
 from depalma.model.nesting import JOB_IMAGE
 from depalma.model.submit_directory import starts_beside_files
 
@@ -96,8 +95,6 @@ class ImageFeature(Feature):
             chosen_python="" if image.interpreter == IMAGE_PYTHON else image.interpreter,
         )
         argv = _image_command(spec, image) if lacks_command else process.argv
-        if launch.is_command and launch.entry_point:
-            argv = words_of_task(argv, variables.get(JOB_SLOT, ""))
         return process._replace(
             argv=launch.command(*argv),
             variables=variables | launch.environment(),

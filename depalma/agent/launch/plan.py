@@ -12,6 +12,7 @@ import depalma
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.launch.variables import Source, Variables
 from depalma.model.nesting import TASK_ID
+from depalma.model.typed_commands import typed_words
 
 _PACKAGE_DIRECTORY = os.path.dirname(depalma.__file__)
 
@@ -87,8 +88,8 @@ class LaunchPlan:
         return variables
 
     def command(self, attempt: LocalAttempt, extra: Mapping[str, str]) -> Process:
-        """Returns the main process of an attempt, with `extra` variables."""
-        return self._of_attempt(Role.COMMAND, attempt, self.spec.argv, extra)
+        """Returns the main process of an attempt, with `extra` variables. Its words begin as they were typed."""
+        return self._of_attempt(Role.COMMAND, attempt, typed_words(self.spec), extra)
 
     def session(self, attempt: LocalAttempt, argv: Sequence[str], extra: Mapping[str, str]) -> Process:
         """Returns the process that runs a user's program inside a running attempt."""

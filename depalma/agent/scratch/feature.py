@@ -9,8 +9,9 @@ from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.scratch.needs import StagedFilesNeed
 from depalma.agent.workers.argument_files import read_item
-from depalma.model.jobs import has_staged_files
+from depalma.model.jobs import JOB_SLOT, has_staged_files
 from depalma.model.protocol import Assignment
+from depalma.model.typed_commands import argv_of, with_typed_words
 
 
 class FilesFeature(Feature):
@@ -22,19 +23,17 @@ class FilesFeature(Feature):
 
     def add_to(self, plan: LaunchPlan) -> None:
         plan.has_staged_files = has_staged_files(plan.spec)
-        plan.wrappers.append(self._with_argument)
+        plan.wrappers.append(self._as_it_runs)
 
-    def _with_argument(self, process: Process) -> Process:
-        """Puts the task's argument in the place of each `{}`, or else at the end."""
+    def _as_it_runs(self, process: Process) -> Process:
+        """Turns a command as it was typed into what the task runs, with the task's argument."""
         if process.role is not Role.COMMAND or process.attempt is None:
             return process
+        spec, task = with_typed_words(process.attempt.job.spec, process.argv), process.attempt.ref[1]
         argument = self._argument_of(process.attempt.argument)
-        if argument is None:
-            return process
-        text = argument.decode("utf-8", "surrogateescape")
-        if any("{}" in word for word in process.argv):
-            return process._replace(argv=[word.replace("{}", text) for word in process.argv])
-        return process._replace(argv=[*process.argv, text])
+        text = None if argument is None else argument.decode("utf-8", "surrogateescape")
+        index = spec.indices[task] if spec.indices else task
+        return process._replace(argv=argv_of(spec, text, index, process.variables.get(JOB_SLOT, "")))
 
     def _argument_of(self, assignment: Assignment) -> bytes | None:
         """Returns a task's argument, from its assignment or the cached blob that this names; None if it has none."""

@@ -24,7 +24,6 @@ from depalma.errors import ArchiveError
 from depalma.files.code_archive import CodeArchive
 from depalma.http_server import abort
 from depalma.model.manifests import Chunk, Manifest
-from depalma.model.typed_commands import has_script
 from depalma.state.jobs import Job
 
 T = TypeVar("T")
@@ -59,7 +58,7 @@ def _check_has_code(api: Api, job: Job) -> None:
         raise Problem("output_gone", f"the code of job {job.id} was removed with its files")
     if job.spec.project is not None and job.spec.project.source is not None:
         return
-    if not has_script(job.spec):
+    if not job.spec.script:
         why = "it was sent with neither a snapshot (--project) nor a script"
         raise Problem("no_result", f"job {job.id} has no code to fetch: {why}")
     if not api.caller.owns(job):  # A script is among the inputs, which only the job's user sees.

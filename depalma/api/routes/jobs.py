@@ -27,7 +27,7 @@ from depalma.api.schemas import (
     TasksToAdd,
     WorkersToEnd,
 )
-from depalma.api.submission import check_spec, prepare_items, prepare_spec
+from depalma.api.submission import check_spec, prepare_command, prepare_items, prepare_spec
 from depalma.api.views.function_jobs import function_jobs
 from depalma.api.views.job_details import with_details
 from depalma.api.views.lifetimes import lifetimes_of
@@ -129,9 +129,11 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     return await try_spec(api, request, await api.parsed(request, _SPEC))
 
 
-async def try_spec(api: Api, request: web.Request, spec: JobSpec, warning: str = "") -> web.StreamResponse:
+async def try_spec(
+    api: Api, request: web.Request, spec: JobSpec, warning: str = "", command_line: str = ""
+) -> web.StreamResponse:
     """Checks a spec like a submission, and replies with where and when the job would start. Nothing is submitted."""
-    spec = permitted_spec(spec, api.caller, request)
+    spec = await prepare_command(permitted_spec(spec, api.caller, request))
     check_spec(spec)
     if not -1 <= spec.code_index <= api.state.code_index:
         raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
@@ -146,7 +148,7 @@ async def try_spec(api: Api, request: web.Request, spec: JobSpec, warning: str =
     lines = [*trial.lines, warning] if warning else [*trial.lines]
     if spec.image is not None and not spec.image.platforms and may_get_gpus(spec):
         lines.append("The image has not been read, so this forecast does not know which GPU driver it needs.")
-    return api.reply(request, replace(trial, lines=tuple(lines)))
+    return api.reply(request, replace(trial, lines=tuple(lines), command_line=command_line))
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:

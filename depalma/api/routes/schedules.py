@@ -21,6 +21,7 @@ from depalma.model.cron import BadCron, parse, portable
 from depalma.state.commands import AddSchedule, RemoveSchedule
 from depalma.state.handlers.schedules import schedule_problem
 from depalma.state.queries.views import command_of
+from depalma.upgrades.previous_client import spec_for_client
 
 if TYPE_CHECKING:
     from depalma.state.schedule import Schedule
@@ -69,18 +70,20 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         wanted.by,
     )  # fmt: skip
     applied = await api.execute(command)
-    return api.reply(request, _view(_find(api, wanted.name)), status=201, version=applied.version)
+    return api.reply(request, _view(request, _find(api, wanted.name)), status=201, version=applied.version)
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the schedules, by name."""
     schedules = sorted(api.state.schedules.values(), key=lambda one: one.name)
     version = api.state.version
-    return api.reply(request, ScheduleList(await api.rows(request, map(_view, schedules))), version=version)
+    return api.reply(
+        request, ScheduleList(await api.rows(request, (_view(request, one) for one in schedules))), version=version
+    )
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    return api.reply(request, _view(_find(api, request.match_info["schedule"])))
+    return api.reply(request, _view(request, _find(api, request.match_info["schedule"])))
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
@@ -96,7 +99,7 @@ def _find(api: Api, name: str) -> Schedule:
     return schedule
 
 
-def _view(schedule: Schedule) -> ScheduleView:
+def _view(request: web.Request, schedule: Schedule) -> ScheduleView:
     return ScheduleView(
         name=schedule.name,
         cron=schedule.cron,
@@ -111,7 +114,7 @@ def _view(schedule: Schedule) -> ScheduleView:
         created_at=schedule.created_at,
         by=schedule.by,
         command=command_of(schedule.spec),
-        spec=replace(schedule.spec, entrypoint=None),
+        spec=replace(spec_for_client(request.headers, schedule.spec), entrypoint=None),
         entrypoint=schedule.spec.entrypoint,
     )
 

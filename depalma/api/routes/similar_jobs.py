@@ -8,13 +8,14 @@ from __future__ import annotations
 import os
 import shlex
 from functools import partial
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import asdict, replace
 
 from depalma.api import image_copies
+from depalma.api.command_copies import NO_COMMAND, check_image_command, edited_fields, with_script_of, with_values_of
 from depalma.api.context import Api
 from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_code, warning_of_newer_inputs
 from depalma.api.permissions import refusal
@@ -26,32 +27,23 @@ from depalma.api.routes.jobs import find_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
 from depalma.api.slurm_copies import fitted_to_image, fitted_to_prologue
 from depalma.api.software_warnings import software_warnings
-from depalma.api.submission import check_spec, prepare_payload
-from depalma.api.task_copies import chosen_arguments, spec_of_task, with_mapped_command
+from depalma.api.submission import check_spec, prepare_command, prepare_payload
+from depalma.api.task_copies import chosen_arguments, first_argument, spec_of_task
 from depalma.blob_files.errors import UnknownBlob
 from depalma.blobs.attached import payloads_of_spec
 from depalma.model import JobSpec
-from depalma.model.edit_warnings import warning_of_reading, warnings_of_edit
+from depalma.model.arrays import indices_of
 from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
-from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies, shown_argv
-from depalma.model.map_copies import plain_argv
+from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies
 from depalma.model.names import with_normalised_names
 from depalma.model.policy_views import TrialView
 from depalma.model.submit_directory import needs_other_directory
-from depalma.model.task_parameters import has_assignments
-from depalma.model.typed_commands import (
-    TypedCommand,
-    argv_of,
-    check_shell_of_map,
-    command_in,
-    edited_command,
-    has_script,
-    shell_line,
-)
+from depalma.model.typed_commands import line_of_task
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner
+from depalma.upgrades.commands import upgraded_changes, with_columns_in
 from depalma.upgrades.job_variables import changes_with_fields
 from depalma.upgrades.previous_client import is_previous_client
 
@@ -66,14 +58,17 @@ SpecChanges: Any = msgspec.defstruct(
 
 class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     changes: SpecChanges = SpecChanges()
-    command_line: Annotated[str, msgspec.Meta(max_length=10_000)] | None = None  #: the job's own, edited
+    command_line: str | None = None  #: the job's own, edited
     task: int | None = None  #: copy only this task, with the rest of its gang
+    #: whether a task's values also replace braces within quotes in `command_line`; None = if they do in the job
+    fills_quotes: bool | None = None
 
 
 class _Copy(msgspec.Struct):
     spec: JobSpec
     note: str
     warning: str
+    has_new_arguments: bool
 
 
 _SIMILAR = BodyDecoder(SimilarJob)
@@ -87,9 +82,14 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
-    """Predicts where and when a job like another one would start."""
+    """Predicts where and when a job like another one would start, and what its first task would run."""
     copy = await _copy(api, request)
-    return await try_spec(api, request, copy.spec, copy.warning)
+    spec, line = await prepare_command(copy.spec), ""
+    # Nobody has checked yet that the caller may read a blob which it names.
+    if spec.kind == "command" and spec.count and not copy.has_new_arguments:
+        argument = await first_argument(api.services.blobs, spec)
+        line = await api.in_thread(partial(line_of_task, spec, argument, indices_of(spec)[0]))
+    return await try_spec(api, request, spec, copy.warning, line)
 
 
 async def _copy(api: Api, request: web.Request) -> _Copy:
@@ -109,24 +109,26 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
     if is_previous_client(request.headers):
-        changes = changes_with_fields(job.spec, changes)
-    if wanted.command_line is not None and ("argv" in changes or job.spec.kind != "command"):
-        raise Problem("bad_field", "command_line: allowed only for a job of commands, and not beside changes.argv")
+        changes, wanted = upgraded_changes(changes_with_fields(job.spec, changes)), replace(wanted, fills_quotes=True)
+    has_new_command = not changes.keys().isdisjoint(("argv", "line"))
+    if wanted.command_line is not None and (has_new_command or job.spec.kind != "command"):
+        allowed = "only for a job of commands, and not beside changes.argv or changes.line"
+        raise Problem("bad_field", f"command_line: allowed {allowed}")
     _check_can_be_copied(job, wanted.task, changes)
     earlier = job.spec if wanted.task is None else await spec_of_task(api.state, api.services.blobs, job, wanted.task)
-    spec = _copy_of(earlier, changes)
+    spec = _copy_of(earlier, {**NO_COMMAND, **changes} if has_new_command else changes)
     if "count" in changes and "arguments" not in changes and spec.arguments is not None:
         spec = replace(spec, arguments=await chosen_arguments(api.services.blobs, job, spec))
     of_command = ""
-    if wanted.command_line is not None or changes.get("argv"):
+    if spec.kind == "command" and (has_new_command or wanted.command_line is not None):
         try:
             spec, of_command = await _with_new_command(api, job.spec, spec, wanted)
         except ValueError as error:
             raise Problem("bad_field", f"command_line: {error}") from None
-        has_default_name = job.spec.argv and job.spec.name in (_name_for(job.spec), job.spec.argv[0])
+        has_default_name = job.spec.kind == "command" and job.spec.name in (_name_for(job.spec), *job.spec.argv[:1])
         if has_default_name and "name" not in changes and _name_for(spec) != job.spec.name:
             spec = replace(spec, name=_name_for(spec))
-    if "inputs" in changes and "argv" not in changes and has_script(spec):
+    if "inputs" in changes and spec.script and not changes.get("script"):
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
     spec, of_slurm = fitted_to_prologue(job, with_normalised_names(spec), changes)
     spec, of_image = fitted_to_image(earlier, spec, changes)
@@ -138,7 +140,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         await _require_data(api, job, earlier, spec)
     spec, of_partners = _without_lost_partners(earlier, spec)
     if "arguments" not in changes and spec.arguments is not None and spec.arguments.inline:
-        # Arguments that were selected or rewritten above may be so large that they need a blob.
+        # Arguments that were selected above may be so large that they need a blob.
         spec = replace(spec, arguments=await prepare_payload(spec.arguments, "arguments", api.services.blobs))
     check_spec(spec)  # The notes and warnings rely on sound numbers.
     warnings = (
@@ -151,56 +153,34 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         warning_of_newer_code(api.state, job, spec),
         warning_of_newer_inputs(api, spec),
     )
-    return _Copy(spec, _note_on_checkpoint(job, wanted.task, earlier, spec), "; ".join(filter(None, warnings)))
+    return _Copy(
+        spec,
+        _note_on_checkpoint(job, wanted.task, earlier, spec),
+        "; ".join(filter(None, warnings)),
+        "arguments" in changes,
+    )
 
 
 async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob) -> tuple[JobSpec, str]:
     """Returns the copy with the command that was asked for, and a warning if there is one. Errors: ValueError."""
-    line, warning = wanted.command_line, ""
-    if line is None:
-        command = await api.in_thread(partial(command_in, copy.argv))
-    else:
-        command = await api.in_thread(partial(edited_command, earlier, line, has_image=copy.image is not None))
-        if _may_have_entry_point(copy):
-            warning = await api.in_thread(partial(warning_of_reading, earlier, line, command))
-    words = command.split() if isinstance(command, str) else command
-    if earlier.argv == (IMAGE_COMMAND,) and IMAGE_COMMAND in words and len(words) > 1:
-        raise ValueError(f"{IMAGE_COMMAND} stands for the image's own command only when alone; write out all its words")
-    copy = await _fitted_to_arguments(api, earlier, copy, wanted, command)
-    further = await api.in_thread(lambda: list(warnings_of_edit(earlier, line, copy)))
-    return copy, "; ".join(filter(None, [warning, *further]))
-
-
-def _may_have_entry_point(spec: JobSpec) -> bool:
-    """Returns whether the job's command may be passed to an entry point of its image.
-
-    An image that is not pinned yet lists no platforms, so it has to be assumed to have one.
-    """
-    if spec.image is None or spec.entrypoint is not None:
-        return bool(spec.entrypoint)
-    return not spec.image.platforms or any(platform.entry_point for platform in spec.image.platforms)
-
-
-async def _fitted_to_arguments(
-    api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob, command: TypedCommand
-) -> JobSpec:
-    """Returns the copy with a command whose replacement strings fit its arguments. Errors: ValueError."""
-    edited = () if wanted.command_line is None else earlier.argv
-    copy = replace(copy, argv=await api.in_thread(partial(argv_of, command, edited)))
-    is_map = earlier.kind == "command" and (copy.arguments is not None or copy.open)
-    if not is_map or command == earlier.argv:
-        return copy
-    keeps_arguments = wanted.changes.arguments is msgspec.UNSET
-    if keeps_arguments or wanted.command_line is not None:
-        await api.in_thread(partial(check_shell_of_map, earlier, command))
-    if has_assignments(copy.argv):
-        return copy
-    if keeps_arguments:
-        return await with_mapped_command(api, earlier, copy, command, is_task=wanted.task is not None)
-    argv = copy.argv if wanted.command_line is None else await api.in_thread(partial(plain_argv, command))
-    if argv is None:
-        raise ValueError("beside changes.arguments, {} is the only replacement string")
-    return replace(copy, argv=argv)
+    text = wanted.command_line
+    if text is not None:
+        copy = replace(copy, **await api.in_thread(partial(edited_fields, replace(earlier, image=copy.image), text)))
+    copy = with_script_of(earlier, copy)
+    check_image_command(earlier, copy)
+    if wanted.changes.columns is not msgspec.UNSET:
+        return copy, ""
+    if wanted.changes.arguments is not msgspec.UNSET:
+        return replace(copy, columns=None), ""
+    argument = await first_argument(api.services.blobs, copy)
+    if argument is None or earlier.kind != "command":
+        return copy, ""
+    earlier, is_task = with_columns_in(earlier, argument), wanted.task is not None
+    fitting = partial(with_values_of, earlier, copy, text, is_task=is_task, fills_quotes=wanted.fills_quotes)
+    copy = await api.in_thread(fitting)
+    if copy.arguments is None and copy.count > 1 and not is_task:
+        return copy, f"the command takes no values, so all {copy.count:,} tasks run the same; {{}} stands for them"
+    return copy, ""
 
 
 def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, str]:
@@ -219,7 +199,7 @@ def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, st
 
 def _name_for(spec: JobSpec) -> str:
     """Returns the default name that a job gets from its command."""
-    return default_name(shell_line(spec).split() or shown_argv(spec) or spec.argv)
+    return default_name(spec.line.split() or spec.argv or [""])
 
 
 def _note_on_checkpoint(job: Job, task: int | None, earlier: JobSpec, copy: JobSpec) -> str:

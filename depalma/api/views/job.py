@@ -20,6 +20,7 @@ from depalma.model.job_views import FailedTask, FailureGroup, Failures, JobUsage
 from depalma.model.task_parameters import named_argument
 from depalma.state.jobs import Job
 from depalma.state.queries.task_map import task_map
+from depalma.upgrades.commands import with_columns_in
 
 #: Failures that one request puts into groups: a tenth of a second for calls, more for commands.
 FAILURES_AT_ONCE = 5_000
@@ -76,7 +77,11 @@ async def failures(api: Api, request: web.Request, job: Job) -> web.StreamRespon
 
 def _example(job: Job, index: int, host: str, argument: str) -> FailedTask:
     """Returns a failed task as an example of its group of failures, with its host and its argument."""
-    return FailedTask(f"{job.id}.{index}", host, argument, named_argument(job.spec.argv, argument))
+    return FailedTask(f"{job.id}.{index}", host, argument, _named(job, argument))
+
+
+def _named(job: Job, argument: str) -> str:
+    return named_argument(with_columns_in(job.spec, argument), argument)
 
 
 async def _group(reader: FailureReader, job: Job, cache: JobCache) -> None:
@@ -98,7 +103,7 @@ async def argument(api: Api, request: web.Request) -> web.StreamResponse:
     reader = FailureReader(api.services.blobs)
     job, index = find_task(api, request.match_info["task"])
     text = await argument_text(reader, job, index)
-    return api.reply(request, TaskArgument(text, named_argument(job.spec.argv, text)))
+    return api.reply(request, TaskArgument(text, _named(job, text)))
 
 
 async def argument_text(reader: FailureReader, job: Job, index: int) -> str:

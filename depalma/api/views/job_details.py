@@ -11,6 +11,7 @@ from pathlib import Path
 from aiohttp import web
 from msgspec.structs import replace
 
+from depalma.api.command_copies import has_quoted_places
 from depalma.api.context import Api, now
 from depalma.api.views.caches import CACHES, dependencies_of
 from depalma.blob_files.errors import BadBlob, UnknownBlob
@@ -22,13 +23,13 @@ from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
 from depalma.model.digests import is_chunked
 from depalma.model.jobs import OPTIONS
-from depalma.model.typed_commands import command_line, has_script, is_shell_line
 from depalma.model.views import Asked, AskedOption
 from depalma.model.visibility import Audience, audience_of
 from depalma.scheduler import foreign_load
 from depalma.state.jobs import Job
 from depalma.state.queries.progress import current_use, job_warnings, time_left_s, warned_tasks
 from depalma.state.queries.verdict import Verdict, is_fetching_data, repeated_returns, verdict_of
+from depalma.upgrades.previous_client import command_line_for_client
 
 #: The names of inputs are only in their archive. A view reads no more of it than this.
 _LISTED_BYTES, _LISTED_FILES = 16 * 1024 * 1024, 20
@@ -50,7 +51,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
     return replace(
         view,
         asked=_asked(spec, await _input_names(api, spec.inputs)),
-        command_line=command_line(spec) or view.command,
+        command_line=command_line_for_client(request.headers, spec) or view.command,
         uses=current_use(state, job),
         warnings=job_warnings(state, job),
         warned_tasks=warned_tasks(state, job),
@@ -69,8 +70,9 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     fields |= {
         "resources": spec.resources or {},
         "inputs": inputs,
-        "has_script": has_script(spec),
-        "is_shell_line": is_shell_line(spec),
+        "has_script": spec.script,
+        "is_shell_line": bool(spec.line),
+        "fills_quotes": has_quoted_places(spec) if spec.kind == "command" and spec.arguments is not None else None,
         "image": spec.image and spec.image.summary(),
     }
     used = (option for option in _LISTED_OPTIONS if option.is_used_by(spec))

@@ -28,6 +28,7 @@ from depalma.state.jobs import Job
 from depalma.state.queries.progress import fraction_of, last_values, task_progress
 from depalma.state.queries.task_results import TaskResult, task_results
 from depalma.state.steps import BATCH, Steps, batches
+from depalma.upgrades.commands import with_columns_in
 
 #: Each task may report other names.
 _MAX_NAMES = 100
@@ -180,12 +181,12 @@ class Ranking:
         _, job, index, result, source = entry
         ends_at = None
         if isinstance(source, Job):
-            name, kind, argv = source.spec.name, str(source.spec.kind), source.spec.argv
+            name, spec = source.spec.name, source.spec
             if index in source.running and (live := task_progress(self._api.state, source, index)):
                 ends_at = live.ends_at
         else:
-            name, kind, argv = source.name, source.kind, source.argv()
-        parameters = parameters_of(kind, argv, argument or "")
+            name, spec = source.name, source.command()
+        parameters = parameters_of(with_columns_in(spec, argument or ""), argument or "")
         if argument == "" and result.array_index is not None:
             argument = f"index {result.array_index}"
             parameters = {"array_index": str(result.array_index), **parameters}

@@ -150,7 +150,7 @@ def _run_copy(ctx: click.Context, earlier: Earlier, words: tuple[str, ...], *, t
     changes.setdefault("ports", _asked(earlier.job)["ports"])
     if detach or tty:
         changes = with_terminal(changes, "detached" if detach else "attached")
-    job = post_copy(session, earlier, changes, given)
+    job = post_copy(session, earlier, changes)
     if detach:
         _announce_detached(session, job, changes)
     elif tty:

@@ -117,10 +117,10 @@ def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_ru
     earlier = find_earlier(session, like)
     changes = changes_of(ctx, earlier.job, given, upload=not dry_run)
     if dry_run:
-        body = earlier.request(session, changes, given)
+        body = earlier.request(changes)
         show_trial(session, session.run(submissions.trial_like(earlier.job["id"], body)))
         return None
-    job = post_copy(session, earlier, changes, given)
+    job = post_copy(session, earlier, changes)
     tasks = changes.get("count", earlier.task_count)
     announce(session, job, tasks, waits=waits, indices=changes.get("indices", ()))
     return job

@@ -11,6 +11,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
 import click
+from msgspec.structs import replace
 
 from depalma.client.routes import hosts, jobs
 from depalma.ctl import failures
@@ -32,9 +33,10 @@ from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_option
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
-from depalma.model.jobs import SCRIPT_START
-from depalma.model.map_template import REPLACEMENT, Row, Template, TemplateError, filled, with_positions
-from depalma.model.shell_lines import is_argument
+from depalma.model.jobs import Columns
+from depalma.model.map_rows import Row, argument_of
+from depalma.model.map_template import REPLACEMENT, Template, TemplateError, filled, with_positions
+from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, shell_for
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson
@@ -60,6 +62,7 @@ class _Tasks(NamedTuple):
     """What is to run. Task `n` of the job is the row with `numbers[n]`, counted from 1."""
 
     template: Template
+    columns: Columns
     rows: list[Row]
     numbers: Sequence[int]
 
@@ -169,19 +172,18 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     if not rows:
         session.narrate("there is no argument, so nothing was submitted")
         return
+    words = tuple(given.words)
     if headings and not options["literal_braces"]:
         _refuse_replacements_in_paths(options, headings)
-        words = tuple(with_positions(word, headings) for word in given.words)
+        words = tuple(with_positions(word, headings) for word in words)
         if not follows_dashes(ctx):
             _refuse_shell_words(words)
-    else:
-        words = tuple(given.words)
     options["tagstring"] = with_positions(options["tagstring"] or "", headings)
-    tasks = _tasks(words, headings, rows, options)
-    argv = tasks.template.argv(rows, starter=SCRIPT_START if given.script else ())
-    if tasks.template.evaluates_values and argv[0] == "/bin/sh":
-        warn_of_dropped_arguments(ctx, "\n".join(map(" ".join, rows)))
-    spec = job_spec(ctx, given, argv=argv, upload=bool(tasks.numbers) and not options["dry_run"])
+    given = given._replace(is_shell_line=not given.script and _is_shell_line(words))
+    tasks = _tasks(given, headings, rows, options)
+    spec = job_spec(
+        ctx, given, fields=_fields(ctx, given, tasks), upload=bool(tasks.numbers) and not options["dry_run"]
+    )
     if not tasks.numbers:
         session.narrate(f"nothing is left to run by {options['log']}")
     elif options["dry_run"]:
@@ -242,28 +244,45 @@ def _command(ctx: click.Context, words: Sequence[str]) -> Command:
     return read_command(ctx, words[:at])
 
 
-def _tasks(words: Sequence[str], headings: Row, rows: list[Row], options: Options) -> _Tasks:
+def _is_shell_line(words: Sequence[str]) -> bool:
+    """Returns whether the words of a map's command are one line for a shell."""
+    # In `map SEED=1 ::: ./a ./b`, the values are the programs that follow the assignment.
+    with_place = words[0] if REPLACEMENT.search(words[0]) else words[0] + " {}"
+    is_word = os.path.exists(words[0]) or is_argument(with_place)
+    return len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_word
+
+
+def _fields(ctx: click.Context, given: Command, tasks: _Tasks) -> Options:
+    """Returns the fields of the job that hold its command."""
+    fields = given.fields() | {"columns": tasks.columns}
+    if tasks.template.evaluates_values:
+        lines = [" ".join(row) for row in tasks.rows]
+        if any(shell_for(line) == "bash" for line in lines):
+            return fields | {"shell": "bash"}
+        if shell_for(given.words[0]) != "bash":
+            warn_of_dropped_arguments(ctx, "\n".join(lines))
+    return fields
+
+
+def _tasks(given: Command, headings: Row, rows: list[Row], options: Options) -> _Tasks:
     """Returns the command's template and the rows to run, without those that a resumed joblog lists as done."""
-    widths = min(map(len, rows)), max(map(len, rows))
+    names = tuple(heading.encode(errors="replace").decode() for heading in headings)  # A spec holds only UTF-8.
+    columns = Columns(count=max(map(len, rows)), names=names, literal_braces=options["literal_braces"])
     try:
-        # In `map SEED=1 ::: ./a ./b`, the values are the programs that follow the assignment.
-        with_place = words[0] if REPLACEMENT.search(words[0]) else words[0] + " {}"
-        is_word = os.path.exists(words[0]) or is_argument(with_place)
-        template = Template(
-            words, *widths, literal_braces=options["literal_braces"], is_word=is_word, headings=headings
-        )
+        template = Template(given.words, columns, is_line=given.is_shell_line)
         if options["tagstring"]:
-            Template([options["tagstring"]], *widths)  # only to check its replacement strings
+            Template([options["tagstring"]], Columns(count=columns.count))  # only to check its replacement strings
     except TemplateError as error:
         raise click.UsageError(str(error)) from error
-    if options["is_open"] and not template.is_plain:
-        raise click.UsageError("with --open a task has one argument, and {} is the only replacement string")
+    columns = replace(columns, in_rows=columns.count > 1 or template.is_numbered)
+    if options["is_open"] and columns.in_rows:
+        raise click.UsageError("with --open a task has one argument, and no {#}")
     numbers: Sequence[int] = range(1, len(rows) + 1)
     if options["resume"] or options["resume_failed"]:
         outcomes = joblog.outcomes(options["log"].removeprefix("+"))
         done = {number for number, succeeded in outcomes.items() if succeeded or not options["resume_failed"]}
         numbers = [number for number in numbers if number not in done]
-    return _Tasks(template, rows, numbers)
+    return _Tasks(template, columns, rows, numbers)
 
 
 def _refuse_shell_words(words: Sequence[str]) -> None:
@@ -305,8 +324,9 @@ def _rows(
 
 
 def _arguments(tasks: _Tasks) -> list[str]:
-    """Returns the argument of each task to submit: its row of values, encoded as the command's template needs it."""
-    return [tasks.template.argument(tasks.rows[number - 1], number) for number in tasks.numbers]
+    """Returns the argument of each task to submit: its only value, or its row of values."""
+    is_numbered = tasks.template.is_numbered
+    return [argument_of(tasks.columns, tasks.rows[one - 1], one if is_numbered else None) for one in tasks.numbers]
 
 
 def _print_commands(session: CliSession, tasks: _Tasks) -> None:

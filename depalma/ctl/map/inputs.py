@@ -16,7 +16,7 @@ import click
 from depalma.ctl.option_values import MAX_TASKS
 from depalma.files import whole_files
 from depalma.model import saved_text
-from depalma.model.map_template import Row
+from depalma.model.map_rows import Row
 
 #: What stands before arguments, and before names of files of arguments; with `+`, linked to the source before.
 SEPARATORS = (":::", "::::", ":::+", "::::+")

@@ -67,9 +67,9 @@ def notebook_spec(ctx: click.Context) -> dict[str, Any]:
     data = pinned_data(session, options, upload=True)
     image = image_of(session, wanted, None, upload=True, defaults=False)
     project = project_of(session, wanted, None, upload=True, defaults=False)
-    argv = ["/bin/sh", "-c", f'exec python3 "$DEPALMA_SCRATCH/{_PROGRAM}"']
+    command = {"line": f'exec python3 "$DEPALMA_SCRATCH/{_PROGRAM}"'}
     options["inputs"] = [*options["inputs"], f"{on_host.__file__}={_PROGRAM}"]
-    spec = build_spec(session, argv, options, default_name="notebook", project=project, image=image, data=data)
+    spec = build_spec(session, command, options, default_name="notebook", project=project, image=image, data=data)
     # The masters show the variables of a job to nobody, while its command line can be seen in `ps`.
     spec["env"] = spec.get("env", {}) | {on_host.TOKEN_VARIABLE: secrets.token_hex(24)}
     with tempfile.TemporaryDirectory() as earlier:

@@ -34,10 +34,12 @@ _TEXT_OF: dict[str, Callable[[Any], str]] = {
 
 
 def command_to_paste(job: JobViewJson) -> str:
-    """Returns the command on one line. Words with line breaks or other control characters are written as `$'…'`."""
+    """Returns the command on one line. A word or line with control characters is written as `$'…'`."""
     line: str = job["command_line"] or job["command"]
     if line.isprintable() or job["kind"] != "command" or not job["command_line"]:
         return line
+    if job["asked"] and job["asked"]["is_shell_line"]:
+        return _escaped(line)
     return " ".join(shlex.quote(word) if word.isprintable() else _escaped(word) for word in shlex.split(line))
 
 

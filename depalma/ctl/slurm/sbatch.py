@@ -66,7 +66,7 @@ def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequ
     add_options(script.sbatch, COMMAND_LINE, options)
     ctx = submit.make_context("submit", [], parent=click.get_current_context().parent)
     spec = script_spec(
-        ctx, script, script.argv(arguments), default_name=script.name, upload="test-only" not in script.sbatch
+        ctx, script, script.fields(arguments), default_name=script.name, upload="test-only" not in script.sbatch
     )
     if JOB_IMAGE in os.environ and not spec.get("image"):
         lab.session.warn("the job does not run in this task's image; give --container-image if it should")

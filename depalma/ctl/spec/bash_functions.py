@@ -29,17 +29,9 @@ def with_functions(spec: dict[str, Any], environ: Mapping[str, str]) -> dict[str
 
     The spec of a script is returned as it is, since script_files.py passes the functions in the script's start file.
     """
-    argv = list(spec.get("argv", ()))
-    functions = exported_functions(" ".join(argv), environ)
+    line, argv = spec.get("line", ""), spec.get("argv", ())
+    functions = {} if spec.get("script") else exported_functions(line or " ".join(argv), environ)
     if not functions:
         return spec
-    from depalma.model.jobs import SCRIPT_START  # and with it msgspec
-
-    if tuple(argv[: len(SCRIPT_START)]) == SCRIPT_START:
-        return spec
-    if f"BASH_FUNC_{argv[0]}%%" in functions:
-        argv = ["bash", "-c", '"$@"', "bash", *argv]
-    elif argv[:2] == ["/bin/sh", "-c"] and len(argv) > 2:
-        # `map` puts an `exec` before several words, which would look for a program.
-        argv = ["bash", "-c", re.sub(r'^(eval "\$1"; )exec (?![0-9<>])', r"\1", argv[2]), *argv[3:]]
-    return spec | {"argv": argv, "env": functions | spec.get("env", {})}
+    needs_bash = line or f"BASH_FUNC_{argv[0]}%%" in functions
+    return spec | {"env": functions | spec.get("env", {})} | ({"shell": "bash"} if needs_bash else {})

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
@@ -20,7 +20,7 @@ from depalma.ctl.spec.project_options import image_of, project_of
 from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model import saved_text
 from depalma.model.job_names import default_name
-from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, is_several_arguments, shell_for
+from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, is_several_arguments
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script
@@ -43,13 +43,11 @@ class Command(NamedTuple):
             return self.script.name
         return default_name(self.words[0].split() if self.is_shell_line else self.words)
 
-    def argv(self) -> list[str]:
-        """Returns the program and arguments that hosts execute."""
+    def fields(self) -> dict[str, Any]:
+        """Returns the fields of a job that has this command."""
         if self.script:
-            return self.script.argv(self.words[1:])
-        if self.is_shell_line:
-            return [shell_for(self.words[0]), "-c", self.words[0]]
-        return list(self.words)
+            return self.script.fields(self.words[1:])
+        return {"line": self.words[0]} if self.is_shell_line else {"argv": list(self.words)}
 
 
 def follows_dashes(ctx: click.Context) -> bool:
@@ -92,23 +90,23 @@ def job_spec(
     ctx: click.Context,
     command: Command,
     *,
-    argv: Sequence[str] = (),
+    fields: Mapping[str, Any] | None = None,
     name: str = "",
     upload: bool = True,
     defaults: bool = True,
 ) -> dict[str, Any]:
     """Returns the job of a command with the options of `ctx`, and uploads its files. Errors: click.UsageError.
 
-    `argv` and `name` replace those of the command. `defaults`: whether `[tool.depalma]` applies.
+    `fields` and `name` replace those of the command. `defaults`: whether `[tool.depalma]` applies.
     """
     session: CliSession = ctx.obj
-    argv, name = argv or command.argv(), name or command.name
+    fields, name = fields or command.fields(), name or command.name
     if command.script:
         from depalma.ctl.spec.script import ScriptError
         from depalma.ctl.spec.script_job import script_spec
 
         try:
-            spec = script_spec(ctx, command.script, argv, default_name=name, upload=upload, defaults=defaults)
+            spec = script_spec(ctx, command.script, fields, default_name=name, upload=upload, defaults=defaults)
         except (ScriptError, saved_text.BadText) as error:
             raise click.UsageError(f"{command.words[0]}: {error}", ctx) from error
     else:
@@ -117,7 +115,7 @@ def job_spec(
         data = pinned_data(session, options, upload=upload)
         image = image_of(session, options, None, upload=upload, defaults=defaults)
         project = project_of(session, options, None, upload=upload, defaults=defaults)
-        spec = build_spec(session, argv, options, default_name=name, project=project, image=image, data=data)
+        spec = build_spec(session, fields, options, default_name=name, project=project, image=image, data=data)
         if upload:
             stage_files(session, options, spec)
     _warn_of_slurms_output(session, command, spec.get("outputs", ()))

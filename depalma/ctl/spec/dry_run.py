@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 def show_trial(session: CliSession, view: TrialViewJson) -> None:
     """Prints the leader's forecast of where and when a job would run."""
     lines: list[tuple[str, object]] = [("Tasks", view["tasks"])]
+    if view["command_line"]:
+        lines.append(("Runs", view["command_line"]))
     lines += [("At once", f"{count(tasks, 'task')} on {host}") for host, tasks in view["starting"].items()]
     if view["waiting"]:
         lines.append(("Waiting", count(view["waiting"], "task")))

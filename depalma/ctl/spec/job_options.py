@@ -78,21 +78,21 @@ def spare_input_jobs(session: CliSession, options: Mapping[str, Any]) -> None:
 
 def build_spec(
     session: CliSession,
-    argv: Sequence[str],
+    command: Mapping[str, Any],
     options: Mapping[str, Any],
     *,
     default_name: str,
-    script: bool = False,
     project: Project | None = None,
     image: Image | None = None,
     data: Sequence[DataVersion] | None = None,
 ) -> dict[str, Any]:
     """Returns the spec of a command job as JSON, with only the options that were given. Errors: click.UsageError.
 
-    `project`, `image` and `data` have been uploaded by the caller. Inputs and stdin are added later, by `stage_files`.
+    `command` has the fields of the command. `project`, `image` and `data` have been uploaded by the caller. Inputs and
+    stdin are added later, by `stage_files`.
     """
     keywords = keywords_of(session, options)
-    spec: dict[str, Any] = {"kind": "command", "argv": list(argv), "name": default_name[:200]}
+    spec: dict[str, Any] = {"kind": "command", **command, "name": default_name[:200]}
     try:
         spec |= new_job_fields(keywords)
     except OptionError as error:
@@ -104,7 +104,7 @@ def build_spec(
     # The checkpoint is left out here, so that the user is told if it alone moves the job to a scratch directory.
     job = msgspec.structs.replace(JobSpec(**spec), project=project, checkpoint="")
     needs_scratch = bool(options.get("in_scratch") or options.get("inputs"))
-    runs_here = submit_directory.runs_here(job, needs_scratch=needs_scratch, is_script=script)
+    runs_here = submit_directory.runs_here(job, needs_scratch=needs_scratch)
     if "checkpoint" in spec and (runs_here or "cwd" in spec):
         click.echo(_RUNS_IN_SCRATCH if runs_here else _NOT_BELOW_CWD, err=True)
     elif runs_here and (here := submit_directory.current()):
@@ -118,7 +118,7 @@ def build_spec(
             spec["host_cwd"] = of_cwd
         if warning := image_cwd_warning(cwd, was_relative=was_relative):
             session.warn(warning)
-        gets_files_later = script or data or options.get("inputs") or "checkpoint" in spec  # `job` lacks these.
+        gets_files_later = job.script or data or options.get("inputs") or "checkpoint" in spec  # `job` lacks these.
         has_files = gets_files_later or starts_beside_files(job)
         if options.get("in_scratch") and not has_files and any(one.working_directory for one in image.platforms):
             session.warn(_STARTS_IN_IMAGE)

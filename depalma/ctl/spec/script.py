@@ -10,14 +10,13 @@ import re
 import shlex
 from collections.abc import Iterable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH, UnknownOption
 from depalma.ctl.slurm.translation import Given, Translation, add_options, at_line
 from depalma.files import whole_files
 from depalma.model import saved_text
-from depalma.model.jobs import SCRIPT_START
 
 _USES_SLURM = re.compile(r"^#SBATCH|^[ \t]*srun\s|\$\{?SLURM_", re.MULTILINE)
 
@@ -57,9 +56,9 @@ class Script:
             raise ScriptError("the script is empty")
         return cls(text, Path(name) if is_file else None)
 
-    def argv(self, arguments: Iterable[str]) -> list[str]:
-        """Returns the command of the job that runs this script with these arguments."""
-        return [*SCRIPT_START, self.name, *arguments]
+    def fields(self, arguments: Iterable[str]) -> dict[str, Any]:
+        """Returns the fields of a job that runs this script with these arguments."""
+        return {"argv": [self.name, *arguments], "script": True}
 
     def directives(self, lab: Lab, *, may_span: bool = True) -> list[Directive]:
         """Returns the script's directives as arguments of `submit`, by line. Errors: ScriptError.

@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +38,13 @@ from depalma.model.slurm_arrays import ARRAY_TAG
 
 
 def script_spec(
-    ctx: click.Context, script: Script, argv: Sequence[str], *, default_name: str, upload: bool, defaults: bool = False
+    ctx: click.Context,
+    script: Script,
+    command: Mapping[str, Any],
+    *,
+    default_name: str,
+    upload: bool,
+    defaults: bool = False,
 ) -> dict[str, Any]:
     """Returns the job of a script with the options of `ctx`. Warns of what is not honoured. Errors: ScriptError."""
     session: CliSession = ctx.obj
@@ -66,9 +72,7 @@ def script_spec(
                 "choose with #SBATCH --container-entrypoint or #SBATCH --no-container-entrypoint"
             )
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
-    spec = build_spec(
-        session, argv, options, default_name=default_name, script=True, project=project, image=image, data=data
-    )
+    spec = build_spec(session, command, options, default_name=default_name, project=project, image=image, data=data)
     lines = []
     if script.slurm:
         spec["tags"] = [*spec.get("tags", ()), *script.slurm.remembered_tags()]

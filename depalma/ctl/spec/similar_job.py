@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -12,7 +11,7 @@ import msgspec
 
 from depalma.client.job_fields import as_changes
 from depalma.client.project.request import paths_from_top
-from depalma.client.routes import job_reports, jobs, submissions
+from depalma.client.routes import jobs, submissions
 from depalma.ctl import ids
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
@@ -29,7 +28,6 @@ if TYPE_CHECKING:
 LIKE = click.option(
     "--like", metavar="JOB[.TASK]", help="Submit this job or task again. Other options, or a command, change the copy."
 )
-_NAME_IN_BRACES = re.compile(r"(?<!\$)\{[^\W\d][\w./-]*\}")
 
 
 class Earlier(NamedTuple):
@@ -44,59 +42,9 @@ class Earlier(NamedTuple):
         gang = (self.job["asked"] or {}).get("gang", 0)
         return int(self.job["tasks"]["total"] if self.task is None or gang < 0 else gang or 1)
 
-    def request(self, session: CliSession, changes: dict[str, Any], command: Command | None) -> dict[str, Any]:
-        """Returns the body of the request for a copy with these changes of the spec.
-
-        A new command for a map may have replacement strings. Names of columns become positions here, and a shell line
-        is sent as `command_line`, which the master fits to the earlier arguments.
-        """
-        takes_lines = self.job["kind"] == "command"
-        if (
-            command
-            and takes_lines
-            and self.task_count
-            and any("{" in word for word in (*command.words, *changes["argv"]))
-        ):
-            argument = self._first_argument(session)
-            _check_no_literal_heading(self.job, argument)
-            command = command._replace(words=_without_headings(command.words, argument))
-            changes = changes | {"argv": _without_headings(changes["argv"], argument)}
-        body: dict[str, Any] = {"changes": changes}
-        if command and takes_lines and command.is_shell_line and (line := _line_of_map(command)):
-            body = {"changes": {name: value for name, value in changes.items() if name != "argv"}, "command_line": line}
-        return body if self.task is None else body | {"task": self.task}
-
-    def _first_argument(self, session: CliSession) -> str:
-        """Returns the argument of the first task to be copied. That of a map shows the names of its columns."""
-        task = next(ids.tasks(session, self.job["id"], self.task, page_size=1))
-        return session.run(job_reports.argument(task["id"]))["argument"]
-
-
-def _check_no_literal_heading(job: JobViewJson, argument: str) -> None:
-    """Refuses a new command for a map whose command has a column's name, such as `{lr}`, in literal braces.
-
-    Only `--literal-braces` leaves such a name in the command, and a copy would replace it.
-    """
-    from depalma.model.map_template import with_positions
-    from depalma.model.task_parameters import headings_in
-
-    names = [heading for heading in headings_in(argument) if _NAME_IN_BRACES.fullmatch(f"{{{heading}}}")]
-    line = job["command_line"] or job["command"]
-    if with_positions(line, names) != line:
-        raise click.UsageError(f"job {job['id']} has a column's name in literal braces; use `depalmactl map` again")
-
-
-def _without_headings(words: Sequence[str], argument: str) -> Sequence[str]:
-    """Puts `{1}` in place of `{lr}`, if the argument is a row of a map whose first column has that name."""
-    from depalma.model.map_template import with_positions
-    from depalma.model.task_parameters import headings_in
-
-    headings = headings_in(argument)
-    words = [with_positions(word, headings) for word in words]
-    may_lack_headings = any(headings) and argument.endswith("…")
-    if may_lack_headings and (unknown := _NAME_IN_BRACES.search(" ".join(words))):
-        raise click.UsageError(f"{unknown[0]}: the rows of this map are long, so name its columns {{1}}, {{2}}, …")
-    return words
+    def request(self, changes: dict[str, Any]) -> dict[str, Any]:
+        """Returns the body of the request for a copy with these changes of the spec."""
+        return {"changes": changes} if self.task is None else {"changes": changes, "task": self.task}
 
 
 def find_earlier(session: CliSession, like: str) -> Earlier:
@@ -106,31 +54,19 @@ def find_earlier(session: CliSession, like: str) -> Earlier:
     return Earlier(session.run(jobs.job(job)), task)
 
 
-def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any], command: Command | None) -> int:
+def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any]) -> int:
     """Submits the copy, says if it lacks the user's edits, and returns its id."""
     from depalma.client.outdated_projects import notes_on_edits
 
     warn_of_unknown_places(session, [changes])
     job = earlier.job["id"]
-    body = earlier.request(session, changes, command)
+    body = earlier.request(changes)
     copy = accepted(session, session.post_with_uploads(partial(submissions.submit_like, job), body))
     project = (earlier.job["asked"] or {}).get("project") or {}
     if (changes.get("project", project) or {}).get("source") == project.get("source"):
         for note in session.run(notes_on_edits([job], earlier.task)):
             session.warn(clean(note))
     return copy
-
-
-def _line_of_map(command: Command) -> str:
-    """Returns a shell line if it has replacement strings, such as `{}`, and else "".
-
-    The master fits that line to the arguments of the map that is copied.
-    """
-    from depalma.model.map_template import REPLACEMENT
-
-    if command.script or not any(map(REPLACEMENT.search, command.words)):
-        return ""
-    return command.words[0]
 
 
 def _inherited(job: JobViewJson, options: Mapping[str, Any], command: Command | None) -> EarlierJob:

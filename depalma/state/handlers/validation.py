@@ -188,7 +188,7 @@ def _ports_problem(spec: JobSpec) -> LogCommandRejected | None:
         return bad_field("share", ", ".join(spec.share), "only in a job that was submitted with --port")
     if len(spec.share) > MAX_GUESTS or not all(0 < len(name) <= 200 and is_plain(name) for name in spec.share):
         return bad_field("share", ", ".join(spec.share), f"up to {MAX_GUESTS} names of users, or all")
-    rule = unmet_rule(spec.ports, spec.argv)
+    rule = unmet_rule(spec.ports, (spec.line, *spec.argv))
     return bad_field("ports", ", ".join(spec.ports), rule) if rule else None
 
 
@@ -289,7 +289,7 @@ def _cpus_problem(cpus: float) -> LogCommandRejected | None:
 def _work_problem(spec: JobSpec) -> LogCommandRejected | None:
     """Refuses a spec that does not say what to run, or that mixes the fields of a command and of a function."""
     if spec.kind == "command":
-        if not spec.argv or not spec.argv[0]:
+        if not spec.line and not (spec.argv and spec.argv[0]):
             return bad_field("argv", list(spec.argv), "at least the program's name")
         if spec.function or spec.function_pickle is not None:
             return bad_field("function", spec.function or "a pickle", "nothing in a command job")
@@ -319,6 +319,8 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
         return bad_field("python", spec.python, "like 3.11, or empty")
     if _too_long(spec.argv):
         return bad_field("argv", list(spec.argv), f"at most {_MAX_TEXT_BYTES} characters together, no NUL")
+    if _too_long([spec.line]):
+        return bad_field("line", spec.line, f"at most {_MAX_TEXT_BYTES} characters, no NUL")
     for key in spec.env:
         if not key or "=" in key:
             return bad_field("env", key and key.partition("=")[0] + "=...", "names that are not empty and have no '='")

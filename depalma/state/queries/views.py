@@ -22,9 +22,8 @@ from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
 from depalma.model.exit_words import status_in_words
 from depalma.model.isolation import Isolation
-from depalma.model.jobs import shown_argv
 from depalma.model.quotes import NO_QUOTES, Quotes
-from depalma.model.typed_commands import shell_line
+from depalma.model.typed_commands import command_line
 from depalma.model.working_directory import left_files
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
@@ -84,7 +83,7 @@ def job_view(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) -> JobVi
 def command_of(spec: JobSpec) -> str:
     """Returns the command line or the function's name, for humans."""
     if spec.kind == "command":
-        return shell_line(spec) or " ".join(shown_argv(spec))
+        return command_line(spec)
     return spec.function or spec.name or "function"
 
 

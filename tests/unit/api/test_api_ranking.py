@@ -20,15 +20,15 @@ from depalma.jobarchive import record as records
 from depalma.jobarchive.arguments import without_secrets
 from depalma.jobarchive.curve_collector import CurveCollector, CurveSource
 from depalma.model import Payload
-from depalma.model.map_template import Template
 from depalma.model.progress import AttemptCurves
 from depalma.model.ranking import RankedTasks
 from depalma.state.steps import at_once
+from tests.support.maps import map_task
 from tests.support.seeds import SEED
 from tests.unit.api.conftest import Bench
 from tests.unit.api.test_api_archive import forget
 
-TEMPLATE = Template(["train --lr {1} --state {2}"], 2, 2)
+LINE = "train --lr {1} --state {2}"
 End = tuple[str, dict[str, float | None]]
 
 
@@ -45,8 +45,10 @@ def sweep(bench: Bench, ends: list[End], **spec: Any) -> int:
     """Runs a job whose task N has the rate `N.5`."""
     if not bench.master.state.hosts:
         bench.host_up()
-    arguments = inline([TEMPLATE.argument((f"{index}.5", "007"), 1).encode() for index in range(len(ends))])
-    job = bench.submit(**{"count": len(ends), "argv": tuple(TEMPLATE.argv()), "arguments": arguments, **spec})
+    tasks = [map_task(LINE, (f"{index}.5", "007")) for index in range(len(ends))]
+    arguments = inline([argument.encode() for _, argument in tasks])
+    command = {} if {"argv", "function"} & spec.keys() else {"argv": (), "line": LINE, "columns": tasks[0][0].columns}
+    job = bench.submit(**{"count": len(ends), "arguments": arguments, **command, **spec})
     for index, (outcome, values) in enumerate(ends):
         bench.assign(job, index)
         bench.finish(job, index, outcome=outcome, finished_at=time.time(), values=tuple(values.items()))
@@ -184,16 +186,15 @@ def test_named_secrets_are_not_archived(form: str) -> None:
 async def test_secrets_of_a_map_are_hidden_and_its_other_values_stay(
     bench: Bench, line: str, headings: tuple[str, ...], row: tuple[str, ...]
 ) -> None:
-    template = Template([line], len(row), len(row), headings=headings)
-    arguments = inline([template.argument(row, 1).encode()])
-    await forget(bench, sweep(bench, good(1.0), argv=tuple(template.argv()), arguments=arguments))
+    job, argument = map_task(line, row, headings)
+    await forget(bench, sweep(bench, good(1.0), line=line, columns=job.columns, arguments=inline([argument.encode()])))
     (task,) = (await bench.get("/v1/ranking?jobs=1"))["tasks"]
     assert "hunter2" not in str(task)
     assert task["parameters"]["lr"] == "1"
 
 
 async def test_a_ranking_tells_of_parameters_that_were_cut_off(bench: Bench) -> None:
-    sweep(bench, good(1.0), arguments=inline([TEMPLATE.argument(("1" * 2_000, "x"), 1).encode()]))
+    sweep(bench, good(1.0), arguments=inline([map_task(LINE, ("1" * 2_000, "x"))[1].encode()]))
     assert "task 1.0" in str((await bench.get("/v1/ranking?jobs=1"))["notes"])
 
 

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from depalma import items
-from depalma.api import task_copies
 from depalma.errors import Rejected
+from depalma.model.arrays import indices_of
 from depalma.model.images import IMAGE_COMMAND
+from depalma.model.typed_commands import SCRIPT_START, argv_of
 from tests.support.seeds import SEED
 from tests.unit.api.test_copies import Ctl, ctl, lab
 from tests.unit.api.test_option_paths import Lab
@@ -25,14 +26,23 @@ async def write_script(*lines: str) -> None:
     await asyncio.to_thread(Path("t.sh").write_text, "\n".join(["#!/bin/sh", *lines, 'echo "$@"\n']))
 
 
-def what_runs(lab: Lab) -> object:
-    """Hosts make the words of a task from these two alone."""
-    return lab.newest().argv, lab.newest().arguments
+def what_runs(lab: Lab) -> list[list[str]]:
+    """Returns the program and arguments of each task of the newest job, whose arguments are few."""
+    spec = lab.newest()
+    return [
+        argv_of(spec, spec.arguments and items.read(spec.arguments.inline, place).decode(), index, "1")
+        for place, index in enumerate(indices_of(spec))
+    ]
+
+
+async def edit(lab: Lab, text: str, job: int | str = 2, path: str = "like", **more: object) -> dict:
+    """Asks for the copy of a job with an edited command, as the page does."""
+    return await asyncio.to_thread(lab.client.post, f"/v1/jobs/{job}/{path}", {"command_line": text, **more})
 
 
 def random_command(rng: random.Random, columns: int, *, has_headings: bool) -> str:
     pieces = ["--x", "{}", "{1}", f"{{{columns}}}", "{.}.csv", "{1/.}", "{-1}", "{#}", "{%}", "'a {} b'", "{other}"]
-    words = " ".join(rng.choices(pieces + ["{c1}", f"{{c{columns}.}}"] * has_headings, k=rng.randrange(4)))
+    words = " ".join(["{}", *rng.choices(pieces + ["{c1}", f"{{c{columns}.}}"] * has_headings, k=rng.randrange(3))])
     shell_line = shlex.quote(f"cd . && echo {words}")
     return rng.choice([f"t.sh {words}", f"-- echo {words}", f"""-- bash -c 'echo "$@"' sh {words}""", shell_line])
 
@@ -60,7 +70,7 @@ async def test_a_copy_runs_what_a_new_map_of_its_command_runs(lab: Lab, ctl: Ctl
 async def test_a_chosen_task_keeps_the_number_of_its_row(lab: Lab, ctl: Ctl, chosen: str) -> None:
     await ctl("map echo ::: a b c")
     await ctl(f"submit --like {chosen} -- echo {{#}}")
-    assert items.read(lab.newest().arguments.inline, 0) == b"_1=c _seq=3"
+    assert what_runs(lab) == [["echo", "3"]]
 
 
 @pytest.mark.parametrize("command", ["echo {1} 7", "t.sh {1.} 7", "'echo {1} | head -7'"])
@@ -74,16 +84,13 @@ async def test_an_edit_of_the_shown_command_keeps_its_columns(lab: Lab, ctl: Ctl
     assert copied == what_runs(lab)
 
 
-async def test_what_the_copy_of_a_map_cannot_run_is_refused(ctl: Ctl, monkeypatch) -> None:
+async def test_what_the_copy_of_a_map_cannot_run_is_refused(ctl: Ctl) -> None:
     await write_script()
     values = " ".join(f"{number:0400}" for number in range(500))  # enough bytes for a blob
     await ctl(f"map t.sh {{1}} ::: {values}")
     assert "only 1 column" in await ctl("submit --like 2 t.sh {2}", 5)
     assert "name it again" in await ctl("submit --like 2 --input abc", 5)
-    await ctl("submit --like 2 t.sh {}")
-    monkeypatch.setattr(task_copies, "MAX_REWRITTEN_BYTES", 1000)
-    assert "use `depalmactl map`" in await ctl("submit --like 3 t.sh {.}", 5)
-    await ctl("submit --like 3 t.sh --x {}")
+    await ctl("submit --like 2 t.sh {.}")
 
 
 @pytest.mark.parametrize(
@@ -245,9 +252,10 @@ async def test_the_account_of_a_slurm_script_replaces_no_tag_of_the_user(lab: La
     assert lab.newest().tags == ("mine", "account:new")
 
 
-async def test_a_literal_heading_is_not_replaced_in_silence(lab: Lab, ctl: Ctl) -> None:
+async def test_a_literal_heading_stays_literal(lab: Lab, ctl: Ctl) -> None:
     await ctl("map --literal-braces --header : -- echo {lr} {} ::: lr 1")
-    assert "literal braces" in await ctl("submit --like 2 -- echo new {lr} {}", code=2)
+    await ctl("submit --like 2 -- echo new {lr} {}")
+    assert what_runs(lab) == [["echo", "new", "{lr}", "1"]]
 
 
 async def test_a_copy_says_that_it_lacks_the_former_number_of_tasks(lab: Lab, ctl: Ctl) -> None:
@@ -257,12 +265,122 @@ async def test_a_copy_says_that_it_lacks_the_former_number_of_tasks(lab: Lab, ct
     assert "--ntasks" not in await ctl("submit --like 3 t.sh")
 
 
-async def test_an_edited_copy_in_an_image_says_what_it_has_guessed(lab: Lab, ctl: Ctl) -> None:
+async def test_edited_words_in_an_image_go_to_its_entry_point(lab: Lab, ctl: Ctl) -> None:
     job = {"kind": "command", "argv": [IMAGE_COMMAND], "image": {"reference": "tool:1", "digest": f"sha256:{'0' * 64}"}}
     job["image"]["platforms"] = [{"machine": "x86_64", "entry_point": ["/tool"], "command": ["train"]}]
     path = f"/v1/jobs/{(await asyncio.to_thread(lab.client.post, '/v1/jobs', job))['id']}/like"
 
-    answer = await asyncio.to_thread(lab.client.post, path, {"command_line": "test out=$X"})
-    assert "a shell runs the edited command" in answer["warning"]
+    await edit(lab, "lr=2 layers=[1,2] \\\n ~db --fast")
+    assert what_runs(lab) == [["lr=2", "layers=[1,2]", "~db", "--fast"]]
+    with pytest.raises(Rejected, match="no program"):
+        await edit(lab, "lr=2 > out")
     with pytest.raises(Rejected, match="only when alone"):
         await asyncio.to_thread(lab.client.post, path, {"command_line": f"{IMAGE_COMMAND} lr=2"})
+
+
+async def test_whatever_is_typed_comes_back_and_its_copy_runs_the_same(lab: Lab, ctl: Ctl, bench) -> None:
+    rng = random.Random(SEED)
+    pieces = [*VALUES, *' \t\n"\\$*#~|=', "{1}", "{.}", "{#}", "{lr}", "A=1", "exec ", "$1", "<<E", "x" * 12_000]
+    await write_script()
+    for _ in range(40):
+        words = ["".join(rng.choices(pieces, k=rng.randrange(4))) for _ in range(rng.randint(1, 3))]
+        line = f"{rng.choice(['echo', 'exec echo', 'A=1 env', ' cd .;'])} {' '.join(words).replace('<<', '')}"
+        typed = rng.choice([[line], ["t.sh", *words], [rng.choice(["echo", "A=1", "sh"]), "-c", *words]])
+        verb, rows = rng.choice([("submit", ""), ("map", "::: a 'b c'"), ("map --header :", '::: lr 1 ::: n "\'" 3')])
+        await ctl(f"{verb} {'--' * (typed[0] != 't.sh')} {shlex.join(typed)} {rows}")
+        job, ran = await bench.get("/v1/jobs/last"), what_runs(lab)
+        (listed,) = (one for one in (await bench.get("/v1/jobs?limit=1000"))["jobs"] if one["id"] == job["id"])
+
+        assert listed["command"] == job["command_line"]
+        assert ([job["command_line"]] if typed == [line] else shlex.split(job["command_line"])) == typed
+        await ctl(f"submit --like {job['id']}")
+        assert what_runs(lab) == ran
+        await edit(lab, job["command_line"], job["id"])
+        assert what_runs(lab) == ran, typed
+        assert (await bench.get("/v1/jobs/last"))["command_line"] == job["command_line"]
+
+
+@pytest.mark.parametrize("command", ["-- fit {1} {2}", "'fit {1} {2}'"])
+async def test_values_that_replace_the_braces_of_a_map_get_no_former_ones_appended(lab: Lab, ctl: Ctl, command) -> None:
+    await ctl(f"map {command} ::: a b ::: c")
+    await ctl("submit --like 2.1")
+    for job, tasks in ((2, 2), (3, 1)):
+        answer = await edit(lab, "fit x y", job)
+        assert what_runs(lab) in ([["fit", "x", "y"]] * tasks, [["/bin/sh", "-c", "fit x y"]] * tasks)
+        assert ("run the same" in answer.get("warning", "")) == (tasks > 1)
+
+
+async def test_values_are_appended_only_in_the_whole_copy_of_a_map_that_appends_them(lab: Lab, ctl: Ctl) -> None:
+    await ctl("map gzip ::: a b")
+    await edit(lab, "gzip -9")
+    assert what_runs(lab) == [["gzip", "-9", "a"], ["gzip", "-9", "b"]]
+    await edit(lab, "gzip c", task=1)
+    assert what_runs(lab) == [["gzip", "c"]]
+
+
+async def test_braces_that_an_edit_puts_within_quotes_get_values_only_on_request(lab: Lab, ctl: Ctl) -> None:
+    await ctl("map -- fit {} ::: a")
+    await edit(lab, """fit 5 '{"x": {}}'""")
+    assert what_runs(lab) == [["fit", "5", '{"x": {}}']]
+    with pytest.raises(Rejected, match="within quotes"):
+        await edit(lab, "fit {} '{}'")
+    await edit(lab, """fit {} '{"x": {}}'""", fills_quotes=True)
+    assert what_runs(lab) == [["fit", "a", '{"x": a}']]
+    await edit(lab, """fit '{"y": {}}'""", "last")
+    assert what_runs(lab) == [["fit", '{"y": a}']]
+
+
+async def test_the_dry_run_of_a_copy_says_what_its_first_task_runs(lab: Lab, ctl: Ctl) -> None:
+    await ctl("map --header : -- fit {lr} ::: lr 'a b' c")
+    assert (await edit(lab, "fit {lr} {#} | wc", path="like/trial"))["command_line"] == "fit 'a b' 1 | wc"
+    assert "fit c" in await ctl("submit --like 2.1 --dry-run")
+
+
+@pytest.mark.parametrize(
+    ("typed", "text", "runs"),
+    [
+        ("-- fit 1", """fit  "a \\$b" 'c|d' \\\n e\n""", ["fit", "a $b", "c|d", "e"]),
+        ("-- fit 1", "fit 2 > log", ["/bin/sh", "-c", "fit 2 > log"]),
+        ("-- fit 1", "fit\nfit", ["/bin/sh", "-c", "fit\nfit"]),
+        ("-- fit 1", "SEED=2 fit", ["/bin/sh", "-c", "SEED=2 fit"]),
+        ("'fit 1'", "exit 2", ["/bin/sh", "-c", "exit 2"]),
+        ("'fit 1'", "fit &> log", ["bash", "-c", "fit &> log"]),
+        ("'fit &> log'", "fit", ["bash", "-c", "fit"]),
+        ("t.sh 1", "t.sh 2", [*SCRIPT_START, "t.sh", "2"]),
+        ("t.sh 1", "t.sh|wc", ["/bin/sh", "-c", f"{shlex.join(SCRIPT_START)} t.sh|wc"]),
+        ("t.sh 1", "fit t.sh", ["fit", "t.sh"]),
+    ],
+)
+async def test_a_line_stays_one_and_words_stay_words_unless_they_need_a_shell(lab: Lab, ctl: Ctl, typed, text, runs):
+    await write_script()
+    await ctl(f"submit {typed}")
+    await edit(lab, text)
+    assert what_runs(lab) == [runs]
+
+
+async def test_a_shell_among_the_words_of_a_request_stays_a_word(lab: Lab, bench) -> None:
+    await asyncio.to_thread(lab.client.post, "/v1/jobs", {"kind": "command", "argv": ["/bin/sh", "-c", "a | b"]})
+    assert (await bench.get("/v1/jobs/2"))["command"] == "/bin/sh -c 'a | b'"
+    assert what_runs(lab) == [["/bin/sh", "-c", "a | b"]]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"line": "a", "argv": ["b"]},
+        {"line": "a\0"},
+        {"line": "a" * 131_073},
+        {"script": True},
+        {"kind": "function", "function": "m:f", "line": "a"},
+        {"argv": ["a"], "columns": {"count": 2}},
+        {"argv": ["a"], "columns": {"count": 10**9, "in_rows": True}},
+        {"argv": ["a"], "columns": {"names": ["n" * 10_000] * 20}},
+        {"argv": ["a", "{2}"], "columns": {}, "open": True, "count": 0},
+        {"line": "a {port:other}", "ports": ["web"]},
+    ],
+)
+async def test_a_command_that_cannot_run_is_refused(lab: Lab, fields: dict) -> None:
+    for path in ("/v1/jobs", "/v1/trials"):
+        with pytest.raises(Rejected) as refusal:
+            await asyncio.to_thread(lab.client.post, path, {"kind": "command", **fields})
+        assert refusal.value.code == "bad_field"

@@ -139,17 +139,9 @@ async def test_a_copy_whose_indices_have_other_gaps_says_that_it_takes_all_files
 
 
 @pytest.mark.parametrize("like", ["2", "2.1"])
-async def test_a_new_command_may_use_the_headings_of_a_map(lab: Lab, ctl: Ctl, like: str) -> None:
-    await ctl("map --header : echo {lr} {wd} ::: lr 1 2 ::: wd 3")
-    await ctl(f"submit --like {like} -- train {{2}} {{other}}")
-    by_position = lab.newest().argv
-    await ctl(f"submit --like {like} -- train {{wd}} {{other}}")
-    assert lab.newest().argv == by_position
-
-
-async def test_a_heading_that_cannot_be_looked_up_is_refused(ctl: Ctl) -> None:
-    await ctl(f"map --header : echo {{path}} {{wd}} ::: path {'x' * 300} ::: wd 3")
-    assert "name its columns {1}" in await ctl("submit --like 2 -- train {wd}", 2)
+async def test_a_new_command_may_use_the_headings_of_a_map(ctl: Ctl, like: str) -> None:
+    await ctl(f"map --header : echo {{path}} {{wd}} ::: path {'x' * 300} y ::: wd 3")
+    assert "train 3 '{other}'" in await ctl(f"submit --like {like} --dry-run -- train {{wd}} {{other}}")
 
 
 async def test_a_copy_says_that_it_runs_newer_code_of_the_code_log(ctl: Ctl) -> None:

@@ -156,7 +156,7 @@ class Trip:
         if self.has("submit"):
             assert self.lab.newest(self.lab.ctl("submit", *self.words, "--", "true")) == self.expected
         if self.has("map"):
-            self.check(self.lab.ctl("map", *self.words, "true", ":::", "a"), but=("argv", "arguments"))
+            self.check(self.lab.ctl("map", *self.words, "true", ":::", "a"), but=("arguments", "columns"))
 
     def show(self) -> None:
         listed = {one.field: one.label for one in self.client.job(self.id).view().asked.options}

@@ -293,7 +293,7 @@ async def test_a_search_matches_no_hidden_field(scene: Scene, who: str) -> None:
     for path, text in scene.markers.texts.items():
         if (await scene.bench.get(f"/v1/search/jobs?archive=1&q={text}", headers=scene.headers(who)))["total"]:
             matching.add(path)
-    commands = {"spec.argv", "spec.function"} if who == "owner" else set()
+    commands = {"spec.line", "spec.function"} if who == "owner" else set()
     assert matching == {"spec.name", "spec.user", "spec.tags", *commands}
 
 

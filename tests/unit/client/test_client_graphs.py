@@ -27,7 +27,7 @@ def test_names_become_places():
     report, train, check = (works[name].spec for name in ("report", "train", "check"))
     assert (report.name, report.argv, report.priority) == ("report", ("report", "-v"), 3)
     assert report.after == (Dependency(7), Dependency(8, "fail"), Dependency(-2, "any"))
-    assert (train.argv, train.count, train.after) == (("/bin/sh", "-c", "./train {}"), 2, (Dependency(-4),))
+    assert (train.line, train.count, train.after) == ("./train {}", 2, (Dependency(-4),))
     assert works["train"].arguments == [b"a", b"b"]
     assert (check.name, check.count, check.max_running) == ("Check", 2, 1)
     assert check.after == (Dependency(-2, "ok", True),)

@@ -14,8 +14,8 @@ import pytest
 
 from depalma.ctl.map.command import map_command
 from depalma.ctl.map.inputs import arguments_of
-from depalma.model.map_template import Template
 from tests.command_line import root_context
+from tests.support.maps import task_argv
 
 #: What would break out of a shell command if it were pasted into it.
 NASTY = """a b'"$(echo no)`echo no`;&|<>*?\\ {} \n~"""
@@ -37,14 +37,14 @@ NASTY = """a b'"$(echo no)`echo no`;&|<>*?\\ {} \n~"""
     ],
 )
 def test_shell_command(text: str, expected: str) -> None:
-    argv = [word.replace("{}", NASTY) for word in Template([text]).argv()]
+    argv = task_argv(text, NASTY)
     done = subprocess.run(argv, capture_output=True, text=True, timeout=30, check=True)
     assert done.stdout == expected.replace("@", NASTY)
 
 
 def test_the_documented_arithmetic_works_in_any_shell() -> None:
     (text,) = (words[2] for words in map(shlex.split, map_command.examples) if words[2:3] and "expr" in words[2])
-    argv = [word.replace("{}", "21") for word in Template([text]).argv()]
+    argv = task_argv(text, "21")
     for shell in filter(None, map(shutil.which, ("sh", "dash", "bash"))):
         assert subprocess.run([shell, *argv[1:]], capture_output=True, text=True, check=True).stdout == "42\n"
 
@@ -59,7 +59,7 @@ def test_the_documented_arithmetic_works_in_any_shell() -> None:
     ],
 )
 def test_several_words_need_no_shell(words: list[str], argv: list[str]) -> None:
-    assert Template(words).argv() == argv
+    assert task_argv(words, "a b") == [word.replace("{}", "a b") for word in argv]
 
 
 LINES = b"a\x0cb\nc\xe2\x80\xa8d\x85\n\n\xff\r\ne\rf\nlast"

@@ -25,7 +25,8 @@ from depalma.ctl.spec.script import Directive, Script, ScriptError
 from depalma.ctl.spec.script_files import interpreter_of, write_files
 from depalma.ctl.spec.script_job import merged
 from depalma.model import Payload, slurm_arrays
-from depalma.model.jobs import SCRIPT_START, Project
+from depalma.model.jobs import Project
+from depalma.model.typed_commands import SCRIPT_START
 from tests.command_line import root_context
 
 

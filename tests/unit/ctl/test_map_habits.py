@@ -15,8 +15,9 @@ from depalma.ctl.main import cli
 from depalma.ctl.map import joblog
 from depalma.ctl.map.command import map_command
 from depalma.ctl.map.halt import parse_halt
-from depalma.model.map_template import Template
+from depalma.model.typed_commands import argv_of, line_of_task
 from tests.command_line import root_context
+from tests.support.maps import map_task
 from tests.unit.test_saved_files import WAYS
 
 
@@ -69,11 +70,11 @@ def test_the_commands_are_those_of_parallel(line):
     ],
 )
 def test_no_value_breaks_out_and_the_line_shown_does_the_same(words, expected):
-    rng, template = random.Random(4), Template(words, 1, 2)
+    rng = random.Random(4)
     for _ in range(15):
         row = tuple("".join(rng.choices([*"a '\"\\$`;*\n)", "{}", "$(id)"], k=rng.randrange(8))) for _ in "12")
-        argv = [word.replace("{}", template.argument(row, 7)) for word in template.argv()]
-        for command in (argv, ["sh", "-c", template.shown(row, 7)]):
+        task = map_task(words[0] if len(words) == 1 else words, row)
+        for command in (argv_of(*task, 6), ["sh", "-c", line_of_task(*task, 6)]):
             assert subprocess.check_output(command, text=True) == expected.format(*row), command
 
 
@@ -90,7 +91,7 @@ def test_no_value_breaks_out_and_the_line_shown_does_the_same(words, expected):
         ("--resume e ::: a", "need --joblog"),
         ("--resume --joblog ab e ::: a", "not a joblog"),
         ("--halt now e ::: a", "allowed: never"),
-        ("--open e {.} ::: a", "with --open"),
+        ("--open e {#} ::: a", "with --open"),
         ("--header 0 e :::: ab", "--header"),
         ("--header : e ::: lr", "nothing to map over"),
         ("--header : e :::: ab ab", "two columns have the name 'a'"),

@@ -198,12 +198,12 @@ def test_gang(arguments: list[str], expected: int | None) -> None:
     """A number of tasks, or all of the job."""
     context = submit.make_context("submit", [*arguments, "--", "true"], parent=root_context())
     assert context.params["gang"] == expected
-    assert build_spec(CliSession(), ["true"], context.params, default_name="x").get("gang") == expected
+    assert build_spec(CliSession(), {"argv": ["true"]}, context.params, default_name="x").get("gang") == expected
 
 
 def test_the_grace_time() -> None:
     context = submit.make_context("submit", ["--grace", "1m", "--", "true"], parent=root_context())
-    assert build_spec(CliSession(), ["true"], context.params, default_name="x")["grace_s"] == 60
+    assert build_spec(CliSession(), {"argv": ["true"]}, context.params, default_name="x")["grace_s"] == 60
 
 
 @pytest.mark.parametrize("text", ["0", "some", "2.5"])

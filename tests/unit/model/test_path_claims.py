@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from depalma.model.hub import HubPin
-from depalma.model.jobs import SCRIPT_START, DataVersion, Dependency, JobSpec, Payload, Project
+from depalma.model.jobs import DataVersion, Dependency, JobSpec, Payload, Project
 from depalma.model.path_claims import OPPOSITE, RULES, Kind, Meaning, Position, claims_problem
 from depalma.state.handlers.validation import spec_problem
 
@@ -67,7 +67,7 @@ def test_the_manual_has_the_table() -> None:
         ({"data": (RAW, from_hub("datasets/raw/text"))}, True),
         ({"data": (RAW, from_hub("raw/model"))}, False),
         ({"data": (from_hub("datasets/org/text@a"), from_hub("datasets/org/text@b"))}, False),
-        ({"data": (DataVersion("raw", path=".depalma"),), "argv": SCRIPT_START}, True),
+        ({"data": (DataVersion("raw", path=".depalma"),), "script": True}, True),
         ({"data": (DataVersion("raw", path=".depalma/hub"), from_hub("org/model"))}, True),
         ({"checkpoint": ".depalma-packages/bin", "project": IN_APP}, True),
         ({"checkpoint": "ckpt", "stderr": "ckpt"}, True),

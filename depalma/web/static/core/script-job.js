@@ -3,8 +3,6 @@
 import { dataUrl } from "./api.js";
 import { quote } from "./text.js";
 
-// `SCRIPT_START` of model/jobs.py. The masters leave these words out when they show the command.
-const SCRIPT_START = ["/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"'];
 const BY_SUFFIX = { py: "python3", r: "Rscript", jl: "julia", pl: "perl", rb: "ruby", js: "node", zsh: "zsh" };
 const BLOCK_BYTES = 512;
 
@@ -45,7 +43,7 @@ export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.te
  */
 export async function programOf(text, file, packages) {
   const install = packages.length ? `pip install -q ${packages.map(quote).join(" ")} || exit; ` : "";
-  if (!isScript(text, file)) return { argv: ["bash", "-c", install + text.trim()] };
+  if (!isScript(text, file)) return { line: install + text.trim(), shell: "bash" };
   // No program has this name, so an edited command that misses the script fails. `script` would be one.
   const name = (file || "pasted-script").replace(/[^\w.-]/g, "_").slice(-80);
   const suffix = Object.keys(BY_SUFFIX).find((ending) => name.toLowerCase().endsWith(`.${ending}`));
@@ -54,5 +52,5 @@ export async function programOf(text, file, packages) {
     ".depalma/start": `${install}exec ${interpreter} "$DEPALMA_SCRATCH/.depalma/script/${name}" "$@"\n`,
     [`.depalma/script/${name}`]: text,
   });
-  return { argv: [...SCRIPT_START, name], inputs };
+  return { argv: [name], script: true, inputs };
 }

@@ -2,7 +2,7 @@
 
 import { post } from "../core/api.js";
 import { capital, parseList, size } from "../core/format.js";
-import { html, useRef, useState } from "../core/html.js";
+import { html, useEffect, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
 import { hasDirectives, isScript, programOf, scriptName } from "../core/script-job.js";
@@ -12,6 +12,8 @@ import { OPTIONS, optionsForm, optionWords, parseOptions, REQUESTS } from "./job
 import { Notice, Problem } from "./layout.js";
 
 const MAX_SCRIPT_BYTES = 1024 * 1024;
+/** The pause in typing after which the leader is asked what a copy would run. */
+const PREVIEW_AFTER_MS = 250;
 /** The options that most jobs need, in the order of the form. */
 const COMMON = ["cpus", "memory", "gpus", "timeout", "name", "output"];
 
@@ -147,36 +149,77 @@ export function submitJob(me) {
   };
 }
 
-const beginsWithArgument = (line) => /^['"]?([-+~]|[^\s=]+=)/.test(line);
-
 /** Returns an edited command as it is typed after `--`. A line that needs a shell is one word for `depalmactl`. */
-function typedCommand(job, line) {
-  const isPlain = /^[\w./-]+( [\w .,:/=+{}-]*)?$/.test(line);
-  const unquoted = line.replace(/'[^']*'|"([^"$`\\]|\\.)*"|\{#\}/g, "x");
-  const setsVariables = /^(\w+=\S*\s+)+[\w./]+(\s|$)/.test(unquoted);
-  const hadWords = !job.asked.is_shell_line;
-  const hasWords = beginsWithArgument(line) ? !setsVariables || (hadWords && beginsWithArgument(job.command_line)) : hadWords || /^(eval|export|help|set|test)\s/.test(line);
-  const needsShell = /[|&;<>*$`#\n]/.test(unquoted) || (!beginsWithArgument(line) && /(^|\s)[^\s=]*[?[(~]/.test(unquoted));
-  if (job.asked.image && hasWords && !needsShell && !job.asked.has_script) return line;
-  return isPlain ? line.split(/ +/).map(quote).join(" ") : quote(line);
+function typedCommand(job, text) {
+  const unquoted = text.replace(/'[^']*'|"([^"$`\\]|\\.)*"|\\.|\{#\}/gs, "x");
+  const needsShell = /[|&;<>*$`\n]|(^|\s)#|(^|[\s=])~[\w.-]*\//.test(unquoted) || (!job.asked.image && /^\w+=/.test(text));
+  return job.asked.is_shell_line || needsShell ? quote(text) : text;
+}
+
+/** Returns the leader's dry run of a copy, `{trial}` or `{error}`. It is empty while the answer is outstanding. */
+function useTrial(job, copy) {
+  const [answer, setAnswer] = useState({});
+  const asked = JSON.stringify(copy);
+  useEffect(() => {
+    let isCurrent = true;
+    const keep = (result) => isCurrent && setAnswer({ asked, ...result });
+    const ask = () => post(`/v1/jobs/${job.id}/like/trial`, copy).then((trial) => keep({ trial }), (error) => keep({ error }));
+    const timer = setTimeout(ask, PREVIEW_AFTER_MS);
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+    };
+  }, [asked]);
+  return answer.asked === asked ? answer : {};
+}
+
+/** The command of a copy, and below it what that would run. `copy` is the request for it. */
+function CopiedCommand({ job, copy, change }) {
+  const { trial, error } = useTrial(job, copy);
+  const text = copy.command_line ?? job.command_line;
+  const mayFillQuotes = job.asked.fills_quotes !== null && copy.command_line !== undefined && /['"].*\{|<</s.test(text);
+  const toggle = ({ target }) => change({ fillsQuotes: target.checked });
+  return html`
+    <${Field} name="line" label="Command" rows="2" required value=${text} onValue=${(line) => change({ line })} />
+    ${mayFillQuotes &&
+    html`
+      <label class="below-field">
+        <input type="checkbox" checked=${copy.fills_quotes ?? job.asked.fills_quotes} onChange=${toggle} />
+        ${" Replace {} and {1} within quotes too"}
+      </label>
+    `}
+    <p class="below-field will-run" aria-live="polite">
+      ${error
+        ? html`<small>${capital(error.message)}</small>`
+        : html`
+            <small>${trial?.tasks > 1 ? `The first of ${trial.tasks} tasks runs` : "It runs"}</small>${" "}
+            <code>${trial?.command_line ?? "…"}</code>
+          `}
+    </p>
+  `;
 }
 
 /** Copies a job, or only its `task` if that is given. */
 export function submitLike(job, task) {
   const { fields, edited } = optionsForm([...REQUESTS, "name", "tag"], job);
-  const line = { name: "line", label: "Command", rows: 2, required: true, value: job.command_line };
-  const editedLine = (values) => (values.line?.trim() === job.command_line.trim() ? undefined : values.line?.trim());
+  const commandOf = ({ line, fillsQuotes }) =>
+    line === undefined || line === job.command_line
+      ? { task: task?.index }
+      : { task: task?.index, command_line: line, fills_quotes: fillsQuotes };
+  const lead = ({ values, change }) => html`<${CopiedCommand} job=${job} copy=${commandOf(values)} change=${change} />`;
   return {
     title: task ? `Run task ${task.id} again` : `Run job ${job.id} again`,
     verb: "Submit",
     about: "This submits a new job with the same code, files and variables. It does not wait for other jobs.",
-    fields: job.kind === "command" ? [line, ...commonFirst(fields)] : commonFirst(fields),
+    lead: job.kind === "command" && lead,
+    fields: commonFirst(fields),
     command(values) {
       const copy = ctl("submit", "--like", (task ?? job).id, optionWords(edited(values)));
-      return editedLine(values) ? `${copy} -- ${typedCommand(job, editedLine(values))}` : copy;
+      const text = commandOf(values).command_line?.trim();
+      return text ? `${copy} -- ${typedCommand(job, text)}` : copy;
     },
     async run(values) {
-      const copy = { changes: parseOptions(edited(values)), command_line: editedLine(values), task: task?.index };
+      const copy = { changes: parseOptions(edited(values)), ...commandOf(values) };
       return opened(await post(`/v1/jobs/${job.id}/like`, copy));
     },
   };

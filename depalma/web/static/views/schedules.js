@@ -29,7 +29,7 @@ const add = () => ({
   command: ({ name, cron, zone, line }) =>
     ctl("cron", "add", name || "NAME", cron, "--zone", zone, "--", "sh", "-c", line || "COMMAND"),
   run: ({ line, ...schedule }) =>
-    post("/v1/schedules", { ...schedule, job: { kind: "command", argv: ["sh", "-c", line] } }),
+    post("/v1/schedules", { ...schedule, job: { kind: "command", line, shell: "/bin/sh" } }),
 });
 
 const remove = ({ name, spec, by }) => ({

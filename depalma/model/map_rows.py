@@ -1,0 +1,40 @@
+"""The argument of a task of a map: its only value, or a row such as `_1=a _2='b c' _seq=7`. [pure]
+
+`_seq` is the number of the row, for `{#}`. A row is data, which no shell ever reads.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+from depalma.model.jobs import Columns
+
+Row = tuple[str, ...]
+#: One entry of a row, as `shlex.quote` writes it. It may be cut anywhere, since views shorten arguments.
+ENTRY = re.compile(r"""(?<!\S)(_\w+)=((?:'[^']*'?|"'?"?|[^\s'"]+)*)""")
+
+
+def argument_of(columns: Columns, row: Row, number: int | None = None) -> str:
+    """Returns the argument of the task with these values. Without a `number`, the task's index tells it."""
+    if not columns.in_rows:
+        return row[0]
+    entries = [f"_{place}={shlex.quote(value)}" for place, value in enumerate(row, 1)]
+    return " ".join([*entries, f"_seq={number}"] if number else entries)
+
+
+def row_in(columns: Columns, argument: str) -> tuple[Row, int | None]:
+    """Returns the values in a task's argument, and the number of its row if it has that."""
+    if not columns.in_rows:
+        return (argument,), None
+    entries = entries_in(argument)
+    row = tuple(value for name, value in entries.items() if name[1:].isdecimal())
+    number = entries.get("_seq", "")
+    return row, int(number) if re.fullmatch("[0-9]{1,18}", number) else None
+
+
+def entries_in(row: str) -> dict[str, str]:
+    """Returns the entries of a row by their names, without their quotes."""
+    return {
+        name: value.removeprefix("'").removesuffix("'").replace("'\"'\"'", "'") for name, value in ENTRY.findall(row)
+    }
