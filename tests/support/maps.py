@@ -14,14 +14,15 @@ def map_job(command: str | Sequence[str], width: int = 1, headings: Sequence[str
     """Returns a map of a shell line or of words, for rows of this width."""
     columns = Columns(count=width, names=tuple(headings), in_rows=width > 1)
     if isinstance(command, str):
-        return JobSpec(kind="command", line=command, shell=shell_for(command), columns=columns)
+        needs_bash = shell_for(command) == "bash"
+        return JobSpec(kind="command", line=command, shell="bash" if needs_bash else "/bin/sh", columns=columns)
     return JobSpec(kind="command", argv=tuple(command), columns=columns)
 
 
 def map_task(command: str | Sequence[str], row: Row, headings: Sequence[str] = ()) -> tuple[JobSpec, str]:
     """Returns a map, and the argument of its task with these values."""
     job = map_job(command, len(row), headings)
-    return job, argument_of(job.columns, row)
+    return job, argument_of(job.columns or Columns(), row)
 
 
 def task_argv(command: str | Sequence[str], *row: str, index: int = 0) -> list[str]:

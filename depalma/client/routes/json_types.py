@@ -82,6 +82,7 @@ class AskedJson(TypedDict, total=False):
     image: ImageJson | None
     has_script: bool
     is_shell_line: bool
+    fills_quotes: bool | None
     options: list[AskedOptionJson]
 
 
@@ -1652,6 +1653,7 @@ class TrialViewJson(TypedDict, total=False):
     starts_about: float | None
     forecast: str
     no_host: str
+    command_line: str
 
 
 class TrustViewJson(TypedDict, total=False):
