@@ -235,7 +235,8 @@ def test_no_modules_import_each_other_in_a_circle(within: str, with_annotations:
         for _, name in imports_of(path, with_annotations=with_annotations):
             # The name is that of a module, or of something in a module.
             imported = name if name in paths else name.rpartition(".")[0]
-            if imported in paths:
+            # The package has its version before it imports anything.
+            if imported in paths and name != "depalma.__version__":
                 graph.add(module, imported)
 
     try:

@@ -19,6 +19,7 @@ REMOVED = (
     r"commands: depalmactl notebook --(retries|retry-exit-code|timeout-retries)",
     r"http: GET /v1/submissions",
     r"http: GET /v1/masters answer\.feature_level",
+    r"http: POST /v1/attachments answer\.(chunked|compact_files|everywhere)",
     r"python: depalma\.accounting\.(AccountingPage|GROUPS|GroupBy)",
     r"python: depalma\.archive\.(?!pack\b)\w+",
     r"python: depalma\.client\.wire\.(?!FrameReader\b|ResultBatch\b|TaskResult\b)\w+",

@@ -130,7 +130,7 @@ def test_an_array_with_gaps_from_submission_to_accounting(call):
     job = result.stdout.strip()
     assert result.stderr == ""
     Path("job.sh").write_text("edited while it waits")
-    call(f"scancel {job}000000011")
+    call(f"scancel {task_ids.encode(int(job), 11)}")
     assert call("squeue -hp short -o '%i %l %C %m'").stdout == f"{job}_[2-3,10] 1:00:00 2 400M\n"
     call(f"release {job}")
     call(f"wait {job}", code=1)
