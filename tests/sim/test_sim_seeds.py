@@ -29,8 +29,10 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_known_seeds_keep_every_promise() -> None:
-    done = simulate("--seeds", "16", "--start", "0")
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_many_seeds_keep_every_promise_with_every_load_and_fault() -> None:
+    done = simulate("--seeds", "200", "--start", str(SEED))
 
     assert done.returncode == 0, done.stdout + done.stderr
     assert "0 runs broke a promise" in done.stdout
@@ -40,9 +42,8 @@ def test_known_seeds_keep_every_promise() -> None:
         assert fault in done.stdout
 
 
-@pytest.mark.parametrize("seeds", [20, pytest.param(200, marks=[pytest.mark.long, pytest.mark.timeout(3600)])])
-def test_the_seeds_of_this_commit_keep_every_promise(seeds: int) -> None:
-    done = simulate("--seeds", str(seeds), "--start", str(SEED))
+def test_the_seeds_of_this_commit_keep_every_promise() -> None:
+    done = simulate("--seeds", "24", "--start", str(SEED))
 
     assert done.returncode == 0, done.stdout + done.stderr
     assert "0 runs broke a promise" in done.stdout

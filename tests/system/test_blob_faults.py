@@ -26,6 +26,7 @@ from depalma.errors import Rejected
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
 from depalma.model.manifests import Chunk
+from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 from tests.system.conftest import Ctl
 
@@ -309,7 +310,7 @@ def test_a_blob_whose_copies_are_all_damaged_is_an_error(cluster: LocalCluster, 
     for path in files_of(cluster, data).values():
         flip_a_bit(path)
 
-    with pytest.raises(Rejected, match="no master and no live host has blob"):
+    with rejected("unknown_blob"):
         is_downloaded(client, data)
 
 
@@ -361,7 +362,7 @@ def test_a_host_gets_only_what_its_tasks_need(cluster: LocalCluster, client: Cli
     headers = (("Depalma-Host", "h1"),)
 
     with Client(cluster.masters, token_file=cluster.directory / "secrets/agent.token", ca=cluster.ca) as agent:
-        with pytest.raises(Rejected, match="no task of host h1 needs"):
+        with rejected("not_authorised"):
             agent.request(Request("POST", f"/v1/agent/blobs/{digest}/sources", b"{}", JSON, headers=headers))
         with pytest.raises(Rejected, match="that you may read"):
             agent.request(Request("GET", f"/v1/blobs/{digest}", headers=headers))
@@ -406,7 +407,7 @@ def test_disk_use_returns_when_jobs_are_forgotten_but_no_new_reference_is_passed
         assert len(accepted) >= 3
         for payload in accepted:
             client._run(blobs.download(payload, len))  # which verifies it
-        with pytest.raises(Rejected, match="no master and no live host"):
+        with rejected("unknown_blob"):
             submit_checksum(client, late)
 
 

@@ -24,6 +24,7 @@ from depalma import (
     Rejected,
 )
 from depalma.client.login import login_name
+from tests.support.rejections import rejected
 
 WaitUntil = Callable[..., Any]
 
@@ -323,7 +324,7 @@ async def test_hosts_and_groups_as_coroutines(cluster: LocalCluster) -> None:
         ]  # fmt: skip
         assert await client.remove_group("night", ["h1"]) == ["h9"]
         assert (await client.remove_host("h9")).removed
-        with pytest.raises(Rejected, match="there is no host 'h9'"):
+        with rejected("unknown_host"):
             await client.host("h9")
 
 

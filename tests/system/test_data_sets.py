@@ -20,6 +20,7 @@ from depalma.client.http.transport import Request, Response
 from depalma.errors import JobCancelled, JobFailed, Rejected
 from depalma.model.manifests import parse_numbers
 from tests.support.directories import contents_of, write_files
+from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 
 MIB = 2**20
@@ -164,7 +165,7 @@ def test_users_keep_their_data_sets_to_themselves(cluster: LocalCluster, client:
             lambda: bob.command(["true"], data="private"),
             lambda: bob.command(["true"], inputs=f"job:{made.id}"),
         ):
-            with pytest.raises(Rejected, match="not yours"):
+            with rejected("not_authorised"):
                 forbidden()
         for path, body in {
             "data": by_digest,

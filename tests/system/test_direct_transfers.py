@@ -23,6 +23,7 @@ from depalma.files.chunking import manifest_of
 from depalma.model import Payload
 from depalma.model.blob_protocol import Introduction
 from depalma.model.manifests import Bytes, Manifest, chunk_hash
+from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 from tests.system.test_blob_faults import _restart_what_was_killed, files_of, flip_a_bit, upload  # noqa: F401
 
@@ -200,7 +201,7 @@ def test_a_blob_that_is_deleted_everywhere_while_it_is_read_is_an_error(cluster:
     data = os.urandom(FOR_HOSTS)
     digest = stored(client, data)
 
-    with pytest.raises(Rejected, match="no master and no live host has blob"):
+    with rejected("unknown_blob"):
         download(client, digest, lambda: [path.unlink() for path in files_of(cluster, data).values()])
 
 

@@ -25,6 +25,7 @@ from depalma.errors import DepalmaError, Rejected
 from depalma.model import FINAL_STATES
 from depalma.model.digests import is_chunked, is_digest
 from tests.support.directories import write_files
+from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 
 MIB = 2**20
@@ -125,7 +126,7 @@ def test_a_quota_refuses_new_work_but_not_the_result_of_a_running_job(
         add(ann, "more", 1)
     with pytest.raises(Rejected, match="tag video stores 4"):
         bob.command(["true"], tags=["video"])
-    with pytest.raises(Rejected, match="not yours"):
+    with rejected("not_authorised"):
         bob.remove_jobs(job)
     bob.command(["true"], hold=True)
 

@@ -17,7 +17,8 @@ from typing import Any
 
 import pytest
 
-from depalma import AsyncClient, Client, JobCancelled, JobFailed, JobTimeout, LocalCluster, Rejected
+from depalma import AsyncClient, Client, JobCancelled, JobFailed, JobTimeout, LocalCluster
+from tests.support.rejections import rejected
 
 WAIT_S = 60
 
@@ -111,7 +112,7 @@ def test_a_call_that_was_refused_fails_those_that_need_it(client: Client) -> Non
     with client.executor(after=10**9) as refusing, client.executor() as executor:
         refused = refusing.submit(abs, 1)
         for future in (executor.submit(abs, executor.submit(abs, refused)), client.submit(abs, refused)):
-            with pytest.raises(Rejected, match="there is no job 1000000000"):
+            with rejected("unknown_job"):
                 future.result(WAIT_S)
         assert executor.submit(abs, -1).result(WAIT_S) == 1
 
@@ -194,7 +195,7 @@ def test_a_user_gets_no_result_that_they_may_not_read(fresh_cluster: Callable[..
         executor = bob.executor()
         executor.submit(abs, 1).result(WAIT_S)
         for submit in (bob.submit, executor.submit):
-            with pytest.raises(Rejected, match=f"job {private.job_id} is not yours"):
+            with rejected("not_authorised"):
                 submit(len, private).result(WAIT_S)
 
 

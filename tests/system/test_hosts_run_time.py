@@ -15,8 +15,9 @@ from typing import Any
 import psutil
 import pytest
 
-from depalma import Client, LocalCluster, Rejected
+from depalma import Client, LocalCluster
 from tests.support.processes import living
+from tests.support.rejections import rejected
 from tests.system.lives import LIVES, Lives
 
 WaitUntil = Callable[..., Any]
@@ -168,7 +169,7 @@ def test_a_host_of_no_cluster_file_joins_works_and_is_removed(
     wait_until(lambda: "was removed from the cluster" in cluster.log("h1"))
     cluster.kill(cluster.leader(), signal.SIGKILL)
     assert [host.name for host in client.hosts()] == ["h2"]
-    with pytest.raises(Rejected, match="there is no host h1"):
+    with rejected("unknown_host"):
         client.drain_host("h1")
 
 

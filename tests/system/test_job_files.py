@@ -24,6 +24,7 @@ from depalma.client.http.transport import Request
 from depalma.client.routes import plain
 from depalma.errors import JobFailed, Rejected
 from tests.support.directories import write_files
+from tests.support.rejections import rejected
 from tests.support.seeds import SEED
 from tests.support.user_projects import write
 from tests.system.calm import START_S, STEADY
@@ -356,9 +357,9 @@ def test_rights_and_quotas_are_those_of_an_upload(cluster: LocalCluster, client:
         assert run(ann, "cat a anns/a", inputs=f"job:{small}", data="anns") == "secret\nsecret"
         with pytest.raises(Rejected, match="the quota is"):
             ann.add_data("anns", f"job:{large}")
-        with pytest.raises(Rejected, match="not yours"):
+        with rejected("not_authorised"):
             bob.add_data("bobs", f"job:{small}")
-        with pytest.raises(Rejected, match="not yours"):
+        with rejected("not_authorised"):
             bob.command(["true"], inputs=f"job:{small}")
 
 

@@ -20,8 +20,9 @@ from depalma import AsyncClient, Client, LocalCluster
 from depalma.client.project.cache import cache_entry
 from depalma.client.project.request import request_of
 from depalma.ctl.main import cli
-from depalma.errors import HostMismatch, Rejected
+from depalma.errors import HostMismatch
 from tests.support.built_packages import built_package
+from tests.support.rejections import rejected
 from tests.support.user_projects import (
     PASSWORD,
     PYTHON,
@@ -343,7 +344,7 @@ def test_the_code_of_a_script_is_that_script_and_only_its_user_gets_it(root, tmp
         token = client.add_user("stranger").token
     assert {path.name for path in fetched.iterdir()} == {"app.py", "pylock.depalma.toml"}
     assert run(f"{fetched}/app.py") == "1.0"
-    with Client(token=token) as stranger, pytest.raises(Rejected, match="not yours"):
+    with Client(token=token) as stranger, rejected("not_authorised"):
         stranger.job(job).code(tmp_path / "theirs")
 
     call("submit --hold -- true")

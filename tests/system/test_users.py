@@ -24,6 +24,7 @@ from depalma.client.http.transport import Request
 from depalma.ctl.main import cli
 from depalma.state.audit import AuditEntry
 from tests.compat.releases import released
+from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 
 Wait = Callable[..., Any]
@@ -151,7 +152,7 @@ def test_the_life_of_a_user(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
         lab.tokens["cy"] = lab.ctl("cy", "user token cy --valid 0.001").stdout.strip()
         assert "the token expired at " in lab.ctl("cy", "whoami", 5).stderr
         lab.ctl("shared", "user remove cy")
-        with pytest.raises(Rejected, match="there is no user cy"):
+        with rejected("unknown_user"):
             admin.remove_user("cy")
 
 

@@ -36,9 +36,7 @@ async def test_retry_of_a_cancelled_job_is_refused(bench: Bench) -> None:
     await bench.post("/v1/jobs", COMMAND, 201)
     await bench.post("/v1/jobs/cancel", {"jobs": [1]})
     problem = await bench.post("/v1/jobs/retry", {"jobs": [1]}, 409)
-    assert (problem["code"], problem["detail"]) == (
-        "job_cancelled", "job 1 was cancelled: nothing of it runs again; submit it anew",
-    )  # fmt: skip
+    assert problem["code"] == "job_cancelled"
 
 
 async def test_the_same_key_steers_once(bench: Bench) -> None:

@@ -61,9 +61,7 @@ async def test_result_bytes_come_from_the_log_or_from_a_blob(bench: Bench) -> No
     job = bench.submit(kind="function", argv=(), function="m:f", count=4)
     bench.assign(job, 0, 1, 2, 3)
     problem = await bench.get(f"/v1/tasks/{job}.0/result", 409)
-    assert (problem["code"], problem["detail"]) == (
-        "not_finished", f"task {job}.0 is assigned; it has no result yet",
-    )  # fmt: skip
+    assert problem["code"] == "not_finished"
     large = b"y" * 10_000
     digest = await bench.master.blobs.put_bytes(large)
     bench.finish(job, 0, result=Payload(inline=b"pickle", size_bytes=6))

@@ -39,20 +39,6 @@ def test_reports_come_back_after_a_crash(tmp_path: Path) -> None:
     again.close()
 
 
-@pytest.mark.parametrize("cut_bytes", [1, 3, 10])
-def test_a_torn_end_costs_the_last_batch(tmp_path: Path, cut_bytes: int) -> None:
-    journal = ReportJournal(tmp_path / "reports")
-    journal.keep((report(0),))
-    journal.keep((report(1),))
-    journal.close()
-    os.truncate(tmp_path / "reports", (tmp_path / "reports").stat().st_size - cut_bytes)
-
-    again = ReportJournal(tmp_path / "reports")
-
-    assert again.load() == [report(0)]
-    again.close()
-
-
 def test_garbage_is_no_report(tmp_path: Path) -> None:
     (tmp_path / "reports").write_bytes(os.urandom(1000))
 

@@ -58,12 +58,13 @@ def test_reports_after_one_that_did_not_fit_are_not_lost(tmp_path: Path) -> None
     again.close()
 
 
-def test_reports_after_a_torn_end_are_not_lost(tmp_path: Path) -> None:
+@pytest.mark.parametrize("cut_bytes", [1, 3, 10])
+def test_a_torn_end_costs_the_last_batch_and_no_later_one(tmp_path: Path, cut_bytes: int) -> None:
     journal = ReportJournal(tmp_path / "reports")
     journal.keep((report(0),))
     journal.keep((report(1),))
     journal.close()
-    os.truncate(tmp_path / "reports", (tmp_path / "reports").stat().st_size - 3)
+    os.truncate(tmp_path / "reports", (tmp_path / "reports").stat().st_size - cut_bytes)
     second = ReportJournal(tmp_path / "reports")
     assert second.load() == [report(0)]
     second.keep((report(2),))
