@@ -20,12 +20,14 @@ class NoLeader(DepalmaError):
 class Rejected(DepalmaError):
     """The cluster refused the request; nothing was changed.
 
-    `code` is a stable word for programs (`unknown_job`, `bad_field`, `not_authorised`, …).
+    `code` is a stable word for programs (`unknown_job`, `bad_field`, `not_authorised`, …). For some codes, `cause` is
+    a further such word.
     """
 
-    def __init__(self, message: str | None = None, *, code: str = "rejected") -> None:
+    def __init__(self, message: str | None = None, *, code: str = "rejected", cause: str = "") -> None:
         super().__init__(message)
         self.code = code
+        self.cause = cause
 
 
 class JobFailed(DepalmaError):

@@ -55,6 +55,7 @@ from depalma.leader.change_notifier import AT_REST, CODE, HOSTS, LEADER, ChangeN
 from depalma.leader.known_masters import known_masters, urls
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
+from depalma.leader.refusals import CommandRefused
 from depalma.leader.retention import JobRetention
 from depalma.loop_errors import error_in
 from depalma.model import MasterAddress
@@ -277,7 +278,7 @@ class Master:
             await asyncio.sleep(0)  # lets the agents' connections write the tasks before the caller gets its answer
         await state_at_rest(self.machine, self.notifier)
         if isinstance(outcome, RefusedCommand):
-            raise Rejected(outcome.message, code=outcome.code)
+            raise CommandRefused(outcome)
         if not isinstance(outcome, Applied):
             raise TypeError(f"{type(command).__name__} answered {outcome!r}")
         if isinstance(command, SubmitJob):

@@ -38,7 +38,14 @@ from depalma.model.protocol import (
     PrivateWorkersEnded,
     Processes,
 )
-from depalma.model.working_directory import ALL_REMOVED, FILE_UNREADABLE, LEFT_BYTES, LEFT_INDEX, LIVE_FILE, LIVE_INDEX
+from depalma.model.working_directory import (
+    FILE_UNREADABLE,
+    FILES_REMOVED,
+    LEFT_BYTES,
+    LEFT_INDEX,
+    LIVE_FILE,
+    LIVE_INDEX,
+)
 from depalma.shipping.installed_modules import installed_among
 
 _OUTPUT_BYTES = 1024 * 1024
@@ -216,10 +223,11 @@ class LeaderQueries:
         try:
             return Output(ask.request, *leftover_files.read(directory, ask.stream, *_range_of(ask)), ended=True)
         except FileNotFoundError:
-            problem = f"{ALL_REMOVED}: see output_keep_days and output_keep_bytes, and the room on its disk"
+            problem = "none are kept (any more): see output_keep_days and output_keep_bytes, and the room on its disk"
+            return Output(ask.request, b"", 0, ended=True, error=problem, cause=FILES_REMOVED)
         except (OSError, ValueError) as error:
             problem = f"they cannot be read: {getattr(error, 'strerror', error)}"
-        return Output(ask.request, b"", 0, ended=True, error=problem)
+            return Output(ask.request, b"", 0, ended=True, error=problem)
 
     def _read_live_files(self, ask: AskOutput, scratch: str, globs: tuple[str, ...]) -> Output:
         """Lists an attempt's scratch directory or reads part of one file in it, as the stream's name asks."""
@@ -232,8 +240,10 @@ class LeaderQueries:
             modified_ns = min(max(0, status.st_mtime_ns), 2**63 - 1)  # A task can set a time that no frame can hold.
             return Output(ask.request, data, status.st_size, ended=False, modified_ns=modified_ns)
         except OSError as error:
-            beginning = "they cannot be listed: " if ask.stream == LIVE_INDEX else FILE_UNREADABLE
-            return Output(ask.request, b"", 0, ended=False, error=printable(f"{beginning}{error.strerror or error}"))
+            is_list = ask.stream == LIVE_INDEX
+            what, cause = ("they cannot be listed", "") if is_list else ("the file cannot be read", FILE_UNREADABLE)
+            problem = printable(f"{what}: {error.strerror or error}")
+            return Output(ask.request, b"", 0, ended=False, error=problem, cause=cause)
 
 
 def _range_of(ask: AskOutput) -> tuple[int, int]:

@@ -102,6 +102,7 @@ from depalma.consensus import (
 )
 from depalma.errors import Rejected
 from depalma.leader.change_notifier import LEADER
+from depalma.leader.refusals import CommandRefused
 from depalma.model.credential_headers import EXPIRES_HEADER, WARN_S
 from depalma.model.version_headers import VERSION_HEADER
 
@@ -317,6 +318,8 @@ def problem_of(error: Exception, request: web.Request, route: Route | None) -> P
     match error:
         case Problem():
             return error
+        case CommandRefused():
+            return Problem(error.code, str(error), job=error.job)
         case Rejected():
             return Problem(error.code, str(error))
         case StoreFull() if CALLER.get().role == "agent":

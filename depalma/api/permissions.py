@@ -144,7 +144,7 @@ def _check_jobs(command: AnyLogCommand, caller: Caller, state: ClusterState) -> 
         job = state.jobs.get(job_id)
         # The state must not decide this: by the time it applies the log command, the id may be another user's job.
         if job is None:
-            raise Problem("unknown_job", f"there is no job {job_id}")
+            raise Problem("unknown_job", f"there is no job {job_id}", job=job_id)
         check_job(caller, permission, job)
         if _changed_share(command) is not None and not caller.owns(job):  # whatever `others` allows
             raise refusal(f"job {job.id} is not yours, so you may not share it; ask its user or an administrator")
@@ -172,7 +172,7 @@ def _check_jobs_read(command: Any, caller: Caller, state: ClusterState) -> None:
     for job_id in source_jobs(getattr(command, "sources", ())).union(*map(jobs_read_by, specs)):
         # The state must not decide this: by the time it applies the log command, the id may be another user's job.
         if job_id >= state.next_job:
-            raise Problem("unknown_job", f"there is no job {job_id}")
+            raise Problem("unknown_job", f"there is no job {job_id}", job=job_id)
         if job_id in state.jobs:
             check_job(caller, Permission.OUTPUT, state.jobs[job_id])
 

@@ -67,17 +67,29 @@ class ProblemView(Struct, frozen=True, kw_only=True, omit_defaults=True):
     leader: str = ""
     retry_after_s: float | None = None
     oldest: int | None = None  #: events_gone: the oldest index that is kept
+    cause: str = ""  #: log_unavailable: `files_removed` or `file_unreadable`, if it is one of these
 
 
 class Problem(Exception):
     """Ends a request with an error response."""
 
-    def __init__(self, code: str, detail: str, *, oldest: int | None = None, status: int | None = None) -> None:
+    def __init__(
+        self,
+        code: str,
+        detail: str,
+        *,
+        oldest: int | None = None,
+        status: int | None = None,
+        job: int = 0,
+        cause: str = "",
+    ) -> None:
         super().__init__(detail)
         self.code = code
         self.status = status or STATUS.get(code, 409)
         self.detail = detail
         self.oldest = oldest
+        self.job = job  #: the one that an `unknown_job` is about, if it may have been forgotten
+        self.cause = cause
         self.headers: dict[str, str] = {}
 
     def view(self, leader: str) -> ProblemView:
@@ -90,6 +102,7 @@ class Problem(Exception):
             leader=leader,
             retry_after_s=_RETRY_AFTER_S.get(self.code),
             oldest=self.oldest,
+            cause=self.cause,
         )
 
     def response(self, leader: str) -> web.Response:

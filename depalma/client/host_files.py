@@ -19,7 +19,7 @@ from depalma.client.routes.jobs import task_path
 from depalma.errors import Rejected
 from depalma.files import links, sparse
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
-from depalma.model.working_directory import ALL_REMOVED, FILE_UNREADABLE, UNNAMED_REMOVED, LeftoverFile
+from depalma.model.working_directory import FILE_UNREADABLE, FILES_REMOVED, UNNAMED_REMOVED, LeftoverFile
 from depalma.upgrades.leftover_files import mode_of
 
 Warn = Callable[[str], object]
@@ -44,7 +44,7 @@ def loss_of(task: str, attempt: int | None = None) -> ApiCall[Loss]:
     """
     answer = yield _request(task, "left-files", attempt=attempt)._replace(raw=True)
     if answer.status != 200:
-        return Loss.ALL if ALL_REMOVED.encode() in answer.body else Loss.UNKNOWN
+        return Loss.ALL if answer.problem().get("cause") == FILES_REMOVED else Loss.UNKNOWN
     return Loss.UNNAMED if UNNAMED_REMOVED.encode() in answer.body else Loss.NONE
 
 
@@ -136,9 +136,9 @@ def _fetch_live_file(
         try:
             modified_ns = yield from read_consistently(partial(request, path=file.path), copy)
         except Rejected as error:
-            if FILE_UNREADABLE not in str(error):
+            if error.cause != FILE_UNREADABLE:
                 raise
-            return str(error).partition(FILE_UNREADABLE)[2]
+            return str(error)
         if modified_ns is None:
             return "the task rewrites it faster than it can be fetched"
         extents = sparse.whole(copy.seek(0, os.SEEK_END))

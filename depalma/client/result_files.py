@@ -30,7 +30,7 @@ from depalma.files import merging
 from depalma.model import Payload
 from depalma.model.arrays import MAX_LISTED_INDICES
 from depalma.model.task_parts import Part, parts_of, place_of, resumed_warning, slurm_index, task_directories
-from depalma.model.working_directory import ALL_REMOVED
+from depalma.model.working_directory import FILES_REMOVED
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
@@ -198,7 +198,7 @@ def _fetch_left(task: TaskViewJson, attempt: int, directory: Path, warn: Warn, *
         has_begun = any(directory.iterdir())
         if has_only_directories and error.code == "log_unavailable":
             warn(f"the empty directories that task {name} has left cannot be fetched from its host")
-        elif may_be_gone and not has_begun and ALL_REMOVED in str(error):
+        elif may_be_gone and not has_begun and error.cause == FILES_REMOVED:
             warn(f"the unnamed files of task {name} are gone from its host: you get only those that the cluster keeps")
         else:
             raise

@@ -71,7 +71,7 @@ def error_of(job: int, result: TaskResult, data: Data | None) -> DepalmaError:
         late = JobTimeout(f"{where} {message or 'ran longer than its limit'}")
         late.code = "time_limit"
         return late
-    if data is None and message.startswith("HostMismatch"):
+    if result.error_code == "host_mismatch":
         return HostMismatch(f"{where}: {message}. Run the program with the hosts' version, or add a host with yours")
     error = _failed(where, message, result, data)
     python = results.details_of(data or b"").get("python", results.PYTHON)

@@ -54,7 +54,7 @@ def cause_of(report: Report, stderr: str = "") -> Cause | None:
         return _OF_RETURNS.get(kind)
     if report.outcome == "timed_out":
         return HANGING if kind == faults.HANGING else None
-    if report.outcome != "failed" or (report.error_code and kind != faults.LOST_OUTPUT):
+    if report.outcome != "failed" or (report.error_code not in ("", "host_mismatch") and kind != faults.LOST_OUTPUT):
         return None
     has_begun = kind != faults.NOT_STARTED
     said = error[-_LAST_CHARACTERS:] + stderr[-_LAST_CHARACTERS:]

@@ -22,7 +22,6 @@ from depalma.leader.webhook_requests import Outcome, plain
 from depalma.model import EventView
 from depalma.model.mail import MAIL_WEBHOOK, recipients_of, server_of
 from depalma.model.quotes import ALL_QUOTES
-from depalma.model.webhooks import DROPPED
 from depalma.state.commands import QueueMail
 from depalma.state.mail import WHOLE_JOB, due_warnings
 from depalma.state.queries.views import job_reason, task_view
@@ -117,7 +116,7 @@ class MailSender:
 
 def _dropped(number: int, reason: str) -> Outcome:
     """Logs that a mail is given up, and returns the outcome that skips it."""
-    error = plain(f"{DROPPED} {number}: {reason}")
+    error = plain(f"dropped id {number}: {reason}")
     log.warning("mail: %s", error)
     return Outcome(error, is_dropped=True)
 

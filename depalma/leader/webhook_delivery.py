@@ -47,8 +47,8 @@ AHEAD = 100
 #: The error of a refused test mail stays for so long at least, so that `webhook test` sees it before the next success.
 REFUSED_TEST_S = 3.0
 
-#: (name, epoch, last id that was delivered, what is wrong with the next one)
-Note = tuple[str, int, int, str]
+#: (name, epoch, last id that was delivered, what is wrong, whether that has made it give up that id)
+Note = tuple[str, int, int, str, bool]
 
 
 class WebhookDeliveries:
@@ -105,8 +105,10 @@ class WebhookDeliveries:
             await self._noted.wait()
             self._noted.clear()
             notes, self._notes = self._notes, {}
+            targets = tuple(note[:4] for note in notes.values())
+            dropping = tuple(name for name, note in notes.items() if note[4])
             try:
-                await self._context.execute(DeliverWebhooks(tuple(notes.values()), self._context.wall()))
+                await self._context.execute(DeliverWebhooks(targets, self._context.wall(), dropping))
             except (NotLeader, OutcomeUnknown) as error:
                 # This master may still lead: propose what is not recorded again, unless there is newer progress.
                 log.info("recording deliveries: %s", error)
@@ -167,13 +169,13 @@ class WebhookDelivery:
         if not error or outcome.is_dropped:
             self._position, self._failures = number, 0
             self._ahead.popleft()
-            self._note((self._name, self._epoch, number, error))
+            self._note((self._name, self._epoch, number, error, outcome.is_dropped))
             if error and event.kind == "webhook.tested":
                 await self._pause(REFUSED_TEST_S)
             return
         self._failures += 1
         if (webhook.delivered, webhook.error) != (self._position, error):
-            self._note((self._name, self._epoch, self._position, error))
+            self._note((self._name, self._epoch, self._position, error, False))
         pause = pause_s(self._failures, random.random(), outcome.retry_after_s)
         log.info("webhook %s: id %d, try %d: %s; next in %.1f s", self._name, number, self._failures, error, pause)
         await self._pause(pause)

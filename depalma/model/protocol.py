@@ -158,6 +158,7 @@ class Output(Frame, frozen=True, tag="output"):
     runs: tuple[int, ...] | None = None
     lines_before: int | None = None  #: line feeds before the offset, if they were asked for and could be counted
     modified_ns: int = 0  #: when the file of a running attempt was last changed
+    cause: str = ""  #: of `error`, if programs act on it (model/working_directory.py)
 
 
 class Samples(Frame, frozen=True, tag="samples"):

@@ -362,6 +362,7 @@ class WebhookView(Struct, frozen=True, kw_only=True):
     missing: int | None  #: ids that were dropped undelivered; None = not known, the cluster was restored
     error: str = ""  #: why the next one cannot be delivered
     failing_since: float | None = None
+    has_dropped: bool = False  #: of mail: `error` is why the id `delivered` was given up instead
 
 
 class WebhookSaved(Struct, frozen=True):

@@ -9,10 +9,8 @@ from msgspec import Struct
 LEFT_INDEX, LEFT_BYTES = "left-index", "left-bytes"
 #: Streams of a running attempt: the list of its files, and one file, whose percent-encoded path follows.
 LIVE_INDEX, LIVE_FILE = "live-index", "live-file/"
-#: How a host begins its answer about one such file that it cannot hand out.
-FILE_UNREADABLE = "the file cannot be read: "
-#: How a host begins its answer when it has removed all files of an attempt.
-ALL_REMOVED = "none are kept (any more)"
+#: The causes for which a host hands out no files: it cannot read one such file, or has removed all of an attempt.
+FILE_UNREADABLE, FILES_REMOVED = "file_unreadable", "files_removed"
 #: The `problem` of the last entry in the list when it has removed all but the named outputs.
 UNNAMED_REMOVED = "the host has removed the files that --output does not name, to make room"
 

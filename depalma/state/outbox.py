@@ -51,6 +51,7 @@ class Webhook(Struct, array_like=True, gc=False):
     failing_since: float | None = None
     #: only for mail (`mail.py`): job → task → the last percentage of its time limit that was told
     begun: dict[int, dict[int, int]] = {}
+    has_dropped: bool = False  #: `error` is why it has given up the id `delivered` and gone on
 
     def wants(self, job: Job) -> bool:
         """Returns whether a job passes the webhook's filters by job, user and tag."""

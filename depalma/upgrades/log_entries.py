@@ -18,6 +18,7 @@ from depalma.state.commands import (
     Applied,
     AssignGang,
     AssignTasks,
+    DeliverWebhooks,
     HostSuspect,
     LogCommand,
     LogCommandRejected,
@@ -26,6 +27,7 @@ from depalma.state.commands import (
 )
 from depalma.state.commands.origin import Origin
 from depalma.upgrades.host_sentences import problem_in
+from depalma.upgrades.mail_sentences import says_dropped
 from depalma.upgrades.values import upgraded
 
 
@@ -77,6 +79,9 @@ def decode(data: bytes) -> LogEntry:
             command = replace(command, revives_dependents=False)
         case _AssignNested():
             command = replace(command.assignment, at=command.at, nested=True)
+        case DeliverWebhooks():
+            dropping = tuple(name for name, _, _, error in command.targets if says_dropped(error))
+            command = replace(command, dropping=dropping)
         case HostSuspect():
             command = replace(command, problem=problem_in(command.reason))
     return LogEntry(upgraded(command), origin)

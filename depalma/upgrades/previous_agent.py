@@ -4,9 +4,17 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from depalma.model.protocol import Welcome
+from depalma.model.protocol import Output, Welcome
+from depalma.model.working_directory import FILE_UNREADABLE, FILES_REMOVED
 
 _ALL_CAPABILITIES_OF_0_6 = 6
+
+
+def upgraded_output(output: Output) -> Output:
+    """Returns an answer about an attempt's files with the cause that an agent of 0.6 says only in its error."""
+    causes = {"none are kept (any more)": FILES_REMOVED, "the file cannot be read: ": FILE_UNREADABLE}
+    cause = next((cause for words, cause in causes.items() if output.error.startswith(words)), "")
+    return replace(output, cause=cause) if cause else output
 
 
 def for_any_agent(welcome: Welcome) -> Welcome:

@@ -12,6 +12,7 @@ from depalma.state.snapshot import pieces
 from depalma.state.snapshot.records import HostRecord, JobRecord
 from depalma.upgrades.agent_reports import upgraded_facts
 from depalma.upgrades.host_sentences import problem_in
+from depalma.upgrades.mail_sentences import says_dropped
 from depalma.upgrades.specs import upgraded_spec
 from depalma.upgrades.task_sentences import need_in, upgrade_history, upgraded_outcome
 from depalma.upgrades.values import upgraded
@@ -64,6 +65,9 @@ def upgraded_piece(piece: pieces.AnyPiece) -> pieces.AnyPiece:
         case pieces.StoriesPiece():
             for _, history in piece.histories:
                 upgrade_history(history)
+        case pieces.WebhooksPiece():
+            for webhook in piece.webhooks:
+                webhook.has_dropped = says_dropped(webhook.error)
         case pieces.HostsPiece():
             for host in piece.hosts:
                 host.facts = host.facts and upgraded_facts(host.facts)

@@ -20,6 +20,7 @@ Ending = TypeVar("Ending", Report, SharedOutcome)
 
 _NOT_COMMITTED = "its checkpoint was not committed: "
 _KILLED_AT_END = "processes that it left running were killed: "
+_HOST_MISMATCH = "HostMismatch: made by Python "
 _BLOB_IS_LOST = "no machine has blob "
 _PLAIN_EXIT = re.compile(r"exit code [0-9]+(?:: (.*))?|killed by .*")
 _RESULT = re.compile(r"depends on task ([0-9]+)\.([0-9]+), ")
@@ -32,6 +33,8 @@ def with_error_facts(ending: Ending) -> Ending:
     error = ending.error
     if not error or ending.checkpoint_problem or ending.exception is not None:
         return ending
+    if error.startswith(_HOST_MISMATCH) and not ending.error_code:
+        return replace(ending, error_code="host_mismatch")
     if error.startswith(_KILLED_AT_END) and ending.directory is not None:
         ending = replace(ending, directory=replace(ending.directory, has_killed_processes=True))
     if problem := error.partition(_NOT_COMMITTED)[2]:

@@ -9,7 +9,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model import HostFacts, JobSpec, Report
+from depalma.model.protocol import Output
 from depalma.upgrades.agent_reports import upgraded_facts, upgraded_report
+from depalma.upgrades.previous_agent import upgraded_output
 from depalma.upgrades.specs import upgraded_spec
 
 T = TypeVar("T")
@@ -18,6 +20,7 @@ _UPGRADES: dict[type, Callable[[Any], Any]] = {
     JobSpec: upgraded_spec,
     HostFacts: upgraded_facts,
     Report: upgraded_report,
+    Output: upgraded_output,
 }
 
 

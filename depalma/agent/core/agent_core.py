@@ -398,7 +398,7 @@ class AgentCore:
             attempt = self.attempts[ref] = LocalAttempt(ref, job.as_alternative(argument.alternative), argument, now)
             attempt.job.attempt_count += 1
             if job.problem:
-                self._report_unstarted(attempt, "failed", job.problem)
+                self._report_unstarted(attempt, "failed", job.problem, "host_mismatch")
             elif closed := self._closed_to(job):
                 self._report_unstarted(attempt, "returned", closed)
             else:

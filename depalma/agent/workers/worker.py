@@ -391,7 +391,8 @@ class Worker:
         job = self.jobs[task.job_key]
         if job.caller_python != results.PYTHON:
             found = f"{sys.executable} is Python {results.PYTHON}"
-            return Outcome(error=f"HostMismatch: made by Python {job.caller_python}, but {found}")
+            error = f"HostMismatch: made by Python {job.caller_python}, but {found}"
+            return Outcome(error=error, error_code="host_mismatch")
         script.begin_task(job.function, keeps_state=job.keeps_state)
         if not job.is_cleaned_up:
             preparation.watch = partial(self._preparing, task)

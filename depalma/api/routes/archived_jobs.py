@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
 
 from aiohttp import web
@@ -26,27 +25,23 @@ from depalma.state.queries.views import job_view
 _KEEP = BodyDecoder(KeepRequest)
 _CURVES = BodyDecoder(Cursor)
 _RECORDS = BodyDecoder(RecordsRequest)
-#: The message with which the state refuses a job that it does not have.
-_UNKNOWN = re.compile(r"there is no job (\d{1,18})")
 
 
 class ForgottenJob(Problem):
     """The job existed, but the state has forgotten it."""
 
     def __init__(self, job: int, why: str = "it finished") -> None:
-        super().__init__("job_gone", f"job {job} is no longer kept: {why}")
-        self.job = job
+        super().__init__("job_gone", f"job {job} is no longer kept: {why}", job=job)
 
 
 def as_forgotten(api: Api, problem: Problem) -> Problem:
     """Turns the problem `unknown_job` into ForgottenJob if the job once existed; returns other problems unchanged.
 
-    The state refuses a log command for a forgotten job with the same message as for a job that never existed.
+    The state refuses a log command for a forgotten job just as for a job that never existed.
     """
-    job = _UNKNOWN.fullmatch(problem.detail) if problem.code == "unknown_job" else None
-    if job is None or not 0 < int(job[1]) < api.state.next_job:
+    if problem.code != "unknown_job" or not 0 < problem.job < api.state.next_job:
         return problem
-    return ForgottenJob(int(job[1]), "it finished and can no longer be changed")
+    return ForgottenJob(problem.job, "it finished and can no longer be changed")
 
 
 def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Awaitable[web.StreamResponse]]) -> Handler:

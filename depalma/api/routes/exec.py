@@ -121,7 +121,7 @@ def _target(api: Api, job: Job, task: int | None) -> tuple[AttemptRef, str]:
     """
     ref = exec_target(job, task)
     if isinstance(ref, LogCommandRejected):
-        raise Problem(ref.code, ref.message)
+        raise Problem(ref.code, ref.message, job=ref.job)
     host = job.running[ref[1]].host
     api.services.sessions.exec_sessions.check(host)
     return ref, host

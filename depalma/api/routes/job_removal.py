@@ -65,7 +65,7 @@ async def _removable_jobs(api: Api, named: tuple[int, ...]) -> tuple[int, ...]:
         if not api.caller.owns(job):
             raise refusal(f"job {job.id} is not yours, so you may not remove it; ask its user or an administrator")
     if wrong := await in_slices(removal_problem(state, jobs)):
-        raise Problem(wrong.code, wrong.message)
+        raise Problem(wrong.code, wrong.message, job=wrong.job)
     return jobs
 
 

@@ -19,7 +19,7 @@ from depalma.event_loop import in_slices
 from depalma.model import AttemptRef
 from depalma.model.protocol import Output
 from depalma.model.working_directory import (
-    ALL_REMOVED,
+    FILES_REMOVED,
     LEFT_BYTES,
     LEFT_INDEX,
     LIVE_FILE,
@@ -86,9 +86,10 @@ async def _ask_host(api: Api, host: str, ref: AttemptRef, stream: str, offset: i
     answer = await ask(host, ref, stream, offset, MAX_LOG_BYTES, ASK_S, patient=patient)
     if answer is None or answer.error:
         why = answer.error if answer is not None else "it does not answer; ask again when it is back"
+        cause = answer.cause if answer is not None else ""
         if known is None:
-            why = f"{ALL_REMOVED}, since it has left the cluster"
-        raise Problem("log_unavailable", f"the files of task {ref[0]}.{ref[1]} on host {host}: {why}")
+            why, cause = "none are kept (any more), since it has left the cluster", FILES_REMOVED
+        raise Problem("log_unavailable", f"the files of task {ref[0]}.{ref[1]} on host {host}: {why}", cause=cause)
     return answer
 
 

@@ -8,7 +8,6 @@ from msgspec import Struct
 from depalma.api.context import Api
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.model.mail import MAIL_WEBHOOK
-from depalma.model.webhooks import DROPPED
 
 
 class MailStatus(Struct, frozen=True):
@@ -21,7 +20,7 @@ async def status(api: Api, request: web.Request) -> web.StreamResponse:
     outbox = api.state.webhooks.by_name.get(MAIL_WEBHOOK)
     enabled = bool(outbox and api.services.config.settings.smtp)
     # One user's mistyped address is no reason to warn the others.
-    failing = bool(outbox and outbox.error and not outbox.error.startswith(DROPPED))
+    failing = bool(outbox and outbox.error and not outbox.has_dropped)
     return api.reply(request, MailStatus(enabled, failing))
 
 

@@ -54,6 +54,7 @@ def _view(api: Api, webhook: Webhook) -> WebhookView:
         missing=missing if missing < NUMBERS_JUMP else None,
         error=webhook.error,
         failing_since=webhook.failing_since,
+        has_dropped=webhook.has_dropped,
     )
 
 

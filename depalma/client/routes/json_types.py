@@ -1751,6 +1751,7 @@ class WebhookViewJson(TypedDict, total=False):
     missing: int | None
     error: str
     failing_since: float | None
+    has_dropped: bool
 
 
 class WhyWaitingJson(TypedDict, total=False):

@@ -15,7 +15,6 @@ from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, moment
 from depalma.ctl.session import CliSession
 from depalma.ctl.standard_streams import protect_stdout
-from depalma.model.webhooks import DROPPED
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import WebhookSavedJson, WebhookViewJson
@@ -268,7 +267,7 @@ def webhook_test(session: CliSession, name: str, wait_s: float) -> None:
     """
     number = session.run(webhook_routes.send_test_event(name))
     view = session.run(webhook_routes.webhook_when_delivered(name, number, wait_s))
-    if view["delivered"] < number or view["error"].startswith(f"{DROPPED} {number}:"):
+    if view["delivered"] < number or (view["has_dropped"] and view["delivered"] == number):
         why = view["error"] or f"the receiver has not answered yet ({count(view['waiting'], 'event')} waiting)"
         raise failures.Failure(f"webhook {name}: id {number} is not delivered: {why}", code="not_delivered")
     if session.structured or session.output == "name":

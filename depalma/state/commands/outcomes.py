@@ -19,6 +19,12 @@ class LogCommandRejected(Struct, frozen=True, gc=False):
 
     code: str
     message: str
+    job: int = 0  #: the job that a refusal `unknown_job` is about, if the command was about nothing else
+
+
+def no_such_job(job: int) -> LogCommandRejected:
+    """Returns the refusal of a command for a job that never existed, or is forgotten."""
+    return LogCommandRejected("unknown_job", f"there is no job {job}", job)
 
 
 class AssignOutcome(Struct, frozen=True, gc=False):

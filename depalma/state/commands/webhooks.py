@@ -76,6 +76,7 @@ class DeliverWebhooks(LogCommand, frozen=True, tag="webhook.deliver"):
 
     targets: tuple[tuple[str, int, int, str], ...]
     at: float
+    dropping: tuple[str, ...] = ()  #: the targets whose error is why they have given up their last id and gone on
 
 
 class QueueMail(LogCommand, frozen=True, tag="mail.queue"):

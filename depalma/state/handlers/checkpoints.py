@@ -109,7 +109,7 @@ def with_earlier_refusal(job: Job, attempt: Attempt, report: Report) -> Report:
 
 def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None:
     """Counts a failed attempt against the checkpoint that it began with, for all committing members of its gang."""
-    if report.error_code not in ("", "bad_inputs"):
+    if report.error_code not in ("", "bad_inputs", "host_mismatch"):
         return  # A limit has ended the attempt, which says nothing about its checkpoint.
     if job.gangs and job.gangs[gang_of(job, index)].ending:
         return  # The failure of another member has ended this one, and was counted already.

@@ -6,6 +6,7 @@ from depalma.model import AttemptRef
 from depalma.model.exec_protocol import MAX_COMMAND_BYTES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, ExecTask, LogCommandRejected
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.event_log import Detail
 from depalma.state.event_secrets import SHELL, program_of
 from depalma.state.handlers.validation import bad_field
@@ -23,7 +24,7 @@ def exec_task(state: ClusterState, command: ExecTask) -> Applied | LogCommandRej
         return Applied(known.value, state.version)
     job = state.jobs.get(command.job)
     if job is None:
-        return LogCommandRejected("unknown_job", f"there is no job {command.job}")
+        return no_such_job(command.job)
     if wrong := _words_problem(command):
         return wrong
     ref = exec_target(job, command.task)

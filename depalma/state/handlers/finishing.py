@@ -251,7 +251,7 @@ def _end_attempt(
 def _keep_old_problems(state: ClusterState, job: Job, position: int) -> None:
     """Completes the history of a task that has gone back to the queue, while an old log is replayed."""
     # Old rule: an attempt has the checkpoint problem that its reason names, which may be that of another member.
-    if job.spec.checkpoint and state.replays_before(7) and position in job.histories:
+    if state.replays_before(7) and position in job.histories:
         upgrade_history(job.histories[position])
 
 

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AdoptCheckpoints, Applied, LogCommandRejected
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
@@ -21,7 +22,7 @@ def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied
     """Replaces the checkpoints of a task and its gang by those found after a restore, and restarts running attempts."""
     job = state.jobs.get(command.job)
     if job is None:
-        return LogCommandRejected("unknown_job", f"there is no job {command.job}")
+        return no_such_job(command.job)
     if wrong := _problem(job, command):
         return wrong
     resumption, inherited = job.ensure_resumption(), _inheritance(state, job, command.task)

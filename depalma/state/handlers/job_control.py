@@ -17,6 +17,7 @@ from depalma.state.commands import (
     SetJobs,
     SuspendJobs,
 )
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.event_log import Detail
 from depalma.state.handlers.job_changes import (
     change_job,
@@ -218,7 +219,7 @@ def _jobs_problem(
     """Refuses a list of jobs one of which is unknown or has a `problem`, and a `by` that is too long."""
     unknown = next((job for job in jobs if job not in state.jobs), None)
     if unknown is not None:
-        return LogCommandRejected("unknown_job", f"there is no job {unknown}")
+        return no_such_job(unknown)
     if len(by) > 200:
         return bad_field("by", by, "at most 200 characters")
     for job_id in dict.fromkeys(jobs):

@@ -6,6 +6,7 @@ from collections.abc import Collection
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, RemoveJobs
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.validation import text_problem
 from depalma.state.queue.sources import needed_jobs
 from depalma.state.steps import Steps
@@ -37,7 +38,7 @@ def removal_problem(state: ClusterState, jobs: Collection[int]) -> Steps[LogComm
     for job_id in jobs:
         job = state.jobs.get(job_id)
         if job is None:
-            return LogCommandRejected("unknown_job", f"there is no job {job_id}")
+            return no_such_job(job_id)
         if not job.is_final:
             return LogCommandRejected("not_finished", f"job {job_id} has not ended; wait for it, or cancel it first")
         if job_id in needed and not job.removed:

@@ -10,6 +10,7 @@ from depalma.model import Report, faults
 from depalma.model.sources import Source, SourceGroup
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, RecomputeResult
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.completions import FinishedTask
 from depalma.state.jobs import Job
 from depalma.state.queue import sources
@@ -35,7 +36,7 @@ def recompute_result(state: ClusterState, command: RecomputeResult) -> Steps[App
     job_id, task, attempt = command.attempt
     job = state.jobs.get(job_id)
     if job is None:
-        return LogCommandRejected("unknown_job", f"there is no job {job_id}")
+        return no_such_job(job_id)
     outcome = job.outcome(task)
     if outcome is not None and outcome.attempt == attempt and is_on_host_only(job, outcome):
         obstacle = _obstacle(job, task)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, RequeueTasks
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.validation import text_problem
 
 
@@ -15,7 +16,7 @@ def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCo
         return wrong
     job = state.jobs.get(command.job)
     if job is None:
-        return LogCommandRejected("unknown_job", f"there is no job {command.job}")
+        return no_such_job(command.job)
     if not job.spec.restartable:
         return LogCommandRejected("not_restartable", f"job {job.id} is not restartable, so its tasks cannot run again")
     indices = job.running if command.indices is None else command.indices

@@ -8,6 +8,7 @@ from __future__ import annotations
 from depalma.model import MAX_TASKS, JobSpec
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, ForgetJobs, LogCommandRejected, SubmitJob
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import exempt_jobs
@@ -139,4 +140,4 @@ def forget_jobs(state: ClusterState, command: ForgetJobs) -> Steps[Applied | Log
 
 
 def _unknown(job: int) -> LogCommandRejected:
-    return LogCommandRejected("unknown_job", f"there is no job {job}")
+    return no_such_job(job)

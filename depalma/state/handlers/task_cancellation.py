@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CancelTasks, LogCommandRejected
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.validation import bad_field
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import gang_of, members
@@ -68,7 +69,7 @@ def _tasks_problem(state: ClusterState, command: CancelTasks) -> LogCommandRejec
     for job_id, index in command.tasks:
         job = state.jobs.get(job_id)
         if job is None:
-            return LogCommandRejected("unknown_job", f"there is no job {job_id}")
+            return no_such_job(job_id)
         if not job.has(index):
             return LogCommandRejected("unknown_task", job.no_such_task(index))
     return None if len(command.by) <= 200 else bad_field("by", command.by, "at most 200 characters")

@@ -138,7 +138,7 @@ def replay_webhook(state: ClusterState, command: ReplayWebhook) -> Applied | Log
     webhook.epoch = state.version
     waiting = state.webhooks.undelivered(name)
     if not waiting:
-        webhook.error, webhook.failing_since = "", None  # there is nothing left that could fail
+        webhook.error, webhook.failing_since, webhook.has_dropped = "", None, False  # nothing is left that could fail
     detail: Detail = {"webhook": name, "from": command.from_id, "by": command.by}
     state.events.add("webhook.replayed", command.at, detail=detail)
     state.changes.webhooks.add(name)
@@ -170,7 +170,7 @@ def deliver_webhooks(state: ClusterState, command: DeliverWebhooks) -> Applied |
         if webhook is None or webhook.epoch != epoch or not webhook.delivered <= delivered <= webhook.last:
             continue
         recorded += 1
-        webhook.delivered = delivered
+        webhook.delivered, webhook.has_dropped = delivered, name in command.dropping
         _note_health(state, webhook, error[:MAX_ERROR], command.at)
         state.changes.webhooks.add(name)
     return Applied(recorded, state.version)

@@ -29,7 +29,6 @@ from depalma.blobs.service import BlobService, BlobStore
 from depalma.config import ClusterConfig, MasterConfig, Secrets, Settings
 from depalma.consensus import Member, NotLeader, recovery
 from depalma.consensus.snapshot_format import Header
-from depalma.errors import Rejected
 from depalma.history.cluster_history import ClusterHistory
 from depalma.http_server import HttpServerConnections
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
@@ -38,6 +37,7 @@ from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, 
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.leases import Leases
 from depalma.leader.rates import Rates
+from depalma.leader.refusals import CommandRefused
 from depalma.model import HostFacts, JobSpec, LoadHistory, Report, protocol
 from depalma.model.lease import lease_times
 from depalma.model.protocol import AskLoadHistory, AskOutput, AskProcesses, Hello, LoadHistoryAnswer, Output, Processes
@@ -186,7 +186,7 @@ class OneMaster:
         self.blobs.referenced.changed(changes.jobs, changes.forgotten)
         self.notifier.publish([*keys, *([HOSTS] if changes.hosts else []), *([CODE] if changes.code else [])])
         if isinstance(outcome, RefusedCommand):
-            raise Rejected(outcome.message, code=outcome.code)
+            raise CommandRefused(outcome)
         return outcome
 
     def backup_view(self) -> BackupView:

@@ -56,6 +56,7 @@ def test_the_reason_of_a_suspect_host(reason: str, problem: HostProblem | None) 
         ("exit code 1: KeyError: 'lr'", {"exception": "KeyError: 'lr'"}),
         ("exit code 1; its checkpoint was not committed: no room", {"checkpoint_problem": "no room"}),
         ("processes that it left running were killed: cat", {"directory": DirectoryReport(has_killed_processes=True)}),
+        ("HostMismatch: made by Python 3.12, this host runs Python 3.11", {"error_code": "host_mismatch"}),
         ("nosuch: No such file or directory", {}),
     ],
 )

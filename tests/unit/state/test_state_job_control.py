@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from depalma.model.quotes import ALL_QUOTES
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queries.views import job_view, task_view, task_views
@@ -316,7 +317,7 @@ def test_the_attempts_before_are_remembered(bench):
     view = task_view(bench.state, job, 0)
     assert (view.state, view.attempt) == ("queued", 1)
     assert [(one.number, one.host, one.state, one.reason) for one in view.attempts] == [(1, "h1", "failed", "boom")]
-    assert "attempt 1 on h1: failed: boom; queued again" in explain(bench.state, job, 0)
+    assert "attempt 1 on h1: failed: boom; queued again" in explain(bench.state, job, 0, ALL_QUOTES)
 
 
 def test_lost_tasks_are_retried(bench):
