@@ -12,8 +12,6 @@ NO_ROOM = "no_room"
 UNPREPARED = "unprepared"
 #: Something that the leader arranges was not ready: the task's environment, its arguments, its code or its gang.
 NOT_READY = "not_ready"
-#: The agent is too old to read the task's data.
-OLD_AGENT = "old_agent"
 #: The process could not be started, so nothing of the user's has run.
 NOT_STARTED = "not_started"
 #: The process hung in the kernel, as it does on a dead mount.

@@ -284,7 +284,7 @@ class Welcome(Frame, frozen=True, tag="welcome"):
     slots: int = 0  #: what the cluster says that the host has; 0 = what the agent says
     retired_1: bool = False  #: see upgrades/previous_agent.py
     owner_policy: OwnerPolicy = OwnerPolicy()  #: when the machine may work
-    owner_known: OwnerReport | None = None  #: what the cluster knows of its owner; None = it does not want to
+    owner_known: OwnerReport | None = None  #: what the cluster knows of its owner
     pause: HostPause | None = None  #: asked for through the masters
     retired_2: int = 0
     survival: SurvivalRule | None = None  #: None = no attempt may outlive the lease, or its agent

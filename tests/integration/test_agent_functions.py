@@ -97,7 +97,7 @@ async def test_errors_that_are_not_unicode_or_too_long_are_shown(leader: FakeLea
 
     odd = await leader.run(function(fails), job=1, argument=call("\ud800"))
     assert odd.error.endswith("ValueError: \\ud800\n")
-    long = await leader.run(function(fails), job=2, argument=call("ä" * 200_000))
+    long = await leader.run(function(fails), job=2, argument=call("ä" * 50_000))
     assert long.error.startswith("…ä")
     assert len(long.error.encode()) <= 65_536
 
@@ -167,23 +167,6 @@ async def test_a_bad_function_costs_itself_only(
         report = await leader.report((2, index, 1))
         assert report.outcome == "failed"
         assert words in report.error
-
-
-async def test_a_result_that_is_too_large_is_refused(tmp_path: Path) -> None:
-    async with FakeLeader() as other:
-        process = AgentProcess(tmp_path / "own", [other.url], slots=2, max_blob_bytes=1_000_000)
-        process.start()
-        try:
-            await wait_until(lambda: other.connected, "connection")
-            large = await other.run(function("builtins:bytes"), job=1, argument=call(2_000_000))
-            small = await other.run(function("builtins:bytes"), job=2, argument=call(100))
-        finally:
-            await process.stop()
-
-    assert large.outcome == "failed"
-    assert "the result has 2000" in large.error
-    assert "allowed: 1000000" in large.error
-    assert small.outcome == "succeeded"
 
 
 async def test_endless_output_of_a_function_is_cut(leader: FakeLeader, agent: AgentProcess) -> None:

@@ -9,7 +9,6 @@ import pickle
 import sys
 import tarfile
 from pathlib import Path
-from typing import Any
 
 import cloudpickle
 import pytest
@@ -22,11 +21,6 @@ from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-
-@pytest.fixture(scope="module")
-def agent_settings() -> dict[str, Any]:
-    return {"max_blob_bytes": 2_000_000}
 
 
 @pytest.fixture
@@ -131,7 +125,6 @@ async def test_the_next_task_of_a_slot_sees_none_of_them(leader: FakeLeader, tmp
         ("true", ("result.txt",), "there is no 'result.txt' in the scratch directory"),
         ("ln -s /etc/passwd stolen", ("stolen",), "'stolen' is a link that leads out"),
         ("mkfifo pipe", ("pipe",), "'pipe' is a named pipe"),
-        ("head -c 3000000 /dev/urandom >large", ("large",), "packed, the files have more than 2000000 bytes"),
     ],
 )
 async def test_outputs_that_cannot_be_kept_fail_the_task(

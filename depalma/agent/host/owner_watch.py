@@ -55,7 +55,7 @@ class OwnerWatch:
         self._desktop: tuple[float, str] | None = None
         self._gpu_percent: float | None = None
         self._look_s = 0.0
-        self._reported: OwnerReport | None = None  #: what the leader knows; None = it does not want reports
+        self._reported: OwnerReport | None = None  #: what the leader knows; None = no leader has said so yet
         self._wake = asyncio.Event()
         # Threads of the loop's own pool may all be busy with large files.
         self._thread = ThreadPoolExecutor(1, "owner")

@@ -86,6 +86,7 @@ async def last_word(user: aiohttp.ClientWebSocketResponse) -> str:
 async def test_messages_are_relayed_both_ways_unread(bench: Bench, host: Host, wait_until: Wait) -> None:
     wanted = {"task": 1, "argv": ["sh", "-c", "ls"], "tty": True, "rows": 9, "columns": 10, "terminal": "vt100"}
     granted = await bench.post("/v1/jobs/1/exec", {**wanted, "by": "ann"}, headers={"Idempotency-Key": "k1"})
+    assert granted.pop("stream") == "/v1/streams/1/k1?host=h1"
     assert granted == {"visit": "k1", "path": "/v1/exec/k1", "task": "1.1", "attempt": 1, "host": "h1"}
     async with bench.http.ws_connect(f"{bench.url}/v1/exec/k1") as user:
         (opened,) = await wait_until(lambda: host.frames)

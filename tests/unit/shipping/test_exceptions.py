@@ -119,7 +119,7 @@ def test_an_exception_that_is_too_large_is_named() -> None:
     assert arrived(ValueError("x" * LIMIT)).type_name == "ValueError"
 
 
-def test_older_clients_read_a_plain_pickle() -> None:
+def test_other_programs_read_a_plain_pickle() -> None:
     assert pickle.loads(results.dump_error(KeyError("k"), LIMIT)).args == ("k",)
     assert pickle.loads(b"".join(results.dump_pieces(range(3)))) == range(3)
 

@@ -55,7 +55,7 @@ def test_a_lease_counts_only_once_it_is_granted(rig_of: Any) -> None:
     rig.one(rig(ev.Tick(), after_s=9.0), ev.KillAll)
 
 
-def test_nothing_is_asked_for_or_kept_under_a_leader_of_an_older_release(rig_of: Any) -> None:
+def test_nothing_is_asked_for_or_kept_without_a_rule_of_the_leader(rig_of: Any) -> None:
     rig = rig_of()
     rig.assign(LONG, spec=command())
     rig.none(rig(ev.Tick(), after_s=1.0), ev.RequestLeases, ev.LetOutlive)
