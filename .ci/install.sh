@@ -9,13 +9,19 @@ first_stage_programs=(
   docker-registry:docker-registry htpasswd:apache2-utils skopeo:skopeo umoci:umoci mmdebstrap:mmdebstrap crun:crun
 )
 first_stage_extras=test,browser,lint # the check of determinism asks mypy for types
-boot_programs=(cron:cron loginctl:systemd pkaction:polkitd dbus-daemon:dbus '/lib/*/security/pam_systemd.so:libpam-systemd')
-gpu_loaders=('/usr/lib/*/libEGL.so.1:libegl1' '/usr/lib/*/libvulkan.so.1:libvulkan1' '/usr/lib/*/libOpenCL.so.1:ocl-icd-libopencl1')
+later_programs=(
+  faketime:faketime nginx:nginx-light tinyproxy:tinyproxy-bin sshd:openssh-server tcsh:tcsh fish:fish cron:cron
+  pkaction:polkitd dbus-daemon:dbus '/lib/*/security/pam_systemd.so:libpam-systemd' '/usr/lib/*/libEGL.so.1:libegl1'
+  '/usr/lib/*/libvulkan.so.1:libvulkan1' '/usr/lib/*/libOpenCL.so.1:ocl-icd-libopencl1'
+)
 
 # install_suite NAME: all suites but `quick` build on what the first stage needs.
 install_suite() {
-  [ "$1" != quick ] || return 0
-  install_programs "${first_stage_programs[@]}"
+  case $1 in
+    quick) return 0 ;;
+    features | faults) install_programs "${first_stage_programs[@]}" ;;
+    *) install_programs "${first_stage_programs[@]}" "${later_programs[@]}" ;;
+  esac
   DEPALMA_UV="$venv/bin/uv"
   case $1 in
     long | browser | libraries | dask-ray | slurm) use_venv "$first_stage_extras,libraries" ;;
@@ -23,11 +29,6 @@ install_suite() {
   esac
   case $1 in
     features) install_python 3.15 ;;
-    long) install_programs faketime:faketime nginx:nginx-light ;;
-    chaos) install_programs faketime:faketime "${boot_programs[@]}" ;;
-    ssh | upgrade) install_programs sshd:openssh-server tcsh:tcsh fish:fish ;;
-    browser) install_programs nginx:nginx-light ;;
-    images) install_programs tinyproxy:tinyproxy-bin "${gpu_loaders[@]}" ;;
     projects) install_package_managers; install_old_packages ;;
     training) install_pytorch ;;
     slurm) install_pytorch; install_mpi ;;

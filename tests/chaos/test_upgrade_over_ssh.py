@@ -52,7 +52,7 @@ def broken(made: Lab, module: str, *machines: str) -> Iterator[None]:
         fault.unlink()
 
 
-@pytest.mark.alone  # Its load comes by the clock, and it has the default lease.
+# Its load comes by the clock, and it has the default lease, so its suite runs one test at a time.
 def test_an_upgrade_changes_nothing_or_goes_through_and_tasks_go_on(
     needs: Callable[..., None], tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

@@ -95,7 +95,7 @@ def index(tmp_path) -> Iterator[str]:
 def at_home(line: str) -> str:
     words = shlex.split(line)
     if shutil.which(words[0]) is None:
-        pytest.skip(f"{words[0]} is not installed; .ci/run does that")
+        pytest.skip(f"{words[0]} is not installed; bin/test --suite projects does that")
     return run_tool(*words)
 
 

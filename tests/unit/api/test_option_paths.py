@@ -266,7 +266,7 @@ async def test_every_path_gives_the_same_job(lab: Lab, option: Option) -> None:
 def test_an_inner_parallel_needs_nothing_of_the_callers_machine(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from depalma.integrations.joblib_backend import DepalmaBackend  # Only the long tier has joblib.
+    from depalma.integrations.joblib_backend import DepalmaBackend  # The first stage has no joblib.
 
     options = {name: "sub" if name == "cwd" else sample_of(OPTIONS[name]).value}
     expected = specs.function_job("m:f", [], options=options if OPTIONS[name].nested else {})
