@@ -397,7 +397,7 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
     visit(page, "/code/1?from=2")
     expect(page.locator(".output .good")).to_have_text("+SAMPLES = 64")
     act(page, button(page, "Roll back to this"))
-    visit(page, "/people")
+    visit(page, "/users")
     token = act(page, button(page, "Add a user"), name="cleo")
     act(page, button(row(page, "cleo"), "Change role"), role="viewer")
     assert call(lab.url("m1"), token, "GET", "/v1/whoami")["role"] == "viewer"
@@ -405,7 +405,7 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
         act(page, button(row(page, "cleo"), verb))
     expect(main).not_to_contain_text("cleo")
 
-    visit(page, "/record?person=ada")
+    visit(page, "/audit?person=ada")
     check_commands(page)
     for target, changes in {"yearly": 2, "second": 4, "cleo": 5}.items():
         expect(row(page, target)).to_have_count(changes)
@@ -883,7 +883,7 @@ def test_what_users_wrote_stays_text(page: Page, lab: Lab) -> None:
 
     task = f"/tasks/{job}.0"
     for view in ("/", "/jobs?q=img", f"/jobs/{job}", task, "/queue", "/schedules", "/webhooks",
-                 "/hosts/odd", "/record?action=host.drain", f"{task}?stream=stdout"):  # fmt: skip
+                 "/hosts/odd", "/audit?action=host.drain", f"{task}?stream=stdout"):  # fmt: skip
         visit(page, view)
         expect(page.locator("main")).to_contain_text(MARKUP)
         assert page.locator("main img, main u").count() == 0, view

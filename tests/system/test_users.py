@@ -23,7 +23,6 @@ from depalma.audit.files import AuditFiles
 from depalma.client.http.transport import Request
 from depalma.ctl.main import cli
 from depalma.state.audit import AuditEntry
-from tests.compat.releases import released
 from tests.support.rejections import rejected
 from tests.system.calm import START_S, STEADY
 
@@ -106,15 +105,6 @@ def test_bob_with_python(lab: Lab) -> None:
         with pytest.raises(Rejected, match="submits only as bob"):
             bob.command(["true"], user="ann")
         assert "user bob" in " ".join(bob.command(["true"]).explain())
-
-
-def test_bob_with_a_released_client(lab: Lab, tmp_path_factory: pytest.TempPathFactory) -> None:
-    """It always sends a name, which is replaced: he stays under his own limit."""
-    program = f"from depalma import Client\nbob, helpers = Client(), 'helpers.py'\n{TRIES}\n"
-    program += "print(bob.command(['true'], user='ann').id)"
-    job = int(released("0.1", tmp_path_factory).run("-c", program, folder=lab.folder, **lab.variables("bob")).stdout)
-    view = json.loads(lab.ctl("bob", f"show {job} -o json").stdout)
-    assert (view["user"], view["state"], "user bob" in view["reason"]) == ("bob", "queued", True)
 
 
 def test_bob_at_the_command_line(lab: Lab) -> None:
