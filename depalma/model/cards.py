@@ -37,14 +37,7 @@ class Card(Struct, frozen=True, array_like=True, gc=False):
     cuda_index: int | None = None  #: None if CUDA may count the cards of its host in another way than the agent does
     is_instance: bool = False  #: of MIG; CUDA lets a process use only one of these
     is_exclusive: bool = False  #: its compute mode allows only one process
-    driver: DriverFacts | None = None  #: None for AMD's cards, and before `Capability.DRIVER_FACTS`
-
-    def without_traits(self) -> Card:
-        """Returns the card with only the fields that masters before `Capability.CARD_TRAITS` know.
-
-        Its CUDA index, its MIG and exclusive flags, and the facts of its driver are reset to their defaults.
-        """
-        return Card(self.uuid, self.model, self.memory_bytes, self.vendor, self.is_missing)
+    driver: DriverFacts | None = None  #: None for AMD's cards
 
 
 class CardFilter(NamedTuple):
