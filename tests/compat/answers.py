@@ -35,6 +35,7 @@ MOVING = {
         "role": "elections", "term": "elections", "commit_index": "grows with each leader",
         "applied_index": "grows with each leader", "state_hash": "of a state that goes on", "last_contact_s": "an age",
         "version": "the release that opens it", "age_s": "of a backup, which a master soon saves",
+        "feature_level": "went with the mixing of releases",
     },
     "/v1/webhooks": {"error": "of the latest try", "failing_since": "of the latest series of tries"},
     "/v1/users": {"used_at": "is recorded once an hour"},

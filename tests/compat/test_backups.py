@@ -13,7 +13,7 @@ from depalma import Client
 from depalma.local.forked_daemons import DaemonForkServer
 from tests.compat.answers import FINAL, answer, differences, settled
 from tests.compat.command_surface import run
-from tests.compat.packing import AGENTS, BACKUPS, unpack
+from tests.compat.packing import BACKUPS, unpack
 from tests.compat.releases import COMMITS, stored_by
 from tests.compat.stored_cluster import CLUSTER_FILE, MASTERS, StoredCluster, alone
 
@@ -41,8 +41,8 @@ def test_a_backup_is_restored(name: str, kind: str, tmp_path: Path, fork_server:
     reads = json.loads((stored_by(name) / "expected.json").read_text())["reads"]
     ids = {job["name"]: job["id"] for job in reads["/v1/jobs?all=1&limit=1000"]["body"]["jobs"]}
     unpack(stored_by(name), "journal", tmp_path)
-    for daemon in (*MASTERS, *AGENTS):
-        shutil.rmtree(tmp_path / daemon)
+    for master in MASTERS:
+        shutil.rmtree(tmp_path / master)
     with tarfile.open(stored_by(name) / BACKUPS) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has none
         archive.extractall(tmp_path)
@@ -62,7 +62,7 @@ def test_a_backup_is_restored(name: str, kind: str, tmp_path: Path, fork_server:
         for path, before in expected.items():
             assert list(differences(settled(path, before), answer(cluster, path), path)) == []
         with Client(cluster.urls, token_file=tmp_path / "secrets" / "token") as client:
-            assert list(client.job(ids["queued-call"]).results()) == [3]
+            assert list(client.job(ids["queued-call"]).wait(60).results()) == [3]
             if "stored-value" in ids:  # Its argument is an attachment, which only the backup has.
                 client.job(ids["stored-value"]).release()
-                assert list(client.job(ids["stored-value"]).results()) == [2_000]
+                assert list(client.job(ids["stored-value"]).wait(60).results()) == [2_000]

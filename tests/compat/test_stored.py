@@ -29,16 +29,29 @@ from depalma.model.isolation import Isolation
 from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences, settled
 from tests.compat.command_surface import run
 from tests.compat.packing import AGENTS, CONDITIONS, unpack
-from tests.compat.stored_cluster import CARD, CLUSTER_FILE, DRIVER, MASTERS, SMTP, StoredCluster, alone, wait_until
+from tests.compat.stored_cluster import (
+    CALM,
+    CARD,
+    CLUSTER_FILE,
+    DRIVER,
+    MASTERS,
+    SMTP,
+    StoredCluster,
+    alone,
+    wait_until,
+)
 from tests.mail_server import running_mail_server
 from tests.support.gpus import Nvml
 from tests.support.user_projects import write
 
 STORED = sorted(folder for folder in Path(__file__).with_name("stored").iterdir() if folder.is_dir())
-#: While the reads are compared, no leader is replaced, and no host becomes suspect before its stored lease has ended.
-CALM = {"lease_s": 600.0, "election_s": [2.0, 3.0]}
 #: What a task prints about a sparse file, a hard link and a file with an odd name.
 COMPACT_FILES = f"start\n{20 << 20}\n2 1100000\nodd\n"
+#: What the first task of each typed command prints.
+TYPED = {
+    "line": "A  B\n", "bash-line": "1 2 3\n", "script": "hello, two words\n", "map-line": "a b x\n",
+    "map-words": "got it's\n", "map-header": "rate=0.1\n", "map-in-blob": "value-0000\n",
+}  # fmt: skip
 
 
 def test_there_is_something_stored() -> None:
@@ -105,6 +118,8 @@ def work_goes_on(cluster: StoredCluster, expected: dict[str, Any], ids: dict[str
             checkpoints_are_resumed(client, ids, cluster.folder)
             data_sets_are_usable(client, ids, cluster.folder)
             held_jobs_get_what_they_asked_for(client, ids, python)
+        if "held-line" in ids:
+            typed_commands_and_attachments_run(client, ids, python)
         if "image" in ids:
             models_images_and_compact_files_reach_both_hosts(client, ids)
             ended_jobs_keep_their_fate(client, ids)
@@ -239,6 +254,21 @@ def held_jobs_get_what_they_asked_for(client: Client, ids: dict[str, int], pytho
         assert list(client.job(ids["takes-futures"]).results()) == [1_500_000, 1_600_000, 1_700_000]
         if "builds" in ids:
             assert printed_by(client.job(ids["builds"])) == "sm90 fast\n"
+
+
+def typed_commands_and_attachments_run(client: Client, ids: dict[str, int], python: str) -> None:
+    """Their stored forms have changed since. Each runs as it was held, and as a copy of its finished twin."""
+    for name, printed in TYPED.items():
+        assert printed_by(client.job(ids[f"held-{name}"])) == printed, name
+        assert printed_by(client.submit_like(ids[name])) == printed, name
+    assert printed_by(client.job(ids["takes-one-task"])) == "1\n"
+    printed_by(client.job(ids["held-slurm"]))
+    calls = {"attached-in-blob": [3_000, *[80] * 30]}
+    if sys.version.startswith(f"{python}."):
+        calls["attached-to-function"] = [2_000_002]
+    for name, results in calls.items():
+        client.job(ids[name]).release()
+        assert list(client.job(ids[name]).wait(60).results()) == results
 
 
 def models_images_and_compact_files_reach_both_hosts(client: Client, ids: dict[str, int]) -> None:
