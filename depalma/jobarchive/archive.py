@@ -42,7 +42,6 @@ from depalma.jobarchive.results import JobResults
 from depalma.jobarchive.search import JobQuery
 from depalma.model import JobView
 from depalma.model.accounting import JobUse
-from depalma.model.features import Capability
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
@@ -136,11 +135,6 @@ class JobArchive:
         """Whether there is an archive."""
         return self.limits.days > 0
 
-    @property
-    def _keeps_curves(self) -> bool:
-        """Whether the values that tasks report over time are archived. That needs all masters to support it."""
-        return self.enabled and self._state().feature_level >= Capability.ARCHIVED_CURVES
-
     def _is_empty(self) -> bool:
         """Returns whether no job was ever forgotten, in which case the file need not be created."""
         state = self._state()
@@ -176,7 +170,7 @@ class JobArchive:
         """Asks all masters to archive the jobs; returns those that a majority has archived."""
         if not self.enabled:
             return set(jobs)
-        if self._collector is not None and self._keeps_curves:
+        if self._collector is not None:
             known = self._state().jobs
             with suppress(ArchivePaused):  # It was logged when the pause began.
                 await self._collector.collect([known[job] for job in jobs if job in known], is_last_chance=True)
@@ -294,7 +288,7 @@ class JobArchive:
         """Copies new curves from the hosts and from the other masters, and deletes the oldest, until cancelled."""
         while True:
             await sleep_aligned(ROUND_S)
-            if not self._keeps_curves:
+            if not self.enabled:
                 continue
             with suppress(ArchivePaused):  # It was logged when the pause began.
                 await self.curves.trim(self._wall() - self.limits.days * DAY_S, self.limits.size_bytes // 2)

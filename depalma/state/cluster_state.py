@@ -155,10 +155,6 @@ class ClusterState:
         return self.log_release < release
 
     @property
-    def feature_level(self) -> int:
-        return self.log_release
-
-    @property
     def code_index(self) -> int:
         """Returns the number of the newest entry of the code log, 0 when it is empty."""
         return len(self.code)

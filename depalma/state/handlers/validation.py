@@ -3,8 +3,8 @@
 A check returns None, or the refusal. Masters repeat on apply what clients checked before, because the log is the last
 place where a bad value can be stopped.
 
-Never tighten or loosen a rule that was released. Stored logs are judged again when they are replayed: a submission that
-is refused then shifts the id of every later job. A new refusal belongs in the API, or behind a feature level.
+Stored logs are judged again when they are replayed, so a released check that changes must keep its old rule for them
+(upgrades/DESIGN.md).
 """
 
 from __future__ import annotations
