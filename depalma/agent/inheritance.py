@@ -30,7 +30,7 @@ class AgentNotes(Struct, frozen=True):
 
     socket_name: str  #: the commands have it in their environment (task_access.py)
     welcome: Welcome  #: the next agent may find no leader to ask
-    monitor_version: str = ""  #: the release that has started the monitor; empty before 0.6
+    monitor_version: str = ""  #: the release that has started the monitor
 
 
 class InheritedCommand(NamedTuple):

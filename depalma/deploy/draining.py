@@ -52,7 +52,7 @@ def emptied(
             for name in dict.fromkeys((*due, *outdated)):
                 waiting.remove(name)
                 deadlines[name] = time.monotonic() + limit_s
-                if name in hosts and not _is_drained(hosts[name]):
+                if name in hosts and hosts[name].drain_reason is None:
                     client.drain_host(name, reason=REASON)
                 if tasks[name]:
                     tell(f"{name}: waiting up to {limit_s:g} s for {count(tasks[name])} to end (--drain)")
@@ -66,22 +66,15 @@ def emptied(
 def undrain(client: Client, hosts: Iterable[HostView]) -> None:
     """Undrains those of these hosts that `emptied` has drained, and leaves the drains of administrators alone."""
     for host in hosts:
-        if REASON in host.reason:
+        if host.drain_reason == REASON:
             client.undrain_host(host.name)
 
 
 def is_connected(host: HostView) -> bool:
     """Returns whether the host's agent is connected to the leader. An unhealthy host is `suspect`, but connected."""
-    return host.state not in ("down", "lost") and (host.state != "suspect" or host.reason.startswith("unhealthy"))
+    return host.state not in ("down", "lost") and (host.state != "suspect" or bool(host.failed_check))
 
 
 def count(tasks: int) -> str:
     """Returns `1 task` or `2 tasks`."""
     return f"{tasks} task{'' if tasks == 1 else 's'}"
-
-
-def _is_drained(host: HostView) -> bool:
-    """Returns whether somebody has drained the host already, even if its tasks have not ended yet."""
-    if host.state in ("down", "lost", "suspect"):  # These states hide a drain, which only the reason then shows.
-        return "(by " in host.reason or host.reason.endswith("drained")
-    return host.state in ("draining", "drained")

@@ -1,7 +1,6 @@
 """The arguments and last values of an archived job, in a form that can be ranked without unpacking the job. [pure]
 
-They follow the compressed stream of the detail, where older releases ignore them. So they also survive in the file
-and in the backups of such a master, and come back from it whole.
+They follow the compressed stream of the detail.
 """
 
 from __future__ import annotations

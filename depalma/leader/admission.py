@@ -222,12 +222,9 @@ class Admission:
         now = self._context.clock()
         current = self._by_host.get(host.name)
         connected = current is not None and current.incarnation != hello.incarnation
-        if hello.over is None:
-            may_run = connected  # an agent of an older release, which does not say which incarnations are over
-        else:
-            # A copy of a machine claims to be the original. An original that still sends heartbeats proves it wrong.
-            heard = connected and self._leases.silent_s(host.name, now) < self._leases.suspect_after_s
-            may_run = heard or host.incarnation not in hello.over
+        # A copy of a machine claims to be the original. An original that still sends heartbeats proves it wrong.
+        heard = connected and self._leases.silent_s(host.name, now) < self._leases.suspect_after_s
+        may_run = heard or host.incarnation not in hello.over
         # The other agent may run its tasks until its lease ends, by its own clock.
         left_s = self._leases.left_s(host.name, host.facts, now, host.longest_lease_s)
         if may_run and left_s >= 0:

@@ -25,7 +25,7 @@ class WarningRequest(Struct, frozen=True, tag="warning"):
     """A task asks its agent whether it is about to be ended."""
 
     attempt: tuple[int, int, int]
-    #: This process has asked before, perhaps a former agent. Clients before 0.6 do not say so.
+    #: This process has asked before, perhaps a former agent.
     is_repeated: bool = False
 
 
@@ -69,6 +69,6 @@ class CheckpointView(Struct, frozen=True, kw_only=True):
     digest: str  #: of its archive: GET /v1/blobs/DIGEST
     resumes_from: int  #: the version that the next attempt gets: the older one if attempts keep failing from this one
     #: False if the task went on after this commit, and what it had in the end was not committed. None if that is not
-    #: known, for a version that was committed while a master was older than 0.5.
+    #: known, for a version that was committed before 0.5.
     is_last_state: bool | None = None
     warnings: tuple[str, ...] = ()  #: about its files, and those of the versions that it builds on

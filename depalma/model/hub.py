@@ -35,7 +35,7 @@ class HubPin(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True
     commit: str
     listing: str  #: the SHA-256 of the list of its files and their hashes, against which hosts verify the files
     private: bool = False  #: the repository is gated or private, so readers of the job may not read its files
-    #: since 0.6: the end of the address, if that selects files. Only the hub knows whether `@a/b` is one revision.
+    #: the end of the address, if that selects files. Only the hub knows whether `@a/b` is one revision.
     pattern: str = ""
 
     @property

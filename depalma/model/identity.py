@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class HostIdentity(Struct, frozen=True, array_like=True, gc=False):
-    """What an agent says of itself beyond its name, and what the leader adds. Older masters skip it."""
+    """What an agent says of itself beyond its name, and what the leader adds."""
 
     machine: str = ""  #: equal for the agents of one machine, and never for a clone
     #: equal for agents that differ in their name only. Never shown: who knows it can take the host's place

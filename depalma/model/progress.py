@@ -64,12 +64,12 @@ class AttemptCurves(Struct, array_like=True, gc=False):
     curves: dict[str, list[Point]] = {}
     cpus: list[Point] = []
     memory_bytes: list[Point] = []
-    #: The step and the progress of each point in `curves`. They stand apart because release 0.4 reads only pairs there.
+    #: The step and the progress of each point in `curves`.
     positions: dict[str, list[tuple[float | None, float | None]]] = {}
     has_checkpoint: bool = False  #: the attempt was started with a checkpoint
 
     def readings(self, name: str) -> list[Reading]:
-        """Returns the points of a curve with their positions. An agent of release 0.4 has recorded no positions."""
+        """Returns the points of a curve with their positions. Stored curves may have none."""
         points = self.curves.get(name, [])
         positions = self.positions.get(name) or [(None, None)] * len(points)
         return [Reading(*point, *position) for point, position in zip(points, positions, strict=False)]

@@ -54,7 +54,7 @@ class Hello(Frame, frozen=True, tag="hello"):
     retired_2: bool = False
     retired_3: bool = False
     #: incarnations of this host of which nothing lives but `running`
-    over: tuple[str, ...] | None = None
+    over: tuple[str, ...] = ()
     retired_4: bool = False
     retired_5: bool = False
     health: HealthReport | None = None

@@ -34,13 +34,13 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     tail: OutputTail | None = None  #: the end of what it wrote; None = it wrote nothing
     usage: tuple[float, int] | None = None  #: processor seconds and peak resident bytes; None = not measured
     directory: DirectoryReport | None = None
-    values: LastValues = ()  #: what it has reported last; since 0.4
-    gpu: GpuUse | None = None  #: since 0.4
-    warnings: tuple[str, ...] = ()  #: for its user; since 0.5
-    fault: Fault | None = None  #: what has stopped it, if its program has not; since 0.5
-    #: of a gang's member: the positions in its job's `outputs` of the names that it has not written; since 0.6
+    values: LastValues = ()  #: what it has reported last
+    gpu: GpuUse | None = None
+    warnings: tuple[str, ...] = ()  #: for its user
+    fault: Fault | None = None  #: what has stopped it, if its program has not
+    #: of a gang's member: the positions in its job's `outputs` of the names that it has not written
     unwritten_outputs: tuple[int, ...] = ()
-    has_unkept_checkpoint: bool = False  #: it has written checkpoint files, but only rank 0's are kept; since 0.6
+    has_unkept_checkpoint: bool = False  #: it has written checkpoint files, but only rank 0's are kept
     checkpoint_problem: str = ""  #: why its last state was not committed; `error` says that too
     #: Of a command whose `error` is only its exit code or signal: the exception that it printed last, or an empty text.
     #: None if the error says anything else.

@@ -12,8 +12,8 @@ HOLD_S = HOLD_DAYS * 86_400.0
 
 
 class Restore(Struct, frozen=True, array_like=True, gc=False):
-    """The last time that the cluster began anew from a saved state. Masters before 0.6 skip it, so no command's
-    outcome may depend on it."""
+    """The last time that the cluster began anew from a saved state. Releases before 0.6 did not record it, so no
+    command's outcome may depend on it."""
 
     first_job: int  #: the first one that can have been submitted since
     #: When the first host came back. Masters are restored one by one, so they cannot agree on an earlier time.

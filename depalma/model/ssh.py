@@ -4,5 +4,5 @@
 SSH_SERVER = ("depalma-sshd",)
 
 #: scp takes `~/` off a path before it sends it, so the client says which paths scp was given for this host: those that
-#: start with `~/`, other relative ones, or both. That travels in place of TERM, which an agent before 0.6 passes over.
+#: start with `~/`, other relative ones, or both. The session has no terminal, so this is its `term`.
 SCP_IN_HOME, SCP_IN_TASK, SCP_IN_BOTH = "scp-in-home", "scp-in-task", "scp-in-both"

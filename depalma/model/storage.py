@@ -40,7 +40,7 @@ class HostStorage(Struct, frozen=True, kw_only=True):
     kept_bytes: int  #: the durable copies, which the cluster relies on
     cached_bytes: int  #: what may be evicted
     room_bytes: int  #: for more durable copies
-    budget_bytes: int = 0  #: 0 for an agent before 0.5
+    budget_bytes: int = 0
 
 
 class StoredItem(Struct, frozen=True, kw_only=True):
@@ -98,7 +98,7 @@ class StorageView(Struct, frozen=True, kw_only=True):
     blobs_on_hosts: int
     too_few_copies: tuple[HostedBlob, ...]  #: at most 100, the worst first
     hosts: tuple[HostStorage, ...]
-    master_room_bytes: int | None = None  #: left in the budget and on the leader's disk; None from masters before 0.5
+    master_room_bytes: int | None = None  #: left in the budget and on the leader's disk
     only_on_hosts: tuple[HostedBlob, ...] = ()  #: the largest of the `blobs_on_hosts`
     users: tuple[UserStorage, ...] = ()  #: who takes the most comes first
     next_to_go: tuple[OldJob, ...] = ()  #: the first old jobs that take room in a budget

@@ -246,6 +246,7 @@ class HostView(Struct, frozen=True, kw_only=True):
     cluster_file: str = ""  #: the path that its agent was started with
     problems: tuple[HostProblem, ...] = ()  #: what is wrong with it, also if it still gets work
     outliving: int = 0  #: of `running`, the commands that a restart of its agent would not end
+    drain_reason: str | None = None  #: as it was given, whatever the state shows; None = it is not drained
     failed_check: str = ""  #: of a `suspect` host that is connected: the `check` of the problem that keeps work from it
     isolation: Isolation = Isolation()  #: how it keeps users apart
     limit_methods: dict[str, str] = {}  #: how each limit of tasks is enforced there
@@ -327,7 +328,7 @@ class ScheduleView(Struct, frozen=True, kw_only=True):
     by: str
     command: str  #: for humans
     spec: JobSpec
-    entrypoint: str | None = None  #: that of the job; it is not in `spec`, where clients of 0.5 would refuse it
+    entrypoint: str | None = None  #: that of the job
 
 
 class EventView(Struct, frozen=True, kw_only=True):
@@ -423,4 +424,4 @@ class ExecGranted(Struct, frozen=True, omit_defaults=True):
     task: str
     attempt: int
     host: str
-    stream: str = ""  #: path and query of its resumable stream; empty if the agent or a master is older than 0.4
+    stream: str = ""  #: path and query of its resumable stream

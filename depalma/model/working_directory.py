@@ -45,7 +45,7 @@ class LeftoverFile(Struct, frozen=True, omit_defaults=True):
     modified_ns: int | None = None  #: None = not known
     same_file: str = ""  #: the `path` of an earlier hard link to the same file; the bytes are sent for both
     named: bool = False  #: in the list of a running attempt: its job names the file as an output
-    is_directory: bool = False  #: since 0.6: an empty directory; clients make it despite `problem`
+    is_directory: bool = False  #: an empty directory; clients make it despite `problem`
 
 
 class JobDirectories(Struct, frozen=True):

@@ -348,7 +348,7 @@ class Host:
         if name != GPUS:
             return self.capacity(name) - taken.get(name, 0)
         usable = self.gpu_fit(request).places(taken) * min(WHOLE, dict(request.needs)[GPUS])
-        # Masters before 0.4, which know no cards, also count what is held beyond a number that was lowered.
+        # A host with only a number of GPUs also counts what is held beyond that number, if it was lowered.
         return usable if self.cards else min(usable, self.capacity(name) - taken.get(name, 0))
 
     def choose_gpus(

@@ -52,7 +52,7 @@ class SimHosts:
         self.masters.on_lost = self._check_lost
         self.masters.on_attempts_lost = self._check_attempts_lost
         self.masters.on_committed = self.executions.checkpoints.committed
-        #: whether the cluster gets the feature level at which tasks outlive the lease and their agent
+        #: whether there are tasks that outlive the lease and their agent
         self.has_long_leases = False
         self.has_kept_workers = False
         self.make_core: Callable[..., AgentCore] = AgentCore

@@ -34,7 +34,6 @@ def lab(tmp_path_factory):
         made.ctl("host", "set", "h1", "--resource=solver=1", "--priority=1")
         made.ctl("host", "set", "h2", "--group=small", "--label=fast=yes")
         made.ctl("slurm", "install", "--shadow", str(made.shared / "commands"))
-        made.ctl("run", "--signal", "USR1", "true")  # A new cluster raises its feature level by now at the latest.
         yield made
 
 

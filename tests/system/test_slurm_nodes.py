@@ -26,7 +26,6 @@ TWO_NODES = "#!/bin/bash\n#SBATCH --nodes=2\n"
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     with separate_hosts(tmp_path_factory.mktemp("lab"), hosts=2) as made:
-        made.ctl("run", "--signal", "USR1", "true")  # a new cluster raises its feature level by now at the latest
         yield made
 
 

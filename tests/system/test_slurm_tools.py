@@ -56,7 +56,6 @@ print(*(job.get_info(mode="cache").get("State") for job in jobs))
 
 
 def test_a_checkpointable_of_submitit_goes_on_after_a_signal_and_after_a_preemption(python, ctl):
-    ctl("run", "--signal", "USR1", "true")  # a new cluster raises its feature level by now at the latest
     program = """
 import os, subprocess, time, submitit
 

@@ -153,7 +153,7 @@ def _check_keeping(api: Api, wanted: JobsToSet | JobsToRetry) -> None:
 
 
 def _as_stored(api: Api, changes: JobChanges | None) -> JobChanges | None:
-    """Returns the changes with labels spelt as in the state. Empty changes become None, which every release accepts."""
+    """Returns the changes with labels spelt as in the state. Empty changes become None."""
     if changes is None or not changes.given():
         return None
     if not changes.labels:

@@ -50,9 +50,8 @@ def put(digest: str, data: bytes) -> ApiCall[None]:
 
 
 def missing(digests: Sequence[str] = (), *, extra_time_s: float = 0.0) -> ApiCall[AttachmentsMissingJson]:
-    """Returns which of these blobs the cluster lacks, and which formats of blobs it can read.
+    """Returns which of these blobs the cluster lacks.
 
     The master first makes the blobs that it has durable, which for large ones needs `extra_time_s`.
-    Errors: Rejected (not_found, from masters of 0.1).
     """
     return send("POST", "/v1/attachments", {"digests": list(digests)}, extra_time_s=extra_time_s)

@@ -618,6 +618,7 @@ class HostViewJson(TypedDict, total=False):
     cluster_file: str
     problems: list[HostProblemJson]
     outliving: int
+    drain_reason: str | None
     failed_check: str
     isolation: IsolationJson
     limit_methods: dict[str, str]

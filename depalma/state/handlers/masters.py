@@ -31,6 +31,6 @@ def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | Log
 
 def _detail(master: MasterAddress, by: str) -> Detail:
     """Returns the details of an event about a master: its id, its addresses, and who has asked for the change."""
-    url = f"http://{master.host}:{master.port}"  # not master.url: every release must make the same event
+    url = f"http://{master.host}:{master.port}"  # not master.url: a replay must make the same event
     detail = {"master": master.id, "url": url, "raft": f"{master.host}:{master.raft_port}"}
     return {**detail, "by": by} if by else detail

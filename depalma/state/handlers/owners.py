@@ -28,7 +28,7 @@ def set_owner(state: ClusterState, command: SetOwner) -> Applied | LogCommandRej
         return host
     if command.from_file and host.owner_given:
         return LogCommandRejected("owner_given", f"what the owner of host {host.name} allows was said before")
-    # The kept cards are no field of the policy, which older agents and clients could then not read.
+    # The kept cards are stored beside the policy, not in it.
     changes = dict(command.changes)
     withheld = () if command.anew else host.withheld_cards
     named = named_cards(state, host, changes.pop("keep_gpus")) if "keep_gpus" in changes else withheld

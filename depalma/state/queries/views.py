@@ -385,6 +385,7 @@ def host_view(state: ClusterState, host: Host, load: Load, last_seen_s: float | 
         limits=facts.limits if facts else "",
         limit_methods=facts.limit_methods if facts else {},
         isolation=facts.isolation if facts else Isolation(),
+        drain_reason=host.drain.reason if host.drain is not None else None,
         failed_check=host.failed_check,
         owner_policy=host.owner_policy,
         owner_step=host.presence.step if host.presence is not None else "",

@@ -40,11 +40,11 @@ async def one_is_up(now_s: list[float], *, connected: bool) -> tuple[StubLeader,
 
 @pytest.mark.parametrize(
     ("connected", "over"),
-    [(True, None), (True, ()), (False, ()), (False, ("i0",))],
-    ids=["connected", "connected, newer agent", "not connected any more", "of another machine"],
+    [(True, ()), (False, ()), (False, ("i0",))],
+    ids=["connected", "not connected any more", "of another machine"],
 )
 async def test_a_second_agent_waits_for_the_lease_that_the_first_one_was_given(
-    connected: bool, over: tuple[str, ...] | None
+    connected: bool, over: tuple[str, ...]
 ) -> None:
     """By the clock of that one, which may be slow; and whatever the cluster file of this leader says now."""
     now_s = [100.0]
