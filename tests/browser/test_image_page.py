@@ -39,6 +39,6 @@ def test_the_form_takes_an_image(start_cluster, tmp_path):
         expect(page.locator("main")).to_contain_text(re.compile(r"Entry point\s*none"))
 
         page.get_by_role("button", name="Run again").click(timeout=PATIENCE_MS)
-        for edited, typed in {"lr=2 name='a b'": "lr=2 name='a b'", "SEED=2 true": "'SEED=2 true'"}.items():
+        for edited, typed in {"true 2": "'true 2'", "SEED=2 true": "'SEED=2 true'"}.items():
             page.get_by_label("Command", exact=True).fill(edited)
             expect(page.locator("dialog .command")).to_contain_text(f"-- {typed}")

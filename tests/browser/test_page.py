@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import csv
 import io
 import itertools
@@ -22,6 +23,7 @@ import msgspec
 import pytest
 from playwright.sync_api import Browser, Locator, Page, Route, expect
 
+from depalma import items
 from depalma.client import blobs
 from depalma.ctl.main import cli
 from tests.browser.driver import COMPLETE, call, chromium, sign_in, visit
@@ -721,6 +723,30 @@ def test_a_failed_job_opens_with_its_exception_and_runs_again_with_an_edited_com
     line.press("Control+Enter")
 
     expect(page.locator("[data-output]")).to_have_text("3")
+
+
+def test_run_again_shows_what_an_edited_sweep_runs_and_runs_that(page: Page, lab: Lab) -> None:
+    rows = {"inline": base64.b64encode(items.pack([b"_1='a b' _2=d", b"_1=c _2=d"])).decode()}
+    sweep = lab.submit("grid", "echo", "{1}", "{2}", count=2, arguments=rows, columns={"count": 2, "in_rows": True})
+    visit(page, f"/jobs/{sweep}")
+    button(page, "Run again").click()
+    line, runs = page.get_by_label("Command", exact=True), page.locator(".will-run code")
+    expect(line).to_have_value("echo {1} {2}")
+    expect(runs).to_have_text("echo 'a b' d")
+
+    line.fill("""echo {2} '{"x": {}}'""")
+    expect(page.locator(".will-run")).to_contain_text("within quotes")
+    line.fill("""echo 5 '{"x": {}}'""")
+    expect(runs).to_have_text("""echo 5 '{"x": {}}'""")
+    page.get_by_role("checkbox", name="within quotes").check()
+    expect(runs).to_contain_text("a b")
+    assert axe_findings(page) == []
+    page.get_by_role("checkbox", name="within quotes").uncheck()
+    line.press("Control+Enter")
+
+    expect(page.locator("dialog")).to_have_count(0)
+    visit(page, f"/tasks/{shown_job(page, lab)['id']}.1")
+    expect(page.locator("[data-output]")).to_have_text('5 {"x": {}}')
 
 
 def test_the_form_gives_a_job_packages_and_a_data_set(page: Page, lab: Lab, tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ import base64
 import hashlib
 import json
 import re
+import shlex
 from collections.abc import Iterator
 from typing import Any
 
@@ -132,7 +133,11 @@ def differences(expected: Any, found: Any, where: str = "") -> Iterator[str]:
             if name == "env":
                 variables = {key: text for key, text in value.items() if not FORMER_VARIABLES.fullmatch(key)}
                 yield from differences(variables, found.get(name, {}), f"{where} {name}")
+            elif name == "argv" and found.get("line"):
+                yield from differences(value, [found["shell"], "-c", found["line"]], f"{where} {name}")
             elif name in found:
+                if name == "command" and value == _without_quotes(found[name]):
+                    continue
                 yield from differences(value, found[name], f"{where} {name}")
             else:
                 yield f"{where}: {name} is missing (it was {value!r:.200})"
@@ -141,6 +146,14 @@ def differences(expected: Any, found: Any, where: str = "") -> Iterator[str]:
             yield from differences(value, now, f"{where}[{number}]")
     elif found != _corrected(expected):
         yield f"{where}: was {expected!r:.300}, is {found!r:.300}"
+
+
+def _without_quotes(command: Any) -> Any:
+    """Before 0.7, a job's `command` lacked the quotes that its words need."""
+    try:
+        return " ".join(shlex.split(command)) if isinstance(command, str) else command
+    except ValueError:  # It is a shell line.
+        return command
 
 
 def _corrected(expected: Any) -> Any:

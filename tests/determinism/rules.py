@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import builtins
 import importlib
+import os
 import pkgutil
 import re
 from collections.abc import Iterator
@@ -113,10 +114,11 @@ class Checker:
             pattern = re.compile(*(eval(ast.unparse(each), constants) for each in (node.args[0], *flags)))
         except NameError:
             return True
-        is_ascii = pattern.flags & re.ASCII
+        is_ascii = pattern.flags & re.ASCII or isinstance(pattern.pattern, bytes)
+        text = os.fsdecode(pattern.pattern)
         allowed = ESCAPES + (ESCAPES_WITH_ASCII_FLAG if is_ascii else "")
-        has_inline_flags = re.search(r"\(\?[a-z]", pattern.pattern) is not None
-        escaped = re.findall(r"\\(.)", pattern.pattern)
+        has_inline_flags = re.search(r"\(\?[a-z]", text) is not None
+        escaped = re.findall(r"\\(.)", text)
         return has_inline_flags or any(each.isalpha() and each not in allowed for each in escaped)
 
     def _is_unstable_conversion(self, node: ast.expr) -> bool:

@@ -439,7 +439,7 @@ def test_a_new_command_for_a_task_of_a_map_gets_only_the_values_that_it_asks_for
     assert run(f"--like {job}.1 train.sh --lr 5 --wd {{wd}}") == "--lr 5 --wd 3"
     with Client() as client:
         assert [(row["lr"], row["wd"]) for row in client.compare("last")] == [(5, 3)]
-    call(f"submit --wait --like {job} -- echo")
+    call(f"submit --wait --like {job} -- echo {{}}")
     assert call("logs last.1").stdout == "2 3\n"
 
 
