@@ -25,7 +25,7 @@ from depalma.client.credentials import expiry_warning, log_warning, logins
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.version_headers import USER_AGENT
-from depalma.upgrades.previous_masters import with_versions
+from depalma.upgrades.previous_masters import is_earlier_master, with_versions
 
 if TYPE_CHECKING:
     from depalma.security.trust import Trust
@@ -165,6 +165,7 @@ class Endpoints:
         self._scheme = self.urls[0].partition("://")[0]
         self.leader = ""  #: the base URL that is asked first: the leader's own, or one that leads there
         self.seen = 0  #: version of the state, as last reported by a master
+        self.has_earlier_master = False  #: the last response came from a master of an earlier release
         self.logins = logins()
         self.warn: Callable[[str], None] | None = log_warning  #: told once that the token ends soon
         self._configured = self.urls
@@ -178,6 +179,7 @@ class Endpoints:
         headers = answer.headers
         self._avoid_until.pop(url, None)
         self._choose_leader(url, answer)
+        self.has_earlier_master = is_earlier_master(headers)
         if (expires := headers.get("depalma-token-expires")) and (warn := self.warn) is not None:
             self.warn = None
             warn(expiry_warning(expires))

@@ -67,7 +67,7 @@ def doctor(session: CliSession) -> None:
 
 
 def _findings(session: CliSession) -> Iterator[Finding]:
-    """Runs all checks in order. It stops early if no cluster is configured, or if no master answers."""
+    """Runs all checks in order. It stops early if no cluster is configured, or no master can serve it."""
     try:
         connection = session.connection
     except DepalmaError as error:
@@ -84,8 +84,12 @@ def _findings(session: CliSession) -> Iterator[Finding]:
     if not alive:
         yield Finding("fail", "leader", "no master answers: are they running, and is the network between up?")
         return
-    for check, probe in (("leader", _leader), ("versions", _versions), ("hosts", _hosts), ("code", _code)):
-        yield from _guarded(check, probe, session)
+    yield from _guarded("leader", _leader, session)
+    yield from _guarded("versions", _versions, session)
+    if session.has_earlier_master:
+        return
+    yield from _guarded("hosts", _hosts, session)
+    yield from _guarded("code", _code, session)
     yield from _guarded("gpus", gpu_findings, session)
     yield from _guarded("data", storage_findings, session)
     yield from _guarded("certificates", trust_findings, session)
