@@ -491,11 +491,7 @@ def refusal(answer: Response) -> DepalmaError:
     if answer.status >= 500:
         return DepalmaError(f"the master failed: HTTP {answer.status}: {text}")
     code = str(problem.get("code") or ("not_authorised" if answer.status in (401, 403) else "rejected"))
-    return Rejected(
-        with_versions(text, code, answer.headers) if answer.master else text,
-        code=code,
-        cause=str(problem.get("cause", "")),
-    )
+    return Rejected(with_versions(text, code, answer.headers), code=code, cause=str(problem.get("cause", "")))
 
 
 def new_key() -> str:

@@ -45,7 +45,7 @@ def blob_path(digest: str) -> str:
 
 
 def put(digest: str, data: bytes) -> ApiCall[None]:
-    """Stores a blob in one piece on a majority of masters, where any release can read it. `digest` is its SHA-256."""
+    """Stores a blob in one piece on a majority of masters. `digest` is its SHA-256."""
     yield Request("PUT", blob_path(digest), data, BYTES)
 
 
