@@ -66,7 +66,7 @@ def _of_map(spec: JobSpec) -> JobSpec:
     code = spec.argv[2][preamble.end() :] if preamble else _with_variable(spec.argv[2])
     in_rows = bool(preamble and preamble[1])
     references = _REFERENCE.findall(code)
-    count = max([1, *(int(re.findall(r"_(?:last)?([0-9]*)", one)[0].encode() or b"1") for one in references)])
+    count = max([1, *_numbers(re.findall(r"\{_(?:last)?([0-9]+)", "".join(references)))])
     rows = spec.arguments.inline if spec.arguments is not None and not spec.open else b""
     is_numbered = in_rows and (count > 1 or not rows or b" _2=" in rows)
     # Quotes are text in a here-document, and elsewhere they make a word of a column that a row lacks.
@@ -81,9 +81,13 @@ def _of_map(spec: JobSpec) -> JobSpec:
         typed = _with_line(typed, line)
     # Braces that were mere text must not get values now. A count in a regular expression, as in `[0-9]{4}`, gets none.
     text = typed.line or " ".join(typed.argv)
-    counts = [one for one in re.findall(r"(?:[])]|\\[dws])\{([1-9][0-9]{0,5})\}", text) if int(one.encode()) > count]
+    counts = [one for one in _numbers(re.findall(r"(?:[])]|\\[dws])\{([1-9][0-9]{0,5})\}", text)) if one > count]
     has_same_places = len(_REPLACEMENT.findall(text)) == len(references) + len(counts)
     return typed if references and has_same_places and not _may_be_refused(code) else spec
+
+
+def _numbers(texts: list[str]) -> list[int]:
+    return [int(text.encode()) for text in texts]
 
 
 def _may_be_refused(code: str) -> bool:
@@ -102,7 +106,8 @@ def _with_variable(line: str) -> str:
 
 def _in_braces(reference: str, *, is_numbered: bool, keeps_quotes: bool) -> str:
     """Returns the replacement string for a reference: `{2.}` for `"${_2_noext}"`, or `{.}` unless `is_numbered`."""
-    before, name, after = re.findall(r"""(['"]*)\$\{(\w+)[^}]*\}(['"]*)""", reference, re.ASCII)[0]
+    found: list[tuple[str, str, str]] = re.findall(r"""(['"]*)\$\{(\w+)[^}]*\}(['"]*)""", reference, re.ASCII)
+    before, name, after = found[0]
     column, _, part = name[1:].replace("last", "-").partition("_")
     if name in ("_seq", "DEPALMA_JOB_SLOT"):
         inner = "#" if name == "_seq" else "%"

@@ -167,7 +167,7 @@ class Trip:
         if self.has("submit") and self.option.keyword != "inputs":  # The script itself is sent among the inputs.
             Path("job.sh").write_text(f"#DEPALMA {shlex.join(self.words)}\ntrue\n")
             place = [] if "cwd" in self.keywords else ["--in-scratch"]
-            self.check(self.lab.ctl("submit", *place, "job.sh"), but=("argv", "inputs"))
+            self.check(self.lab.ctl("submit", *place, "job.sh"), but=("argv", "script", "inputs"))
 
     def settings(self) -> None:
         if self.has("submit"):
