@@ -28,7 +28,17 @@ wait_until = partial(waiting.wait_until, within_s=60.0, every_s=0.05)
 class MixedCluster:
     """Masters and agents on loopback; their directories and logs are below `directory`."""
 
-    def __init__(self, directory: Path, release: Release, *, masters: int = 3, agents: int = 3) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        release: Release,
+        *,
+        masters: int = 3,
+        agents: int = 3,
+        settings: dict | None = None,
+        forks: bool = True,
+    ) -> None:
+        self._forks = forks
         self.directory = directory
         self.masters, self.agents = MASTERS[:masters], AGENTS[:agents]
         self.releases: dict[str, Release] = {}
@@ -49,7 +59,7 @@ class MixedCluster:
                 for name, port, raft in zip(self.masters, ports[::2], ports[1::2], strict=True)
             ],
             "hosts": [{"name": name, "slots": 3, "dir": str(directory / name)} for name in self.agents],
-            "settings": SETTINGS if masters > 1 else ALONE,
+            "settings": settings or (SETTINGS if masters > 1 else ALONE),
         }
         self.file.write_text(json.dumps(description))  # which is YAML, too
         release.run("-m", "depalma.ctl", "cluster", "init", "-f", self.file, folder=directory)
@@ -68,9 +78,9 @@ class MixedCluster:
     def start(self, release: Release, *names: str, must_serve: bool = True) -> None:
         """Starts these processes, or all, as that release. Returns when they work, or at least when masters answer."""
         environment = release.environment()
-        if release not in self._fork_servers:
+        if self._forks and release not in self._fork_servers:
             self._fork_servers[release] = DaemonForkServer(environment)
-        server = self._fork_servers[release]
+        server = self._fork_servers.get(release)
         for name in names or (*self.masters, *self.agents):
             directory = self.directory / name
             directory.mkdir(mode=0o700, exist_ok=True)
