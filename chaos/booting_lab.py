@@ -17,7 +17,7 @@ from chaos.workstation import USER, Init, Workstation, sweep
 from depalma import config as cluster_file
 from depalma.client.client import Client
 from depalma.deploy import plan
-from depalma.deploy.messages import Action, DaemonReport, HelperRequest, decode_reply, encode
+from depalma.deploy.messages import Action, DaemonReport, HelperReply, HelperRequest, decode_reply, encode
 
 NEEDS = ("sshd", "ssh", "ssh-keygen", "mkfs.ext4", "losetup", "cron", "loginctl", "pkaction", "dbus-daemon")
 
@@ -61,7 +61,7 @@ class BootingLab:
         daemons = tuple(msgspec.structs.replace(daemon, autostart=True) for daemon in own)
         request = encode(HelperRequest(action=action, cluster="lab", daemons=daemons)).decode()
         output = self.ssh(machine, sys.executable, "-m", "depalma.deploy.keeper", text=request)
-        reply = decode_reply(output.encode())
+        reply = decode_reply(output.encode(), HelperReply)
         assert reply is not None, output
         return {report.id: report for report in reply.reports}
 

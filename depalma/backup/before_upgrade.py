@@ -29,12 +29,13 @@ from depalma.client.routes import snapshot as snapshot_routes
 from depalma.config import ClusterConfig
 from depalma.consensus import recovery
 from depalma.consensus.snapshot_format import Header
+from depalma.deploy.keeper import clusters_directory
 from depalma.deploy.messages import REPLY_MARK, Rehearsal
 from depalma.errors import DepalmaError, NoLeader
 from depalma.model.releases import is_served
+from depalma.model.version_headers import UPGRADER
 from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
-from depalma.service.directory import clusters_directory
 from depalma.state.machine import ClusterStateMachine
 
 #: In a master's own directory. The master's hourly backups never replace this one.
@@ -111,7 +112,7 @@ class OldMaster:
         config = self._config
         token = cluster_file.load_secrets(self._secrets, self._id).token
         trust = Trust(self._secrets / CA_FILE) if config.scheme == "https" else None
-        endpoints = Endpoints([config.url(master) for master in config.masters])
+        endpoints = Endpoints([config.url(master) for master in config.masters], UPGRADER)
         with (
             contextlib.closing(ConnectionPool(endpoints, token, deadline_s=_LEADER_WITHIN_S, trust=trust)) as pool,
             contextlib.closing(

@@ -28,6 +28,7 @@ from depalma.errors import DepalmaError, Rejected
 from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.health import AGENT_WAITS
+from depalma.model.version_headers import UPGRADER
 from depalma.security.certificates import CA_FILE
 
 __all__ = ["Deployment", "MachineOutcome", "Options"]
@@ -345,7 +346,9 @@ class Deployment:
         token = saved_text.secret_of(whole_files.read(self.secrets / "token"), self.secrets / "token")
         urls = [self.config.url(master) for master in self.config.masters]
         deadline_s = deadline_s or self.fleet.options.wait_s
-        return Client(urls, token=token, ca=self.secrets / CA_FILE, deadline_s=deadline_s)
+        client = Client(urls, token=token, ca=self.secrets / CA_FILE, deadline_s=deadline_s)
+        client.endpoints.user_agent = UPGRADER
+        return client
 
     @contextlib.contextmanager
     def _asking(self) -> Iterator[Client]:

@@ -21,6 +21,7 @@ from depalma.files.durable import replace_file
 from depalma.joining import common_tokens
 from depalma.model import saved_text
 from depalma.model.identity import TrustView
+from depalma.model.version_headers import UPGRADER
 from depalma.security import secret_files
 from depalma.security.certificates import CA_FILE, CertificateFiles
 from depalma.security.trust import BadCA, Trust
@@ -79,7 +80,8 @@ def note_revoked(directory: Path, master: MasterConfig) -> None:
 def _ask(config: ClusterConfig, directory: Path) -> TrustView | None:
     """Returns the cluster's view of certificates and revocations, or None if it cannot be had."""
     try:
-        endpoints, trust = Endpoints([config.url(master) for master in config.masters]), Trust(directory / CA_FILE)
+        endpoints = Endpoints([config.url(master) for master in config.masters], UPGRADER)
+        trust = Trust(directory / CA_FILE)
         pool = ConnectionPool(endpoints, read_secret(directory / "token"), deadline_s=_ASK_S, trust=trust)
         with contextlib.closing(pool):
             answer = api_call.run(trust_routes.trust(), partial(pool.call_once, deadline_s=_ASK_S))

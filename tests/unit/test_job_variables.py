@@ -17,9 +17,9 @@ from depalma.state.handlers.validation import spec_problem
 from depalma.state.kept_workers import pool_of
 from depalma.upgrades.job_variables import archived_with_fields, with_fields
 
-COMMAND = JobSpec(kind="command", argv=("true",), cwd="/work")
+COMMAND = JobSpec(kind="command", argv=("true",), cwd="/lab")
 KEEP_STATE = "DEPALMA_KEEP_STATE"
-OF_SLURM = {"SLURM_TASKS_PER_NODE": "1", "SLURM_SUBMIT_DIR": "/work"}
+OF_SLURM = {"SLURM_TASKS_PER_NODE": "1", "SLURM_SUBMIT_DIR": "/lab"}
 CASES: list[tuple[dict[str, str], dict[str, Any]]] = [
     ({"DEPALMA_MAIL_TYPE": "END,fail", "DEPALMA_MAIL_USER": "a@b,c"},
      {"mail_type": ("END", "fail"), "mail_user": ("a@b", "c")}),
@@ -32,11 +32,11 @@ CASES: list[tuple[dict[str, str], dict[str, Any]]] = [
     ({KEEP_STATE: ""}, {}),
     ({"DEPALMA_SUBMIT_DIR": "/a", "DEPALMA_SUBMIT_DIR_ID": "5:9"}, {"submit_directory": SubmitDirectory("/a", 5, 9)}),
     ({"DEPALMA_SUBMIT_DIR": "/a"}, {"env": {"DEPALMA_SUBMIT_DIR": "/a"}}),
-    ({"DEPALMA_HOST_CWD": "/work"}, {"host_cwd": HostCwd("/work")}),
-    ({"DEPALMA_HOST_CWD": "/work/."}, {"host_cwd": HostCwd("/work", is_required=True)}),
+    ({"DEPALMA_HOST_CWD": "/lab"}, {"host_cwd": HostCwd("/lab")}),
+    ({"DEPALMA_HOST_CWD": "/lab/."}, {"host_cwd": HostCwd("/lab", is_required=True)}),
     ({"DEPALMA_OUTSIDE_DIRECTORIES": "/a\n/b c", "DEPALMA_OUTSIDE_SUBMIT_DIR": "5:9 /b c"},
      {"outside_image": OutsideImage(("/a", "/b c"), SubmitDirectory("/b c", 5, 9))}),
-    ({"SLURM_DEPALMA_SCRIPT": "a.sh", **OF_SLURM}, {"slurm_script": SlurmScript("a.sh", "/work"), "env": OF_SLURM}),
+    ({"SLURM_DEPALMA_SCRIPT": "a.sh", **OF_SLURM}, {"slurm_script": SlurmScript("a.sh", "/lab"), "env": OF_SLURM}),
     (OF_SLURM, {"env": OF_SLURM}),
 ]  # fmt: skip
 
@@ -69,7 +69,7 @@ def test_any_values_are_migrated_once_and_refused_as_before(env: dict[str, str],
          "f90a75f885a49335f4fac5b7"),
         ({KEEP_STATE: "private-ab", "DEPALMA_MAIL_TYPE": "END, fail", "DEPALMA_MAIL_USER": ""},
          "7a458efe62bccaa15a4d14c1"),
-        ({KEEP_STATE: "1", "DEPALMA_HOST_CWD": "/work/.", "DEPALMA_OUTSIDE_DIRECTORIES": "/a"},
+        ({KEEP_STATE: "1", "DEPALMA_HOST_CWD": "/lab/.", "DEPALMA_OUTSIDE_DIRECTORIES": "/a"},
          "a20fdadf566b70450c4e28fb"),
         ({KEEP_STATE: ""}, ""),
     ],

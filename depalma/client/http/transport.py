@@ -158,7 +158,7 @@ class Endpoints:
     Races between threads cost at most an attempt at the wrong master.
     """
 
-    def __init__(self, urls: Sequence[str]) -> None:
+    def __init__(self, urls: Sequence[str], user_agent: str = USER_AGENT) -> None:
         if not urls:
             raise ValueError("no master given")
         self.urls = tuple(url.rstrip("/") for url in urls)
@@ -167,6 +167,7 @@ class Endpoints:
         self.seen = 0  #: version of the state, as last reported by a master
         self.has_earlier_master = False  #: the last response came from a master of an earlier release
         self.logins = logins()
+        self.user_agent = user_agent
         self.warn: Callable[[str], None] | None = log_warning  #: told once that the token ends soon
         self._configured = self.urls
         self._masters = ""  #: the last header that listed the masters, to notice a change
@@ -297,7 +298,7 @@ class Exchange:
         """The HTTP headers for the next attempt, without the token."""
         request = self.request
         headers = [("Accept", request.accept), (LOGIN_HEADER, self._endpoints.logins), *request.headers]
-        headers.append(("User-Agent", USER_AGENT))
+        headers.append(("User-Agent", self._endpoints.user_agent))
         if request.content_type:
             headers.append(("Content-Type", request.content_type))
         if request.key:
