@@ -208,7 +208,7 @@ class ClientCore:
         query["limit"] = min(max(jobs) - min(jobs) + 1, _REMEMBERED_JOBS)
         with self.connections.temporary() as pool:
             views = api_call.run(calls.jobs(query), partial(pool.call_once, deadline_s=deadline_s))
-        return sorted(view.id for view in views if view.id in jobs and not view.reason.startswith("cancelled"))
+        return sorted(view.id for view in views if view.id in jobs and not view.is_cancelled)
 
     def check_futures(self, pickles: Iterable[bytes]) -> None:
         """Refuses pickled calls that contain a future of another cluster. Errors: ValueError."""

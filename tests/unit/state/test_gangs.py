@@ -10,6 +10,7 @@ import pytest
 from depalma.model import Dependency, JobSpec
 from depalma.model.quotes import ALL_QUOTES
 from depalma.state import commands as c
+from depalma.state.queries.explanation import why
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.gangs import rest_of_gangs
 
@@ -142,6 +143,8 @@ def test_a_lost_host_ends_the_rest_and_all_run_again(bench):
     assert states(job) == ["queued"] * 4
     assert [history.losses for history in job.histories.values()] == [1] * 4
     assert f"attempt 1 on h1: succeeded: {reason}; queued again" in explain(bench.state, job, 0, ALL_QUOTES)
+    assert f"(reason {reason})" in " ".join(why(bench.state, job, 0, ALL_QUOTES))
+    assert reason not in " ".join(why(bench.state, job, 0)), "it may quote an error, also in the event of the return"
     assert len(bench.dispatch()) == 4
     assert {attempt.number for attempt in job.running.values()} == {2}
 

@@ -83,9 +83,9 @@ const factsOf = (host) => ({
 });
 
 function Limits({ host: { limit_methods, isolation } }) {
-  const ways = Object.entries(limit_methods).map(([what, how]) => [what === "cpu time" ? "CPU time" : capital(what), how]);
+  const title = (what) => (what === "cpu time" ? "CPU time" : capital(what));
   const facts = {
-    ...Object.fromEntries(ways),
+    ...Object.fromEntries(Object.entries(limit_methods).map(([what, how]) => [title(what), how])),
     People: isolation.method,
     Account: isolation.is_root && "root",
     Keys: isolation.keys.join(" "),
