@@ -13,6 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from depalma.model import JobSpec
+from depalma.model.characters import ascii_int
 from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
 from depalma.model.jobs import Parent
 
@@ -122,7 +123,7 @@ def _taken_of_any_job(env: dict[str, str], cwd: str) -> dict[str, Any]:
         fields["parent"] = Parent(*numbers) if numbers else _UNKNOWN_PARENT
     if _LOG_LEVELS in env:
         entries = [entry.rpartition("=") for entry in env.pop(_LOG_LEVELS).split(",")]
-        levels = {name: int(level) for name, _, level in entries if re.fullmatch(r"-?[0-9]{1,18}", level)}
+        levels = {name: ascii_int(level) for name, _, level in entries if re.fullmatch(r"-?[0-9]{1,18}", level)}
         fields["log_levels"] = levels or None
     if _KEEP_STATE in env:
         name = env.pop(_KEEP_STATE)
@@ -157,5 +158,5 @@ def _directory(path: str, identity: str) -> SubmitDirectory:
 
 def _numbers(texts: Sequence[str], count: int) -> list[int]:
     """Returns the texts as numbers of 64 bits; none unless there are so many of them, and all are such numbers."""
-    numbers = [int(text) for text in texts if re.fullmatch(r"[0-9]{1,20}", text)]
+    numbers = [ascii_int(text) for text in texts if re.fullmatch(r"[0-9]{1,20}", text)]
     return numbers if len(numbers) == len(texts) == count and max(numbers) < 1 << 64 else []

@@ -298,7 +298,7 @@ class Maker:
     def mail(self) -> None:
         """Two mails that wait for the mail server."""
         wait_until(lambda: self.cluster.get("/v1/mail")["enabled"])
-        self.until(self.job("false", name="mails", env={"DEPALMA_MAIL_TYPE": "begin,fail"}), "failed")
+        self.until(self.job("false", name="mails", mail_type=["begin", "fail"]), "failed")
 
     def revoked_host(self) -> None:
         """A host that may have had the agents' common token, so that the others fetch a new one."""

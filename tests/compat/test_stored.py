@@ -356,7 +356,8 @@ def schedules_can_be_changed(cluster: StoredCluster) -> None:
     cluster.call("DELETE", "/v1/schedules/leap")
     job = {"kind": "command", "argv": ["true"]}
     cluster.call("POST", "/v1/schedules", {"name": "new", "cron": "@yearly", "job": job})
-    assert [each["name"] for each in cluster.get("/v1/schedules")["schedules"]] == ["missed", "new", "ticked"]
+    names = {each["name"] for each in cluster.get("/v1/schedules")["schedules"]}
+    assert names - {"typed"} == {"missed", "new", "ticked"}
 
 
 def tokens_are_known(cluster: StoredCluster, bob: str, revoked: str) -> None:

@@ -93,7 +93,9 @@ def _resolve(root: Path, full_name: str) -> list[Definition]:
     """Returns the definitions of a name, with the statements of its module that define no single name."""
     owner, _, name = full_name.rpartition(".")
     module = _module(root, owner) if owner else None
-    if module is None or _module(root, full_name):
+    if (
+        module is None or _module(root, full_name) or name == "__version__"
+    ):  # That is a text, whatever stands beside it.
         return []
     if name in module.imports:
         return _resolve(root, module.imports[name])

@@ -3,6 +3,8 @@ weather."""
 
 from __future__ import annotations
 
+from itertools import combinations
+
 import pytest
 
 from depalma.model import JobSpec
@@ -109,11 +111,13 @@ def test_a_stale_read_contradicts_the_history() -> None:
     """The linearizability checker sees what clients saw: one read that shows what was before a change is too much."""
     _, load, _ = run_with_faults(2)
     reads = [one for one in load.history.operations if one.kind == "read" and one.known]
-    by_key: dict[str, list[int]] = {}
-    for read in reads:
-        by_key.setdefault(read.key, []).append(read.output[0])
-    read = next(read for read in reversed(reads) if read.output[0] > min(by_key[read.key]))
-    read.output = (min(by_key[read.key]), *read.output[1:])
+    stale, read = next(
+        (first, third)
+        for key in dict.fromkeys(read.key for read in reads)
+        for first, second, third in combinations([read for read in reads if read.key == key], 3)
+        if first.output[0] < second.output[0] and second.returned_s < third.invoked_s
+    )
+    read.output = stale.output
 
     with pytest.raises(Violation, match=f"I7: {read.key}: no order explains its history"):
         load.judge()

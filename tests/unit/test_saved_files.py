@@ -148,7 +148,7 @@ def test_a_graph_means_what_is_written():
     assert time.strftime("%R", time.localtime(first.start_at)) == "23:00"
     assert (first.tags, first.timeout_s, first.priority, first.cpus, first.group) == (("1.10",), 5400, 10, 2, "")
     assert (first.alternatives[0].cpus, first.alternatives[0].memory_bytes) == (10, 1024)
-    assert (second.argv[-1], second.hold, [one.job for one in second.after]) == ("true", True, [3, 5, 6, -1])
+    assert (second.line, second.hold, [one.job for one in second.after]) == ("true", True, [3, 5, 6, -1])
     assert jobs["2.10"].after[0].job == -2
 
 

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import pytest
 
+from depalma.blobs.host_links import HostLink
 from depalma.model import HostView, protocol
+from depalma.model.blob_protocol import Holdings
 from depalma.model.protocol import Hello, Refused, Welcome
 
 if TYPE_CHECKING:
@@ -38,8 +40,14 @@ async def test_a_host_from_its_addition_to_its_removal(bench: Bench) -> None:
     assert problem["code"] == "unknown_host"
 
 
-async def test_a_drain_without_a_body(bench: Bench) -> None:
+def host_without_data(bench: Bench) -> None:
+    """Brings h1 up, with an agent that has said that it keeps no blobs. A drain waits for that."""
     bench.host_up()
+    bench.master.blobs.hosts.receive(HostLink("h1", None, bool), Holdings({}, 9))
+
+
+async def test_a_drain_without_a_body(bench: Bench) -> None:
+    host_without_data(bench)
     assert (await bench.post("/v1/hosts/h1/drain"))["state"] == "drained"
     assert 'depalma_hosts{state="drained"} 1' in await (await bench.http.get(f"{bench.url}/metrics")).text()
 
@@ -110,7 +118,7 @@ async def test_groups_over_http(bench: Bench) -> None:
 
 
 async def test_one_waits_until_a_host_is_drained(bench: Bench) -> None:
-    bench.host_up()
+    host_without_data(bench)
     job = bench.submit()
     bench.assign(job, 0)
     await bench.post("/v1/hosts/h1/drain", {"reason": "reboot"})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import logging
 import random
@@ -61,6 +62,14 @@ class Lab:
     async def raw(self, who: str, method: str, path: str, body: Any = None) -> tuple[int, str]:
         async with self.bench.http.request(method, self.bench.url + path, json=body, headers=self.headers(who)) as got:
             return got.status, await got.text("latin-1")
+
+    async def upload(self, who: str, data: bytes) -> str:
+        digest = hashlib.sha256(data).hexdigest()
+        async with self.bench.http.put(
+            f"{self.bench.url}/v1/blobs/{digest}", data=data, headers=self.headers(who)
+        ) as got:
+            assert got.ok, await got.text()
+        return digest
 
     async def submit(self, who: str, **fields: Any) -> Any:
         return self.bench.master.state.jobs[(await self(who, "POST /v1/jobs", JOB | fields, 201))["id"]]
@@ -368,7 +377,7 @@ async def test_a_schedule_submits_only_while_its_user_may(lab: Lab) -> None:
 
 
 async def test_a_user_adds_no_code_at_which_every_host_would_fail(lab: Lab) -> None:
-    body = {"name": "his", "kind": "folder", "digest": await lab.bench.master.blobs.put_bytes(b"x"), "size_bytes": 0}
+    body = {"name": "his", "kind": "folder", "digest": await lab.upload("bob", b"x"), "size_bytes": 0}
     assert (await lab("bob", "POST /v1/code", body, 400))["detail"].startswith("digest: ")
 
 
@@ -379,7 +388,7 @@ async def test_a_name_in_the_code_log_is_of_whoever_was_first(lab: Lab, tmp_path
         file = tmp_path / "w-1-py3-none-any.whl"
         with zipfile.ZipFile(file, "w") as wheel:
             wheel.writestr(member or "x.py", who)
-        digest = await lab.bench.master.blobs.put_bytes(archive.pack(file)[2])
+        digest = await lab.upload(who, archive.pack(file)[2])
         body = {"name": name, "kind": "wheel" if member else "folder", "digest": digest, "size_bytes": 0, "by": "ann"}
         return (await lab.raw(who, "POST", "/v1/code", body | {"requirements": digest * requirements}))[0]
 

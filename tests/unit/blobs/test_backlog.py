@@ -3,9 +3,12 @@
 import asyncio
 from math import inf
 
+import msgspec
+
 from depalma.agent.blobs.right_of_way import RightOfWay
 from depalma.blobs.backlog import Claims, Turn
 from depalma.ctl.commands.doctor_storage import room_findings
+from depalma.model.storage import StorageView
 
 MIB = 2**20
 
@@ -31,8 +34,10 @@ def test_a_share_limits_only_the_uploads_of_its_user():
 
 
 def test_doctor_warns_only_of_a_backlog_that_lasts():
-    storage = {"master_bytes": 0, "master_budget_bytes": 9 * MIB, "hosts": [], "blobs_on_hosts": 1}
-    storage |= {"backlog_blobs": 1, "backlog_bytes": MIB}
+    view = StorageView(
+        copies=2, master_bytes=0, master_budget_bytes=9 * MIB, blobs_on_hosts=1, too_few_copies=(), hosts=()
+    )
+    storage = msgspec.to_builtins(view) | {"backlog_blobs": 1, "backlog_bytes": MIB, "master_room_bytes": 9 * MIB}
 
     for age_s, status in ((5, "ok"), (700, "warn")):
         assert [finding.status for finding in room_findings(storage | {"backlog_age_s": age_s})] == ["ok", status]

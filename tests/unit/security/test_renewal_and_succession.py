@@ -111,6 +111,8 @@ def test_endorsements_lead_forward_only_whatever_happens_to_the_text(tmp_path: P
 )
 def test_doctor(days: int, reserve_days: int, authorities: str, status: str, words: str) -> None:
     one = {"master": "m1", "expires_at": days * DAY_S, "renews_until": reserve_days * DAY_S, "authorities": authorities}
-    (found,) = findings_of({"certificates": [one], "clones": {}, "doubled": [], "without_key": [], "revoked": []}, 0)
+    (found,) = findings_of(
+        {"certificates": [one], "clones": {}, "doubled": [], "without_key": [], "revoked": [], "turned_away": []}, 0
+    )
     assert found.status == status
     assert words in found.detail

@@ -22,6 +22,7 @@ from tests.support.large_commands import AT, SHAPES, WITH_HUGE_ARRAYS, unlike_si
 def set_batch(monkeypatch, size):
     for module in (steps, completions):
         monkeypatch.setattr(module, "BATCH", size)
+    monkeypatch.setattr(completions, "_MOST_SORTED", 20 * size)
 
 
 class Lines:

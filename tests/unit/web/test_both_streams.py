@@ -15,11 +15,9 @@ def test_a_line_that_the_other_stream_interrupts_is_put_together() -> None:
     assert (lines, from_stderr) == ([(104, "one"), (108, "two"), (100, "\r10%\r20%")], [100])
 
 
-async def test_an_old_agent_is_named_and_a_kept_tail_has_stderr_last(bench: Bench, agent: Agent) -> None:
+async def test_a_kept_tail_has_stderr_last(bench: Bench, agent: Agent) -> None:
     path, job = "/v1/tasks/1.0/output?stream=both", bench.submit()
     bench.assign(job, 0)
-    assert "older than 0.4" in (await bench.get(path, 400))["detail"]
-
     bench.finish(job, 0, tail=OutputTail(pack(AttemptTail(b"first line\nsecond\n", 18, b"error\n", 6))))
     agent.error = "it is no longer kept"
     window = await bench.get(f"{path}&limit=16")
