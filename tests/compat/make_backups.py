@@ -31,7 +31,7 @@ def main(version: str) -> None:
     os.environ |= {"PYTHONPATH": str(source_of(version, SCRATCH / "source")), "USER": "ada", "LOGNAME": "ada"}
     unpack(stored_by(version), "journal", directory)
     config = json.loads((directory / CLUSTER_FILE).read_text())
-    saves_by_itself = "backup_every_s" in config["settings"]  # 0.1 has only `snapshot save`
+    saves_by_itself = version != "0.1"  # which has only `snapshot save`
     config["settings"] |= CALM | ({"backup_every_s": 5} if saves_by_itself else {})
     (directory / CLUSTER_FILE).write_text(json.dumps(config))
     with alone(), contextlib.chdir(directory), StoredCluster(directory) as cluster:

@@ -35,7 +35,7 @@ logs last
 submit script.sh
 jobs
 show last
-explain last
+why last
 host ls
 master ls
 code add helpers.py
