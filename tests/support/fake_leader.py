@@ -297,8 +297,8 @@ class FakeLeader:
                 self.problems.append(frame)
             case wire.Processes() | wire.LoadHistoryAnswer() | wire.Output():
                 self.answers_to[frame.request] = frame
-            case wire.EnvironmentList():
-                pass
+            case wire.Samples() | wire.WorkersEnded() | wire.CardList() | wire.EnvironmentList() | wire.ImageList():
+                pass  # The agent sends these by itself.
             case wire.ExecMessage() | wire.ExecEnded():
                 self.exec_frames.append(frame)
             case _:
