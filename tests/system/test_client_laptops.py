@@ -40,7 +40,7 @@ host ls
 master ls
 code add helpers.py
 events
-accounting
+usage --by job
 top
 snapshot save backup
 """
