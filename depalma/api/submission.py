@@ -17,6 +17,7 @@ from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
 from depalma.model.attachments import NOTHING, Table, attached_to, digests_in, table_of
+from depalma.model.digests import is_chunked
 from depalma.model.map_template import TemplateError
 from depalma.model.path_claims import claims_problem
 from depalma.model.shell_lines import shell_for
@@ -55,6 +56,9 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
         table = await blobs.attachments(spec.function_pickle, spec.attachments)
         await _require_attachments(table, "function_pickle", blobs)
         if spec.attachments is None:
+            # The search for its attachments has just fetched it, so the masters have to keep it.
+            if is_chunked(spec.function_pickle.digest):
+                await blobs.ensure_majority(spec.function_pickle.digest)
             spec = msgspec.structs.replace(spec, attachments=attached_to(table, 0))
     for field in ("source", "environment", "wheels"):
         part: Payload | None = getattr(spec.project, field, None)
