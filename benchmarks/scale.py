@@ -115,7 +115,7 @@ class Caller:
 
 
 class Looker(threading.Thread):
-    """Asks for `jobs`, `show` and `explain` all the time, as a few users would who are curious. `cores`: where it runs,
+    """Asks for `jobs`, `show` and `why -v` all the time, as a few users would who are curious. `cores`: where it runs,
     if not where the rest of this process does."""
 
     def __init__(self, cluster: LocalCluster, job: int, cores: frozenset[int] | None = None) -> None:

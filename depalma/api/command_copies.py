@@ -72,6 +72,17 @@ def with_values_of(
     return replace(copy, columns=columns) if takes_values else replace(copy, columns=None, arguments=None)
 
 
+def like_words(earlier: JobSpec, copy: JobSpec) -> tuple[str, ...]:
+    """Returns the words with which `submit --like` gives a copy its command; none if that command is not for it.
+
+    A shell has removed the quotes of such words, so in the copy of a map all their replacement strings get values.
+    """
+    keeps_braces = (
+        earlier.arguments is not None and copy.arguments is None and _count_places(copy, _columns_of(earlier))
+    )
+    return () if keeps_braces else typed_words(copy)
+
+
 def has_quoted_places(spec: JobSpec) -> bool:
     """Returns whether the `command_line` of a map has replacement strings within quotes."""
     return _has_quoted_places(command_line(spec), spec.columns or ONE_VALUE)

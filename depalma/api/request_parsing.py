@@ -165,7 +165,8 @@ def _explain(message: str, raw: Any, type_: type) -> str:
     if "missing required field" in what:
         return f"{name}: {_lower(what)}"
     if isinstance(allowed, msgspec.inspect.LiteralType):
-        return f"{name}: {shown(value)} given; allowed: {', '.join(map(str, allowed.values))}"
+        choices = ", ".join(str(one) or '""' for one in allowed.values)
+        return f"{name}: {shown(value)} given; allowed: {choices}"
     given = "" if raw is None or "env" in path else f"; {shown(_without_env(value))} given"
     return f"{name}: {_lower(what)}{given}"
 

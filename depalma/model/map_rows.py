@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import re
 import shlex
+from itertools import count, takewhile
 
 from depalma.model.jobs import Columns
 
 Row = tuple[str, ...]
 #: One entry of a row, as `shlex.quote` writes it. It may be cut anywhere, since views shorten arguments.
 ENTRY = re.compile(r"""(?<!\S)(_\w+)=((?:'[^']*'?|"'?"?|[^\s'"]+)*)""")
+_WHOLE_ROW = re.compile(r"""\s*+(?:_\w++=(?:'[^']*+'|"'"|[^\s'"]++)*+(?:\s++|\Z))*+""")
 
 
 def argument_of(columns: Columns, row: Row, number: int | None = None) -> str:
@@ -28,9 +30,18 @@ def row_in(columns: Columns, argument: str) -> tuple[Row, int | None]:
     if not columns.in_rows:
         return (argument,), None
     entries = entries_in(argument)
-    row = tuple(value for name, value in entries.items() if name[1:].isdecimal())
+    row = tuple(entries[name] for name in takewhile(entries.__contains__, (f"_{place}" for place in count(1))))
     number = entries.get("_seq", "")
     return row, int(number) if re.fullmatch("[0-9]{1,18}", number) else None
+
+
+def check_row(columns: Columns, argument: str) -> None:
+    """Refuses an argument of which `row_in` would leave something out. Errors: ValueError."""
+    if not columns.in_rows:
+        return
+    numbered = [name for name, _ in ENTRY.findall(argument) if name[1:].isdecimal()]
+    if not _WHOLE_ROW.fullmatch(argument) or len(numbered) != len(row_in(columns, argument)[0]):
+        raise ValueError(f"the task's argument is no row such as _1=0.1 _2='a b', but: {argument[:200]}")
 
 
 def entries_in(row: str) -> dict[str, str]:

@@ -10,7 +10,7 @@ from functools import lru_cache
 from msgspec.structs import replace
 
 from depalma.model.jobs import JOB_SLOT, Columns, JobSpec
-from depalma.model.map_rows import row_in
+from depalma.model.map_rows import check_row, row_in
 from depalma.model.map_template import Template
 from depalma.model.shell_arguments import must_have_no_arguments
 from depalma.model.shell_lines import shell_for
@@ -24,11 +24,12 @@ _PLAIN_WORD = re.compile(r"(?:[\w@%+=:,./-]|\{[\w#%/-]*\.?\})+")
 
 
 def argv_of(spec: JobSpec, argument: str | None = None, index: int = 0, slot: str = "") -> list[str]:
-    """Returns the program and arguments that a task runs. Errors: TemplateError.
+    """Returns the program and arguments that a task runs. Errors: ValueError.
 
     The task has this `argument`, if any, and this `index`. `slot` is the value of `{%}`.
     """
     starter = SCRIPT_START if spec.script else ()
+    check_row(spec.columns or ONE_VALUE, argument or "")
     row, number = row_in(spec.columns or ONE_VALUE, argument or "")
     if not spec.line:
         words = spec.argv if argument is None else template_of(spec).words(row, number or index + 1, slot)

@@ -107,7 +107,7 @@ def highest_preempting(state: ClusterState) -> float:
 def ending_lines(
     state: ClusterState, job: Job, index: int | None, why_ending: Callable[[str, AttemptRef], Eviction]
 ) -> Iterator[str]:
-    """Yields lines for `explain` about preemption: that the task was told to end, or which tasks end for this job.
+    """Yields lines for `why -v` about preemption: that the task was told to end, or which tasks end for this job.
 
     `why_ending` is what the leader knows: why a host was told to end an attempt.
     """

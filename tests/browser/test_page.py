@@ -738,8 +738,12 @@ def test_run_again_shows_what_an_edited_sweep_runs_and_runs_that(page: Page, lab
     expect(page.locator(".will-run")).to_contain_text("within quotes")
     line.fill("""echo 5 '{"x": {}}'""")
     expect(runs).to_have_text("""echo 5 '{"x": {}}'""")
+    expect(page.locator("dialog .command")).to_have_count(0)  # The command line would replace these braces.
     page.get_by_role("checkbox", name="within quotes").check()
     expect(runs).to_contain_text("a b")
+    expect(page.locator("dialog .command code")).to_have_text(
+        f"""depalmactl submit --like {sweep} -- echo 5 '{{"x": {{}}}}'"""
+    )
     assert axe_findings(page) == []
     page.get_by_role("checkbox", name="within quotes").uncheck()
     line.press("Control+Enter")

@@ -72,7 +72,8 @@ class _GullibleAdmission(Admission):
     """Any agent that connects while the host has no connection is taken for the same agent."""
 
     def _refuse_another(self, hello: Hello, host: Host) -> None:
-        super()._refuse_another(msgspec.structs.replace(hello, over=None), host)
+        if host.name in self._by_host:
+            super()._refuse_another(hello, host)
 
 
 class _GullibleServices(LeaderServices):

@@ -15,7 +15,14 @@ from aiohttp import web
 from msgspec.structs import asdict, replace
 
 from depalma.api import image_copies
-from depalma.api.command_copies import NO_COMMAND, check_image_command, edited_fields, with_script_of, with_values_of
+from depalma.api.command_copies import (
+    NO_COMMAND,
+    check_image_command,
+    edited_fields,
+    like_words,
+    with_script_of,
+    with_values_of,
+)
 from depalma.api.context import Api
 from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_code, warning_of_newer_inputs
 from depalma.api.permissions import refusal
@@ -65,6 +72,7 @@ class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Copy(msgspec.Struct):
+    earlier: JobSpec
     spec: JobSpec
     note: str
     warning: str
@@ -89,7 +97,8 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     if spec.kind == "command" and spec.count and not copy.has_new_arguments:
         argument = await first_argument(api.services.blobs, spec)
         line = await api.in_thread(partial(line_of_task, spec, argument, indices_of(spec)[0]))
-    return await try_spec(api, request, spec, copy.warning, line)
+    words = await api.in_thread(partial(like_words, copy.earlier, spec))
+    return await try_spec(api, request, spec, copy.warning, line, words)
 
 
 async def _copy(api: Api, request: web.Request) -> _Copy:
@@ -154,6 +163,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         warning_of_newer_inputs(api, spec),
     )
     return _Copy(
+        job.spec,
         spec,
         _note_on_checkpoint(job, wanted.task, earlier, spec),
         "; ".join(filter(None, warnings)),

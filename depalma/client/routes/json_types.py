@@ -1655,6 +1655,7 @@ class TrialViewJson(TypedDict, total=False):
     forecast: str
     no_host: str
     command_line: str
+    like_words: list[str]
 
 
 class TrustViewJson(TypedDict, total=False):

@@ -159,7 +159,8 @@ def _is_only_here(name: str) -> bool:
 
 def _warn_if_only_here(ctx: click.Context, program: str) -> None:
     """Warns if a program's bare name is a file in this directory, which the hosts' search of PATH will not find."""
-    if _is_only_here(program) and not ctx.params.get("entrypoint"):  # For an entry point, it is an argument.
+    # For an entry point, it is an argument. In a copy, it may name the script that is stored with the job.
+    if _is_only_here(program) and not (ctx.params.get("entrypoint") or ctx.params.get("like")):
         ctx.obj.warn(
             f"hosts will look for {program} in their PATH; for the file in this directory, "
             f"write ./{program}, or name it without -- and quotes"

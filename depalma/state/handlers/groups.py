@@ -1,7 +1,7 @@
 """Commands about groups of hosts. [pure]
 
 A group is the hosts that are in it: it begins with the first and ends with the last. A job may name a group that no
-host is in: it waits, and `explain` says so. When one of the hosts of a command is unknown, none is changed.
+host is in: it waits, and `why -v` says so. When one of the hosts of a command is unknown, none is changed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The whole answer to `explain`: the state of a job or task, what it needs, and what changed when. [pure]
+"""The whole answer to `why -v`: the state of a job or task, what it needs, and what changed when. [pure]
 
 What changed is read from the events, which are replicated: it is the same after any fail-over, as far back as events
 are kept.
@@ -99,7 +99,7 @@ def _of_task(record: EventRecord, place: int, quotes: Quotes) -> str:
 
 
 def _detail_text(name: str, value: object) -> str:
-    """Formats one detail of an event for `explain`, with times and sizes in readable form."""
+    """Formats one detail of an event for `why -v`, with times and sizes in readable form."""
     if name == "start_at" and isinstance(value, int | float):
         return f"start at {moment(value)}"
     if name.endswith("_bytes") and isinstance(value, int | float):

@@ -38,7 +38,7 @@ def explain(state: ClusterState, job: Job, index: int | None = None, quotes: Quo
 
 
 def _task_lines(state: ClusterState, job: Job, index: int, quotes: Quotes) -> list[str]:
-    """Returns the lines of `explain` for a task: earlier attempts, then how it ended, waits or runs."""
+    """Returns the lines of `why -v` for a task: earlier attempts, then how it ended, waits or runs."""
     word = job.state_of(index)
     lines = _history_lines(job, index, quotes)
     if word in FINAL_STATES:
@@ -132,7 +132,7 @@ def telling_task(job: Job) -> int:
 
 
 def _job_lines(state: ClusterState, job: Job, quotes: Quotes) -> list[str]:
-    """Returns the lines of `explain` for a whole job: its counts, and why it waits or failed.
+    """Returns the lines of `why -v` for a whole job: its counts, and why it waits or failed.
 
     A job with a single task also gets all the lines about that task.
     """
@@ -163,7 +163,7 @@ def _job_lines(state: ClusterState, job: Job, quotes: Quotes) -> list[str]:
 
 
 def _waiting_lines(state: ClusterState, job: Job, quotes: Quotes) -> list[str]:
-    """Returns the lines of `explain` on why tasks wait: the cause, the place in the queue, each host's fit."""
+    """Returns the lines of `why -v` on why tasks wait: the cause, the place in the queue, each host's fit."""
     reason = waiting_reason(state, job, quotes)
     lines = [reason] if reason else []
     if job.suspension is not None and job.held:
@@ -272,7 +272,7 @@ def _history_lines(job: Job, index: int, quotes: Quotes) -> list[str]:
 
 
 def _final_lines(job: Job, index: int, quotes: Quotes) -> list[str]:
-    """Returns the lines of `explain` on how a finished task has ended, and why it was placed on its host."""
+    """Returns the lines of `why -v` on how a finished task has ended, and why it was placed on its host."""
     record = job.outcome(index)
     if record is None:
         return []

@@ -1,6 +1,6 @@
 """Decides which hosts may run which tasks. [pure]
 
-The same `misfit` decides where a task goes and is what `explain` prints, so the two cannot disagree.
+The same `misfit` decides where a task goes and is what `why -v` prints, so the two cannot disagree.
 """
 
 from __future__ import annotations

@@ -330,6 +330,22 @@ async def test_braces_that_an_edit_puts_within_quotes_get_values_only_on_request
     assert what_runs(lab) == [["fit", '{"y": a}']]
 
 
+@pytest.mark.parametrize("text", ["fit {1..3} ~", """fit "it's" (a)""", "fit 'a b' {} > log", "fit '{}'"])
+@pytest.mark.parametrize("typed", ["submit -- fit 1", "map -- fit 'x {}' ::: a"])
+async def test_the_command_line_that_the_page_shows_makes_the_same_copy(lab: Lab, ctl: Ctl, typed, text) -> None:
+    await ctl(typed.replace("map", "map --literal-braces"))
+    await edit(lab, text)
+    of_the_page = what_runs(lab)
+    await ctl(f"submit --like 2 -- {shlex.join((await edit(lab, text, path='like/trial'))['like_words'])}")
+    assert what_runs(lab) == of_the_page
+
+
+async def test_a_copy_that_names_its_stored_script_gets_no_warning(ctl: Ctl) -> None:
+    await write_script()
+    await ctl("submit t.sh 1")
+    assert "warning" not in await ctl("submit --like 2 -- t.sh 2")
+
+
 async def test_the_dry_run_of_a_copy_says_what_its_first_task_runs(lab: Lab, ctl: Ctl) -> None:
     await ctl("map --header : -- fit {lr} ::: lr 'a b' c")
     assert (await edit(lab, "fit {lr} {#} | wc", path="like/trial"))["command_line"] == "fit 'a b' 1 | wc"

@@ -43,7 +43,7 @@ def test_every_view_of_a_job_that_viewers_get_is_in_the_table() -> None:
 
 
 def test_every_changeable_field_is_public() -> None:
-    """`explain` tells everybody the new values."""
+    """`why -v` tells everybody the new values."""
     assert {audience_of(JobSpec, field) for field in JobChanges.__struct_fields__} == {Audience.EVERYBODY}
 
 

@@ -12,6 +12,7 @@ import pytest
 from depalma.model.exception_lines import exception_in
 from depalma.model.id_lists import ids_text, parse_ids
 from depalma.model.job_names import default_name
+from depalma.model.jobs import Columns, JobSpec
 from depalma.model.map_rows import argument_of
 from depalma.model.map_template import TemplateError
 from depalma.model.shell_lines import is_argument, is_several_arguments
@@ -36,7 +37,7 @@ def test_words_get_the_values_that_a_line_of_the_same_words_gets() -> None:
 
 def test_no_shell_reads_a_row() -> None:
     job = map_job("printf %s {1} {2}", 2)
-    assert subprocess.check_output(argv_of(job, "_1=$(id) ; echo no; _2=`id`")) == b"$(id)`id`"
+    assert subprocess.check_output(argv_of(job, "_1=$(id); _2=`id`")) == b"$(id);`id`"
 
 
 @pytest.mark.parametrize("word", ["lr=1 wd=0 ", " lr=1", "lr=1 --fast", "lr=1 \\\nwd=0", "u=/?a=1&b=2", "--lr 1"])
@@ -222,3 +223,18 @@ def test_the_exception_of_a_rank_comes_before_that_of_torchrun() -> None:
 
 def test_ids_are_written_as_they_are_read() -> None:
     assert ids_text(map(int, parse_ids("3 7-9 11"))) == "3 7-9 11"
+
+
+ROWS = JobSpec(kind="command", argv=("fit", "{1}", "{2}"), columns=Columns(count=2, in_rows=True))
+
+
+def test_the_values_of_a_row_go_by_their_numbers() -> None:
+    assert argv_of(ROWS, "_2='b c' _1=a") == ["fit", "a", "b c"]
+
+
+@pytest.mark.parametrize(
+    "row", ["a b", "lr=1", "_2=b", "_1=a _1=b", "_1=a _2=b c", "_1='a", '_1="a"', f"_1={'a' * 999}'"]
+)
+def test_a_task_does_not_run_with_a_part_of_its_row(row: str) -> None:
+    with pytest.raises(ValueError, match="no row"):
+        argv_of(ROWS, row)

@@ -1,4 +1,4 @@
-"""What `explain` says of nested tasks: lent slots, and children that need what waiting tasks hold."""
+"""What `why -v` says of nested tasks: lent slots, and children that need what waiting tasks hold."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The whole answer to `explain`: needs, and what changed when; the same on a master that was restored."""
+"""The whole answer to `why -v`: needs, and what changed when; the same on a master that was restored."""
 
 from __future__ import annotations
 

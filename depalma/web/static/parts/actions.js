@@ -120,6 +120,7 @@ function Form({ action, close }) {
     <${Field} ...${one} value=${values[one.name]} onValue=${(text) => change({ [one.name]: text })} />
   `;
   const [common, folded] = [fields.filter(({ rare }) => !rare), fields.filter(({ rare }) => rare)];
+  const command = action.command(values);
   if (result)
     return html`<${Secret} result=${result} close=${close} />`;
   return html`
@@ -129,7 +130,7 @@ function Form({ action, close }) {
       ${common.length > 0 && html`<div class="fields">${common.map(field)}</div>`}
       ${folded.length > 0 &&
       html`<details><summary>More options</summary><div class="fields">${folded.map(field)}</div></details>`}
-      <${Command} text=${action.command(values)} />
+      ${command && html`<${Command} text=${command} />`}
       <${Problem} error=${error} />
       <div class="row end">
         <button type="button" onClick=${close}>Close</button>

@@ -2,7 +2,7 @@
 
 import { post } from "../core/api.js";
 import { capital, parseList, size } from "../core/format.js";
-import { html, useEffect, useRef, useState } from "../core/html.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
 import { hasDirectives, isScript, programOf, scriptName } from "../core/script-job.js";
@@ -149,13 +149,6 @@ export function submitJob(me) {
   };
 }
 
-/** Returns an edited command as it is typed after `--`. A line that needs a shell is one word for `depalmactl`. */
-function typedCommand(job, text) {
-  const unquoted = text.replace(/'[^']*'|"([^"$`\\]|\\.)*"|\\.|\{#\}/gs, "x");
-  const needsShell = /[|&;<>*$`\n]|(^|\s)#|(^|[\s=])~[\w.-]*\//.test(unquoted) || (!job.asked.image && /^\w+=/.test(text));
-  return job.asked.is_shell_line || needsShell ? quote(text) : text;
-}
-
 /** Returns the leader's dry run of a copy, `{trial}` or `{error}`. It is empty while the answer is outstanding. */
 function useTrial(job, copy) {
   const [answer, setAnswer] = useState({});
@@ -176,6 +169,7 @@ function useTrial(job, copy) {
 /** The command of a copy, and below it what that would run. `copy` is the request for it. */
 function CopiedCommand({ job, copy, change }) {
   const { trial, error } = useTrial(job, copy);
+  useLayoutEffect(() => change({ likeWords: trial?.like_words }), [trial]);
   const text = copy.command_line ?? job.command_line;
   const mayFillQuotes = job.asked.fills_quotes !== null && copy.command_line !== undefined && /['"].*\{|<</s.test(text);
   const toggle = ({ target }) => change({ fillsQuotes: target.checked });
@@ -215,8 +209,9 @@ export function submitLike(job, task) {
     fields: commonFirst(fields),
     command(values) {
       const copy = ctl("submit", "--like", (task ?? job).id, optionWords(edited(values)));
-      const text = commandOf(values).command_line?.trim();
-      return text ? `${copy} -- ${typedCommand(job, text)}` : copy;
+      if (commandOf(values).command_line === undefined) return copy;
+      // Only the leader reads an edited command, so there is none to show until it has.
+      return values.likeWords?.length ? `${copy} -- ${values.likeWords.map(quote).join(" ")}` : "";
     },
     async run(values) {
       const copy = { changes: parseOptions(edited(values)), ...commandOf(values) };
