@@ -17,8 +17,8 @@ import resource
 import time
 from collections.abc import Callable
 
-from depalma import __version__
-from depalma.dispatcher import HostOffer, plan  # bin/quickstart makes a .venv with it
+from depalma import __version__  # bin/quickstart makes a .venv with it
+from depalma.dispatcher import HostOffer, plan
 from depalma.model import HostFacts, JobSpec, Payload, Report
 from depalma.state import commands
 from depalma.state.commands import AssignTasks

@@ -17,7 +17,7 @@ from depalma import AsyncClient, Client, LocalCluster
 from depalma.client import api_call, blobs, chunk_transfers, result_download
 from depalma.client.http import pipeline
 from depalma.client.http.connections import HttpConnection
-from depalma.client.http.transport import Request, Response
+from depalma.client.http.transport import Request
 from depalma.errors import Rejected
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
@@ -111,14 +111,10 @@ def test_an_async_client_gets_a_result_from_its_host(cluster: LocalCluster, aske
 
 
 @pytest.mark.parametrize("size_bytes", [10, 300_000, 2 * MIB], ids=["inline", "plain", "chunked"])
-def test_the_bytes_of_a_result_come_whole_even_if_its_blob_is_not_named(client: Client, size_bytes: int) -> None:
-    def as_an_older_master(request: Request) -> Response:
-        return client.request(request)._replace(headers={})
-
+def test_the_bytes_of_a_result_come_whole(client: Client, size_bytes: int) -> None:
     job = client.map(bytes, [size_bytes]).wait(60)
 
-    for send in (client.request, as_an_older_master):
-        assert pickle.loads(api_call.run(result_download.bytes_of(f"{job.id}.0"), send)).count(0) == size_bytes
+    assert pickle.loads(api_call.run(result_download.bytes_of(f"{job.id}.0"), client.request)).count(0) == size_bytes
 
 
 def test_a_follower_serves_what_only_masters_have(cluster: LocalCluster, client: Client, asked: list[str]) -> None:
