@@ -8,8 +8,10 @@ from depalma import __version__
 from depalma.api.problems import Problem
 from depalma.model.releases import RELEASE, is_served, release_name, release_of
 from depalma.model.version_headers import PRODUCT
+from depalma.upgrades.previous_client import version_of_previous_client
 
 _CLIENT = re.compile(PRODUCT + r"([0-9]{1,3}\.[0-9]{1,2}[\w.+-]{0,40})", re.ASCII)
+_INSTALL = f"install Depalma {release_name(RELEASE)} where the client runs"
 
 
 def check_client(user_agent: str) -> None:
@@ -22,7 +24,14 @@ def check_client(user_agent: str) -> None:
     if named is None or is_served(named[1]):
         return
     versions = f"this client is Depalma {named[1]}, and the masters run {__version__}"
-    install = f"install Depalma {release_name(RELEASE)} where the client runs"
     if release_of(named[1]) < RELEASE:
-        raise Problem("client_too_old", f"{versions}; {install}")
-    raise Problem("client_too_new", f"{versions}; upgrade the cluster with `depalmactl cluster up`, or {install}")
+        raise Problem("client_too_old", f"{versions}; {_INSTALL}")
+    raise Problem("client_too_new", f"{versions}; upgrade the cluster with `depalmactl cluster up`, or {_INSTALL}")
+
+
+def require_own_release(user_agent: str, purpose: str) -> None:
+    """Refuses a client of the previous release for what that could not read. Errors: Problem client_too_old."""
+    named = _CLIENT.match(user_agent)
+    if version := named[1] if named and release_of(named[1]) < RELEASE else version_of_previous_client(user_agent):
+        versions = f"this client is Depalma {version}, and the masters run {__version__}"
+        raise Problem("client_too_old", f"{versions}; {purpose}, {_INSTALL}")

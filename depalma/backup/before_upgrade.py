@@ -32,7 +32,7 @@ from depalma.consensus.snapshot_format import Header
 from depalma.deploy.keeper import clusters_directory
 from depalma.deploy.messages import REPLY_MARK, Rehearsal
 from depalma.errors import DepalmaError, NoLeader
-from depalma.model.releases import is_served
+from depalma.model.releases import RELEASE, is_served
 from depalma.model.version_headers import UPGRADER
 from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
@@ -55,14 +55,24 @@ class OldMaster:
         self._secrets = cluster_file.secrets_folder(file, self._config)
         self._directory = self._config.master(master_id).directory
 
-    def rehearse(self) -> Rehearsal:
-        """Opens a copy of the master's log, and saves a backup. Errors: DepalmaError, OSError."""
+    def rehearse(self, *, is_stopped: bool) -> Rehearsal:
+        """Opens a copy of the master's log, and saves a backup. Errors: DepalmaError, OSError.
+
+        If the cluster `is_stopped`, its data may be of this release already, and then needs no backup.
+        """
         if not recovery.has_state(self._directory / "raft"):
             return Rehearsal()
-        backups = BackupDirectory(self._directory / DIRECTORY)
-        backups.create()
-        with tempfile.TemporaryDirectory(dir=backups.root) as scratch:
-            snapshot = self._rehearsed_snapshot(Path(scratch))
+        with tempfile.TemporaryDirectory(dir=self._directory, prefix=".rehearsal-") as scratch:
+            machine, log = self._replay_copy(Path(scratch, "raft"))
+            if is_stopped and machine.state.log_release == RELEASE:
+                return Rehearsal(has_state=True)
+            snapshot = Path(scratch, "snapshot")
+            if is_stopped or not self._has_fetched(snapshot):
+                header = Header(log.last_index, log.term, log.sequence, self._config.cluster, __version__)
+                recovery.write_file(snapshot, header, machine.snapshot())
+            del machine  # Two copies of a large state may not fit into memory.
+            backups = BackupDirectory(self._directory / DIRECTORY)
+            backups.create()
             began_s = time.monotonic()
             hosts = load(snapshot).machine.state.hosts.values()
             open_s = time.monotonic() - began_s
@@ -72,6 +82,7 @@ class OldMaster:
         backups.keep_only([made])
         busy = [host for host in hosts if host.attempts and host.facts and not is_served(host.facts.version)]
         return Rehearsal(
+            has_state=True,
             backup=str(backups.root.absolute()),
             backup_lacks=tuple(backup.lacks),
             open_s=open_s,
@@ -79,17 +90,14 @@ class OldMaster:
             busy_old_hosts=tuple(host.name for host in busy),
         )
 
-    def _rehearsed_snapshot(self, scratch: Path) -> Path:
-        """Replays a copy of the log, and returns a snapshot for the backup. Errors: DepalmaError, OSError."""
-        machine, log = self._replay_copy(scratch / "raft")
+    def _has_fetched(self, snapshot: Path) -> bool:
+        """Downloads a snapshot if there is a leader. Its release writes that, and so can restore the backup too."""
         try:
-            # The running release writes this one, so that it can restore the backup too.
-            with (snapshot := scratch / "fetched").open("wb") as file:
+            with snapshot.open("wb") as file:
                 self.fetch_snapshot(file)
         except NoLeader:
-            header = Header(log.last_index, log.term, log.sequence, self._config.cluster, __version__)
-            recovery.write_file(snapshot := scratch / "replayed", header, machine.snapshot())
-        return snapshot
+            snapshot.unlink()
+        return snapshot.exists()
 
     def _replay_copy(self, copy: Path) -> tuple[ClusterStateMachine, recovery.ReplicaFiles]:
         """Copies the log, and replays all of it. Errors: DepalmaError, OSError."""
@@ -125,15 +133,15 @@ class OldMaster:
 
 
 def main(action: str, cluster: str, master_id: str) -> None:
-    """Carries out `rehearse` or `snapshot`, and prints the reply."""
+    """Carries out `rehearse`, `rehearse-stopped` or `snapshot`, and prints the reply."""
     os.umask(0o077)
     reply = Rehearsal()
     try:
         master = OldMaster(cluster, master_id)
-        if action == "rehearse":
-            reply = master.rehearse()
-        else:
+        if action == "snapshot":
             master.fetch_snapshot(None)
+        else:
+            reply = master.rehearse(is_stopped=action == "rehearse-stopped")
     except (DepalmaError, OSError) as error:
         reply = Rehearsal(problem=str(error))
     sys.stdout.buffer.write(b"\n" + REPLY_MARK.encode() + msgspec.json.encode(reply) + b"\n")

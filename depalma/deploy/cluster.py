@@ -20,7 +20,7 @@ from depalma.deploy import draining, plan, release_upload, secret_upkeep
 from depalma.deploy.fleet import Fleet, MachineOutcome, Options, Placed
 from depalma.deploy.messages import Action
 from depalma.deploy.plan import Machine
-from depalma.deploy.rehearsal import NotUpgraded, rehearse
+from depalma.deploy.rehearsal import NotUpgraded, rehearse, rehearse_stopped
 from depalma.deploy.ssh import HostFailed, SshResult
 from depalma.deploy.unlisted import Unlisted
 from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents, handing_over, in_upgrade_order
@@ -28,6 +28,7 @@ from depalma.errors import DepalmaError, Rejected
 from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.health import AGENT_WAITS
+from depalma.model.releases import RELEASE, is_served, release_of
 from depalma.model.version_headers import UPGRADER
 from depalma.security.certificates import CA_FILE
 
@@ -128,10 +129,12 @@ class Deployment:
         fleet = self.fleet
         self._refresh_secrets()
         fleet.prepare(self._survey(fleet.look))
-        upgrade = Upgrade(fleet)
+        upgrade, drains = Upgrade(fleet), contextlib.ExitStack()
         try:
             self._rehearse(upgrade)
+            drains.enter_context(self._one_host_free(upgrade))
             self._start_masters(upgrade)
+            drains.close()
             self._start_agents(upgrade)
         except NotUpgraded as error:
             self.cluster_problem = f"nothing was changed: {error}"
@@ -146,6 +149,7 @@ class Deployment:
             self.cluster_problem = f"the upgrade to {self.release} {result}"
         finally:
             self._unlisted.remember()
+            drains.close()  # Before a rollback, there may be no leader that could undrain a host.
         if not self.cluster_problem:
             changed = [machine for machine in fleet.healthy() if self.outcomes[machine.target].changed]
             fleet.each(changed, partial(fleet.ask, action="prune"))
@@ -235,7 +239,37 @@ class Deployment:
         if old and not upgrade.is_final:
             running = [master for master in old if fleet.report(*master).running]
             master = in_upgrade_order(running, self._roles())[-1] if running else old[0]
-            rehearse(fleet, master, self._those([*fleet.placed("agent"), *self._unlisted.agents()], "upgrade"))
+            rehearse(fleet, master, self._outdated_agents())
+        elif not self._a_master_runs():
+            rehearse_stopped(fleet, [master for master in fleet.placed("master") if fleet.report(*master).was_stopped])
+
+    def _outdated_agents(self) -> list[Placed]:
+        return self._those([*self.fleet.placed("agent"), *self._unlisted.agents()], "upgrade")
+
+    @contextlib.contextmanager
+    def _one_host_free(self, upgrade: Upgrade) -> Iterator[None]:
+        """Keeps a host free of tasks that would delay its upgrade, while the masters are replaced. Errors: NotUpgraded.
+
+        The new masters give tasks only to new agents. If every agent had to wait for its functions, no task could
+        start, and a function that waits for its own calls would never end.
+        """
+        fleet, agents = self.fleet, self._outdated_agents()
+        outdated = {agent.daemon.id for agent in agents if not fleet.problem(*agent)}
+        hosts = (host for host in self._unlisted.hosts or () if host.name in outdated)
+        names = [host.name for host in hosts if is_served(host.version) and release_of(host.version) < RELEASE]
+        with contextlib.ExitStack() as stack:
+            if names and not upgrade.is_final and not fleet.options.move_tasks:
+                client = stack.enter_context(self.client(BRIEFLY_S))
+                supervised = [agent.daemon.id for agent in agents if fleet.report(*agent).supervised]
+                emptying = draining.one_emptied(client, names, fleet.options.drain_s, self._tell, supervised)
+                try:
+                    is_free = stack.enter_context(emptying)
+                except DepalmaError as error:
+                    raise NotUpgraded(f"no host could be drained: {error}") from None
+                if not is_free:
+                    advice = "run this again later, with a longer --drain, or with --move-tasks"
+                    raise NotUpgraded(f"no host has finished its tasks, so none could take new ones; {advice}")
+            yield
 
     def _start_masters(self, upgrade: Upgrade) -> None:
         """Starts the stopped masters all at once, and then restarts or upgrades the outdated ones.
@@ -292,8 +326,7 @@ class Deployment:
         starts = [agent for agent in due if not self._waits(agent)] + unlisted.stopped_by_down()
         self._start(handing_over(starts, unlisted.hosts or ()))
         awaited = [agent for agent in starts if fleet.report(*agent).did in ("started", "restarted")]
-        outdated = self._those([*fleet.placed("agent"), *unlisted.agents()], "upgrade")
-        outdated = [agent for agent in outdated if not fleet.problem(*agent)]
+        outdated = [agent for agent in self._outdated_agents() if not fleet.problem(*agent)]
         upgrade.is_final = upgrade.has_majority()
         if not upgrade.is_final:
             for agent in outdated:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Callable, Collection, Generator, Iterable
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 
 from depalma.client.client import Client
 from depalma.errors import DepalmaError
@@ -61,6 +61,38 @@ def emptied(
         if deadlines:
             with contextlib.suppress(DepalmaError):  # If this fails, the next `cluster up` undrains them.
                 undrain(client, client.hosts())
+
+
+@contextlib.contextmanager
+def one_emptied(
+    client: Client, names: Collection[str], limit_s: float, tell: Callable[[str], None], handing_over: Collection[str]
+) -> Iterator[bool]:
+    """Drains the least busy third of the named hosts that are up, and yields whether one is empty within `limit_s`.
+
+    They stay drained during the block. The masters may be of the previous release. Errors: those of the client.
+    """
+
+    def tasks_of(hosts: Iterable[HostView]) -> dict[str, int]:
+        return {host.name: host.running - (host.outliving if host.name in handing_over else 0) for host in hosts}
+
+    tasks = tasks_of(host for host in client.hosts() if host.name in names and host.state == "up")
+    chosen = sorted(tasks, key=lambda name: (tasks[name], name))[: math.ceil(len(tasks) / 3)]
+    deadline = time.monotonic() + limit_s
+    try:
+        for name in chosen:
+            client.drain_host(name, reason=REASON)
+        if min(tasks.values(), default=0):
+            tell(f"waiting up to {limit_s:g} s for the tasks of {' or '.join(chosen)} to end (--drain)")
+        while True:
+            fewest = min(tasks_of(host for host in client.hosts() if host.name in chosen).values(), default=0)
+            if not fewest or time.monotonic() >= deadline:
+                break
+            time.sleep(POLL_S)
+        yield not fewest
+    finally:
+        with contextlib.suppress(DepalmaError):  # If this fails, the next `cluster up` undrains them.
+            for name in chosen:
+                client.undrain_host(name)
 
 
 def undrain(client: Client, hosts: Iterable[HostView]) -> None:

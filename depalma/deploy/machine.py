@@ -96,7 +96,7 @@ def _records(directory: Path) -> dict[str, tuple[list[str], str]]:
 def _with_release(report: DaemonReport, directory: Path, records: dict[str, tuple[list[str], str]]) -> DaemonReport:
     """Adds to a report how the daemon was last started, which is what a rollback needs to start it that way again."""
     if report.name not in records:
-        return report
+        return replace(report, was_stopped=(directory / report.name / "cluster.yaml").exists())
     argv, fingerprint = records[report.name]
     file = Path(argv[argv.index("--config") + 1])
     own = file.parent == directory / report.name

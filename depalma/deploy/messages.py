@@ -74,6 +74,7 @@ class DaemonReport(Struct, frozen=True, kw_only=True):
     config: str = ""  #: as in DaemonSpec
     autostart: str = ""  #: what starts it at boot: systemd, cron, or nothing
     other_release: bool = False  #: `python` is not of the release that answers
+    was_stopped: bool = False  #: it has run here, and its stop has deleted the record of its release
     machine_id: str = ""  #: the same under every name by which ssh reaches this account on this machine
     supervised: bool = False  #: a supervisor starts it again when it has ended
 
@@ -96,7 +97,8 @@ class Rehearsal(Struct, frozen=True, kw_only=True):
     """What the new release has found when it opened the data of a master before an upgrade."""
 
     problem: str = ""
-    backup: str = ""  #: its directory; empty if the master has no state
+    has_state: bool = False
+    backup: str = ""  #: its directory; empty if none was needed
     backup_lacks: tuple[str, ...] = ()
     open_s: float = 0.0  #: how long the new release takes to read a snapshot of the state
     lease_s: float = 0.0  #: the shortest lease of an agent; 0 if there is none

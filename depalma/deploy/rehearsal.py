@@ -23,18 +23,41 @@ class NotUpgraded(DepalmaError):
 
 def rehearse(fleet: Fleet, master: Placed, agents: Sequence[Placed]) -> None:
     """Has the new release open a copy of a master's data, save a backup, and load its agent. Errors: NotUpgraded."""
-    name, where = master.daemon.id, master.machine.target
-    fleet.tell(f"opening a copy of the data of {name} with the new release, and saving a backup")
-    try:
-        found = _ask(fleet, master, "rehearse")
-    except DepalmaError as error:
-        raise NotUpgraded(f"the new release cannot open the data of {name}, or save a backup: {error}") from None
-    if found.backup:
-        lacks = f"; it lacks {' and '.join(found.backup_lacks)}" if found.backup_lacks else ""
-        fleet.tell(f"the backup is {found.backup} on {where}{lacks}")
+    fleet.tell(f"opening a copy of the data of {master.daemon.id} with the new release, and saving a backup")
+    found = _opened(fleet, master, "rehearse")
     if fleet.report(*master).running and not fleet.options.move_tasks and (cost := _cost(found)):
         raise NotUpgraded(f"{cost}. Stop the cluster when its tasks have ended, or add --move-tasks")
     _load_an_agent(fleet, [agent.machine for agent in agents])
+
+
+def rehearse_stopped(fleet: Fleet, masters: Sequence[Placed]) -> None:
+    """Opens a copy of a stopped cluster's data, and saves a backup if an earlier release has written it.
+
+    Only the data tells that. One master that opens is enough, as it is for a start. Errors: NotUpgraded.
+    """
+    errors = []
+    for master in masters:
+        try:
+            if _opened(fleet, master, "rehearse-stopped").has_state:
+                return
+        except NotUpgraded as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]
+
+
+def _opened(fleet: Fleet, master: Placed, action: str) -> Rehearsal:
+    """Runs a rehearsal on a master's machine, and says where the backup is. Errors: NotUpgraded."""
+    try:
+        found = _ask(fleet, master, action)
+    except DepalmaError as error:
+        raise NotUpgraded(
+            f"this release cannot open the data of {master.daemon.id}, or save a backup: {error}"
+        ) from None
+    if found.backup:
+        lacks = f"; it lacks {' and '.join(found.backup_lacks)}" if found.backup_lacks else ""
+        fleet.tell(f"the backup before the upgrade is {found.backup} on {master.machine.target}{lacks}")
+    return found
 
 
 def shorten_log(fleet: Fleet, leader: Placed) -> None:

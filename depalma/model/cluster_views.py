@@ -14,6 +14,7 @@ class HostRow(Struct, frozen=True, kw_only=True):
     name: str
     state: str
     reason: str
+    failed_check: str  #: as in `HostView`
     since: float
     groups: tuple[str, ...]
     person: str

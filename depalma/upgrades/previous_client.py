@@ -22,7 +22,12 @@ def for_client(headers: Mapping[str, str], answer: Struct, fields: Mapping[str, 
 
 def is_previous_client(headers: Mapping[str, str]) -> bool:
     """Returns whether a request comes from a client of the previous release, which names no version."""
-    return headers.get("User-Agent") == "depalma"
+    return bool(version_of_previous_client(headers.get("User-Agent", "")))
+
+
+def version_of_previous_client(user_agent: str) -> str:
+    """Returns the version of a client that names none; empty for all other programs."""
+    return "0.6 or older" if user_agent == "depalma" else ""
 
 
 def spec_for_client(headers: Mapping[str, str], spec: JobSpec) -> JobSpec:

@@ -26,5 +26,5 @@ def is_earlier_master(headers: Mapping[str, str]) -> bool:
 def with_versions(detail: str, code: str, headers: Mapping[str, str]) -> str:
     """Returns the detail of a master's refusal, with advice if its release may be the reason."""
     if code in _UNKNOWN and is_earlier_master(headers):
-        return f"{detail}. The reason may be that {VERSIONS_DIFFER}"
+        return f"{VERSIONS_DIFFER}. That may be why they answer: {detail}"
     return detail

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from chaos.waiting import wait_until
+from depalma import __version__
 from tests.chaos.test_cluster_over_ssh import ROOT, Lab, actions, joined, lab, pids, states
 from tests.compat.releases import PREVIOUS, released
 from tests.compat.upgrade_load import under_load
@@ -84,6 +86,7 @@ def test_an_upgrade_changes_nothing_or_goes_through_and_tasks_go_on(
             assert "failed and was rolled back" in said
             assert actions(rows)[leader] == "rolled back"
             assert on_release(made, rows, old) == set(before)
+            wait_until(lambda: states(client) == {"h1": "up", "h2": "up"}, within_s=60, what="no host is left drained")
             load.goes_on()
 
             # A host that stays busy keeps its release and its task.
@@ -119,6 +122,80 @@ def test_an_upgrade_changes_nothing_or_goes_through_and_tasks_go_on(
         assert backups
         for backup in backups:
             previous.run("-m", "depalma.ctl", "snapshot", "inspect", backup, folder=tmp_path)
+
+
+#: Each host gets a function that begins to call others when a file is there.
+NESTED = """
+import depalma, os, sys, time
+def parent(directory):
+    open(f"{directory}/began-{os.environ['DEPALMA_HOST']}-{os.environ['DEPALMA_ATTEMPT']}", "w").close()
+    while not os.path.exists(f"{directory}/go-{os.environ['DEPALMA_HOST']}"):
+        time.sleep(0.1)
+    return depalma.Client().submit(pow, 2, 3).result()
+with depalma.Client() as client:
+    print(*(client.map(parent, [sys.argv[1]], on_host=host).id for host in ("h1", "h2")))
+"""
+
+
+def test_functions_that_call_others_end_although_every_host_has_one(
+    needs: Callable[..., None], tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    needs("sshd", "ssh", "ssh-keygen")
+    previous = released(PREVIOUS, tmp_path_factory)
+    (environments := tmp_path / "environments").mkdir()
+    with lab("a b c", tmp_path, environments) as made, ThreadPoolExecutor(1) as pool:
+        made.write(MASTERS, {"h1": "a", "h2": "b"}, lease_s=10.0)
+        made.change(lambda config: [host.update(slots=2) for host in config["hosts"]])
+        made.environ["PYTHONPATH"] = str(previous.source)
+        made.ctl("init")
+        before = pids(made.ctl("up", "--offline")[0])
+        jobs = previous.run("-c", NESTED, tmp_path, folder=tmp_path, **variables_of(made)).stdout.split()
+        wait_until(lambda: len(list(tmp_path.glob("began-*"))) == 2, within_s=60, what="both functions run")
+        del made.environ["PYTHONPATH"]
+        with made.client() as client:
+            rows, said = made.ctl("up", "--offline", "--drain", "1", code=1)
+            assert "nothing was changed" in said
+            assert pids(rows) == before
+            assert states(client) == {"h1": "up", "h2": "up"}
+
+            upgrade = pool.submit(made.ctl, "up", "--offline")
+            try:
+                wait_until(lambda: states(client)["h1"] == "draining", within_s=120, what="h1 is drained")
+                (tmp_path / "go-h1").touch()
+                wait_until(lambda: client.host("h1").version == __version__, within_s=180, what="h1 is upgraded")
+            finally:
+                (tmp_path / "go-h1").touch()
+                (tmp_path / "go-h2").touch()
+            assert set(actions(upgrade.result()[0])) == set(before)
+            assert [list(client.job(int(job)).results()) for job in jobs] == [[8], [8]]
+        assert sorted(path.name for path in tmp_path.glob("began-*")) == ["began-h1-1", "began-h2-1"]
+        made.ctl("down")
+
+
+def test_a_stopped_cluster_is_backed_up_before_its_upgrade_and_only_then(
+    needs: Callable[..., None], tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    needs("sshd", "ssh", "ssh-keygen")
+    (environments := tmp_path / "environments").mkdir()
+    with lab("a", tmp_path, environments) as made:
+        made.write({"m1": "a"}, {"h1": "a"})
+        made.environ["PYTHONPATH"] = str(released(PREVIOUS, tmp_path_factory).source)
+        made.ctl("init")
+        made.ctl("up", "--offline")
+        made.ctl("down")
+
+        made.environ["PYTHONPATH"] = str(breakable_release(tmp_path / "new"))
+        with broken(made, "depalma.backup.before_upgrade", "a"):
+            rows, said = made.ctl("up", "--offline", code=1)
+        assert "nothing was changed" in said
+        assert not any(pids(rows).values())
+        made.ctl("up", "--offline")
+        (backup,) = made.ssh.home("a").glob("state/*/backup-before-upgrade/*.backup")
+
+        made.ctl("down")
+        made.ctl("up", "--offline")
+        assert list(backup.parent.glob("*.backup")) == [backup]
+        made.ctl("down")
 
 
 def test_the_first_release_is_upgraded_once_its_tasks_have_ended(

@@ -7,6 +7,7 @@ import os
 
 from aiohttp import web
 
+from depalma.api.client_versions import require_own_release
 from depalma.api.context import Api
 from depalma.api.problems import Problem
 from depalma.api.route import Mode, Permission, Route
@@ -24,6 +25,7 @@ async def snapshot(api: Api, request: web.Request) -> web.StreamResponse:
     """Sends a snapshot with everything that was acknowledged before the request."""
     if request.method == "HEAD":
         return web.Response(content_type="application/octet-stream")
+    require_own_release(request.headers.get("User-Agent", ""), "to save a snapshot")  # The client reads it back.
     await api.services.barrier()
     await api.record("snapshot.save")
     api.services.blobs.hold(BLOBS_HELD_S)  # the client fetches the blobs after the snapshot

@@ -53,6 +53,7 @@ def _row(api: Api, host: Host) -> HostRow:
         name=host.name,
         state=host.shown_state,
         reason=host.shown_reason if api.caller.reads_all else public_reason(host),
+        failed_check=host.failed_check,
         since=host.shown_since,
         groups=host.groups,
         person=host.person,

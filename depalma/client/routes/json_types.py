@@ -549,6 +549,7 @@ class HostRowJson(TypedDict, total=False):
     name: str
     state: str
     reason: str
+    failed_check: str
     since: float
     groups: list[str]
     person: str

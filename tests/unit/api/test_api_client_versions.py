@@ -36,3 +36,9 @@ async def test_every_response_names_the_version(lab: Lab) -> None:
     for path in ("/v1/jobs", "/v1/nothing"):
         async with lab.bench.http.get(lab.bench.url + path, headers=lab.headers("ann")) as answer:
             assert answer.headers["Depalma-Version"] == __version__
+
+
+@pytest.mark.parametrize("name", ["depalma", f"depalma/{version_at(-1)}"])
+async def test_the_previous_client_gets_no_snapshot_that_it_would_call_damaged(lab: Lab, name: str) -> None:
+    refusal = await lab("ada", "GET /v1/snapshot", None, 409, User_Agent=name)
+    assert refusal["code"] == "client_too_old"
