@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -18,6 +19,7 @@ from depalma.ctl.slurm.host_lists import entries, parse_hosts
 from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
 from depalma.ctl.slurm.notation import clock_text, size_text
 from depalma.model import slurm_arrays
+from depalma.model.shell_lines import split_words
 from depalma.model.slurm_scripts import own_script, script_path
 
 if TYPE_CHECKING:
@@ -72,6 +74,9 @@ class Job:
         is_own = os.environ.get("DEPALMA_JOB_ID") == str(self.id)
         path = (is_own and script_path(own_script(os.environ))) or self._directories.get("script", "")
         name, command = os.path.basename(path), self.view["command"]
+        if not (self.view.get("asked") or {}).get("is_shell_line"):
+            with contextlib.suppress(ValueError):  # A list may have cut it within quotes.
+                command = " ".join(split_words(command))  # Slurm shows words without quotes.
         # A copy with another command inherits the path too.
         return path + command.removeprefix(name) if f"{command} ".startswith(f"{name} ") else command
 
