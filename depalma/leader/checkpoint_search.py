@@ -214,9 +214,8 @@ class CheckpointSearch:
         if await blobs.on_no_master({digest}):
             if not holders:
                 return False
-            await random.choice(holders).call(
-                UploadCommit(digest), _UPLOAD_S
-            )  # After a failure, another gets its turn.
+            holder = random.choice(holders)  # After a failure, another gets its turn.
+            await holder.call(UploadCommit(digest), _UPLOAD_S)
         await blobs.ensure_majority(digest)
         return True
 
