@@ -132,7 +132,7 @@ def cut_agent_off(trial: Trial, times: int) -> None:
 def freeze_agent(trial: Trial, times: int) -> None:
     """The agent is frozen with unsent results, and reports these long after its tasks have moved to other hosts."""
     trial.begin()
-    with hiding(trial, tasks=4) as running:
+    with hiding(trial, tasks=3) as running:  # Even if one host gets them all, it has a slot for one more.
         for number in range(times):
             host = running.busiest()
             with trial.cluster.client() as client:
