@@ -192,7 +192,7 @@ async def test_an_agent_that_was_restarted_reports_what_had_finished(tmp_path: P
             job = await submit(master, JobSpec(kind="command", argv=("true",), count=2))
             await one.next(Assign)
         await eventually(lambda: not master.sessions.by_host)
-        async with agent(master, incarnation="two", unreported=((job, 1, 1),)) as two:
+        async with agent(master, incarnation="two", over=("one",), unreported=((job, 1, 1),)) as two:
             order = await two.next(Assign)
             assert [(task.task, task.attempt) for task in order.tasks] == [(0, 2)]
             await two.say(Reports((succeeded((job, 1, 1)),)))

@@ -140,7 +140,7 @@ async def test_a_new_incarnation_means_that_the_old_ones_attempts_are_lost_and_r
             job = await submit(master)
             await one.next(Assign)
         await eventually(lambda: not master.sessions.by_host)
-        async with agent(master, incarnation="two") as two:
+        async with agent(master, incarnation="two", over=("one",)) as two:
             order = await two.next(Assign)
             assert [(task.job, task.task, task.attempt) for task in order.tasks] == [(job, 0, 2)]
 

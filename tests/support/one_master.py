@@ -105,13 +105,14 @@ async def agent(
     unreported: tuple[AttemptRef, ...] = (),
     facts: HostFacts = FACTS,
     code_index: int = 0,
+    over: tuple[str, ...] = (),
 ) -> AsyncIterator[ManualAgent]:
     """Connects an agent and sends its hello."""
     headers = {"Authorization": f"Bearer {master.secrets.agent_token}", protocol.HOST_HEADER: host}
     url = master.config.url(master.config.master(master.master_id)) + "/v1/agent"
     async with aiohttp.ClientSession() as http, http.ws_connect(url, headers=headers) as websocket:
         one = ManualAgent(websocket, [])
-        await one.say(Hello(0, host, incarnation, facts, code_index, running, unreported))
+        await one.say(Hello(0, host, incarnation, facts, code_index, running, unreported, over=over))
         yield one
 
 

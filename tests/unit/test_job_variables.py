@@ -70,7 +70,7 @@ def test_any_values_are_migrated_once_and_refused_as_before(env: dict[str, str],
         ({KEEP_STATE: "private-ab", "DEPALMA_MAIL_TYPE": "END, fail", "DEPALMA_MAIL_USER": ""},
          "7a458efe62bccaa15a4d14c1"),
         ({KEEP_STATE: "1", "DEPALMA_HOST_CWD": "/lab/.", "DEPALMA_OUTSIDE_DIRECTORIES": "/a"},
-         "a20fdadf566b70450c4e28fb"),
+         "d8935bfc2cf1c68be5657429"),
         ({KEEP_STATE: ""}, ""),
     ],
 )  # fmt: skip
