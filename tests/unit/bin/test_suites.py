@@ -17,8 +17,8 @@ from tests.suites import DURATIONS, FIRST_STAGE, PATTERNS, suite_of, suites_of
 ROOT = Path(__file__).parents[3]
 FILES = [file.relative_to(ROOT).as_posix() for file in ROOT.glob("tests/**/test_*.py")]
 #: Two cores give 40 processor minutes in the twenty that `.ci/run` may take. The installation, the linters and the
-#: start of pytest take a quarter of them, and the cores are not busy all the time.
-BUDGET_S = 24 * 60
+#: start of pytest need some, the cores are not busy all the time, and a machine may be slower than the recording one.
+BUDGET_S = 20 * 60
 #: What a file counts for until it is recorded, so that new files cannot pile up unnoticed.
 UNRECORDED_S = 10
 
