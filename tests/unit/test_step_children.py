@@ -4,11 +4,14 @@ import subprocess
 import sys
 
 PROGRAM = """
-import os, subprocess
+import functools, os, signal, subprocess
 from depalma.ctl.slurm.steps.children import Children, run_with_children
 
 async def main():
     Children()
+
+# The storm can fill the loop's socket. Python may deadlock when it reports that from within its signal handler.
+signal.set_wakeup_fd = functools.partial(signal.set_wakeup_fd, warn_on_full_buffer=False)
 
 storm = subprocess.Popen(["sh", "-c", f"echo; while kill -CHLD {os.getpid()}; do :; done"], stdout=subprocess.PIPE)
 storm.stdout.readline()
