@@ -10,10 +10,10 @@ from depalma.ctl.slurm.steps.children import Children, run_with_children
 async def main():
     Children()
 
-# The storm can fill the loop's socket. Python may deadlock when it reports that from within its signal handler.
+# The storm can fill the loop's socket, and a loop reads that until it is empty. So the storm is quiet and has an end.
 signal.set_wakeup_fd = functools.partial(signal.set_wakeup_fd, warn_on_full_buffer=False)
-
-storm = subprocess.Popen(["sh", "-c", f"echo; while kill -CHLD {os.getpid()}; do :; done"], stdout=subprocess.PIPE)
+script = f"echo; n=0; while [ $((n += 1)) -lt 500000 ] && kill -CHLD {os.getpid()}; do :; done"
+storm = subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE)
 storm.stdout.readline()
 for _ in range(300):
     run_with_children(main())
