@@ -9,7 +9,6 @@ import os
 import secrets
 import signal
 import time
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -140,14 +139,11 @@ class Runner:
         self.queues: dict[int, CommandQueue] = {}  #: by slot
         self.workers: dict[int, WorkerHandle] = {}
         self._exits = OrderlyExits(link, root)
-        self.fork_servers = ForkServerClients(
-            link, self._start_fork_server, self._spawn_worker, self._replace_workers_without, self._are_cores_busy
-        )
+        self.fork_servers = ForkServerClients(link, self._start_fork_server, self._spawn_worker)
         self._by_key: dict[int, AttemptRef | WorkerHandle | ForkServerClient] = {}  #: what runs under a monitor's key
         self._next_key = 1
         self._argument_files: dict[AttemptRef, str] = {}  #: arguments too large for a message
         self._known_environments: set[int] = set()
-        self._tainted: deque[tuple[int, str]] = deque(maxlen=32)  #: recent causes, so that each is logged once
         self._read_s = 0.0  #: when answers were read last
         self._unread: list[WorkerHandle] = []  #: workers whose answers are collected
         for name in ("blobs/out", "blobs/cache", "code/trees/0"):
@@ -372,17 +368,6 @@ class Runner:
         if outdated := {number for number, handle in self.workers.items() if handle.worker_key.python == environment}:
             self.emit(WorkersOutdated(frozenset(outdated)))
 
-    def _replace_workers_without(self, server_key: WorkerKey, modules: list[str]) -> None:
-        """Has the ready workers of a fork server replaced if they lack slow modules that newly forked ones have."""
-        handles = [handle for handle in self.workers.values() if handle.worker_key.of_fork_server == server_key]
-        outdated = {handle.number for handle in handles if handle.ready and not handle.imported.issuperset(modules)}
-        if outdated:
-            self.emit(WorkersOutdated(frozenset(outdated)))
-
-    def _are_cores_busy(self) -> bool:
-        """Returns whether workers use all cores; one of them may be between two tasks."""
-        return sum(bool(handle.sent) for handle in self.workers.values()) >= max(1, len(os.sched_getaffinity(0)) - 1)
-
     def _start_fork_server(self, server: ForkServerClient) -> None:
         assert server.plan is not None
         server.key = self._new_key(server)
@@ -412,8 +397,7 @@ class Runner:
                 if job.key not in handle.jobs:
                     pickled = job.spec.function_pickle
                     path = directory.blob(pickled.digest) if pickled is not None and pickled.digest else ""
-                    unforkable = self.fork_servers.unforkable(handle.worker_key)
-                    message = handle.job_message(plan, path, directory.given, unforkable)
+                    message = handle.job_message(plan, path, directory.given)
                 variables = plan.variables_of(attempt)
                 argument = self._argument(attempt, directory)
                 directory.hand_over(attempt)
@@ -529,7 +513,7 @@ class Runner:
             self.emit(AttemptsEnded(tuple(reports)))
 
     def _answers(self, handle: WorkerHandle) -> list[Report]:
-        """Returns the reports that a worker has sent, with their files collected, and passes its imports on.
+        """Returns the reports that a worker has sent, with their files collected.
 
         A worker that sends an invalid message is killed.
         """
@@ -551,11 +535,6 @@ class Runner:
         except BadWorkerMessage as error:
             log.warning("worker %d sent what is no answer (%s): it is killed", handle.number, error)
             self.stop_worker(handle.number, 0.0)
-        if handle.unforkable:
-            self.fork_servers.unforkable(handle.worker_key).update(handle.unforkable)
-        libraries = handle.take_imports()
-        if libraries and handle.plan is not None and not handle.plan.has_own_root:
-            self.fork_servers.learn(handle.worker_key.of_fork_server, libraries)
         return reports
 
     def _worker_ended(self, handle: WorkerHandle, end: ProcessExit) -> None:
@@ -565,9 +544,6 @@ class Runner:
             self.read_answers(handle)
         if self.workers.pop(handle.number, None) is None:
             return
-        if handle.tainted is not None and handle.tainted not in self._tainted:
-            self._tainted.append(handle.tainted)
-            log.info("a worker is replaced: a task of job %d has changed %r", *handle.tainted)
         unread = handle.recall()
         self._forget_handle(handle)
         code = os.waitstatus_to_exitcode(end.status)

@@ -176,10 +176,3 @@ async def test_a_task_can_still_configure_logging_itself(slot: Slot) -> None:
     await slot.run(logs, log_levels={"root": 20})
 
     assert (await slot.output(), await slot.output(0, "stderr")) == (b"> mine\n", b"")
-
-
-async def test_a_warning_is_shown_again_to_the_next_job(slot: Slot) -> None:
-    slot.module("warns", "import warnings\ndef fit(): warnings.warn('did not converge')")
-    for _ in range(2):
-        await slot.run("import warns; warns.fit()")
-        assert b"UserWarning: did not converge" in await slot.output(0, "stderr")

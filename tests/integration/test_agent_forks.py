@@ -1,4 +1,4 @@
-"""Workers forked from a process that has imported what their tasks need."""
+"""Workers that come from a fork server."""
 
 from __future__ import annotations
 
@@ -30,17 +30,10 @@ def value(report: Report) -> Any:
     return pickle.loads(report.result.inline)
 
 
-def uses(then: str = "") -> tuple[bool, int, int]:
-    """Imports the slow library; returns whether it was there before, and who it was."""
-    was_there = "slow_to_import" in sys.modules
-    import slow_to_import  # type: ignore[import-not-found]
-
-    assert slow_to_import.VALUE == 7
+def is_forked(then: str = "") -> bool:
     if then == "crash":
         os._exit(1)
-    if then == "rest":
-        time.sleep(0.3)
-    return was_there, os.getpid(), os.getppid()
+    return any(word.endswith("forkserver.py") for word in sys.orig_argv)
 
 
 def forkserver(agent: AgentProcess) -> psutil.Process | None:
@@ -64,66 +57,19 @@ async def run(leader: FakeLeader, index: int, then: str = "") -> Report:
     return await leader.report((1, index, 1))
 
 
-async def ready(leader: FakeLeader, agent: AgentProcess) -> dict[str, str]:
-    """Waits until the fork server has imported a slow library, and returns the variables of its jobs."""
-    env = agent.install("slow_to_import", "import time\ntime.sleep(1)\nVALUE = 7\n")
-    leader.job(1, function(uses, env=env))
-    assert not value(await run(leader, 0))[0]
-    for index in range(1, 60):
+async def ready(leader: FakeLeader) -> None:
+    """Waits until workers come from the fork server."""
+    leader.job(1, function(is_forked))
+    for index in range(60):
+        if value(await run(leader, index)):
+            return
         await run(leader, 1000 + index, "crash")
-        if value(await run(leader, index))[0]:
-            return env
-    raise AssertionError("no worker ever had the module")
-
-
-async def test_a_new_worker_has_what_an_earlier_one_had_to_import(leader: FakeLeader, agent: AgentProcess) -> None:
-    await ready(leader, agent)
-
-    were_there = []
-    for index in range(100, 106):
-        crashed = await run(leader, 1000 + index, "crash")
-        assert crashed.error == "worker process died: exit code 1"
-        were_there.append(value(await run(leader, index))[0])
-
-    # It was not imported again, most of the time (a machine that does other things may be late to fork).
-    assert sum(were_there) >= len(were_there) / 2, were_there
-    _, pid, parent = value(await run(leader, 200))
-    assert parent == agent.monitor_pid()  # it is supervised as any other
-    assert psutil.Process(pid).children() == []
-
-
-async def test_a_worker_that_was_idle_meanwhile_does_not_import_it_again(
-    leader: FakeLeader, agent: AgentProcess
-) -> None:
-    """Of what takes long to import only the first task pays, not the first one on each worker that was there before."""
-    burns = "import time\nwhile time.process_time() < 0.5: pass\nVALUE = 7\n"  # a process has used little before
-    env = agent.install("slow_to_import", burns)
-
-    def rests() -> int:
-        time.sleep(0.3)
-        return os.getpid()
-
-    leader.job(1, function(uses, env=env))
-    leader.job(2, function(rests, env=env))
-    await leader.assign(Assignment(2, 0, 1, 1), Assignment(2, 1, 1, 1))
-    workers = {value(await leader.report((2, index, 1))) for index in (0, 1)}
-    assert len(workers) == 2
-
-    was_there, first, _ = value(await run(leader, 0))
-    assert not was_there
-    (idle,) = workers - {first}
-    await wait_until(lambda: not psutil.pid_exists(idle), "end of the worker that has not imported it")
-
-    argument = cloudpickle.dumps((None, ("rest",), {}), 5)
-    await leader.assign(*[Assignment(1, index, 1, 1, argument) for index in (1, 2)])
-    both = [value(await leader.report((1, index, 1))) for index in (1, 2)]
-    assert all(was_there for was_there, _, _ in both)
-    assert {pid for _, pid, _ in both} > {first}  # what has imported it stays
+    raise AssertionError("no worker was ever forked")
 
 
 async def test_forked_workers_are_supervised_as_all_are(leader: FakeLeader, agent: AgentProcess) -> None:
     """A time limit and a crash end them; what they print is theirs; nothing is left of them."""
-    env = await ready(leader, agent)
+    await ready(leader)
 
     def talks(x: int) -> int:
         sys.stdout.write(f"number {x}")
@@ -133,8 +79,8 @@ async def test_forked_workers_are_supervised_as_all_are(leader: FakeLeader, agen
     def sleeps() -> None:
         time.sleep(60)
 
-    leader.job(2, function(talks, env=env))
-    leader.job(3, function(sleeps, timeout_s=0.3, env=env))
+    leader.job(2, function(talks))
+    leader.job(3, function(sleeps, timeout_s=0.3))
     await run(leader, 500, "crash")
     await run(leader, 501, "crash")
     await leader.assign(Assignment(2, 0, 1, 1, cloudpickle.dumps((None, (5,), {}), 5)), Assignment(3, 0, 1, 1))
@@ -169,11 +115,11 @@ async def test_random_numbers_of_forked_workers_differ(leader: FakeLeader, agent
 
 @pytest.mark.long
 async def test_a_fork_server_that_dies_or_hangs_is_done_without(leader: FakeLeader, agent: AgentProcess) -> None:
-    await ready(leader, agent)
+    await ready(leader)
     server = await wait_until(lambda: forkserver(agent), "the fork server")
     server.suspend()
     await leader.assign(Assignment(1, 2000, 1, 1, cloudpickle.dumps((None, ("crash",), {}), 5)))
-    await leader.report((1, 2000, 1), for_s=60.0)  # a server that imports gets 20 s before it counts as hanging
+    await leader.report((1, 2000, 1), for_s=60.0)
 
     # Both slots' workers are needed: at least one of these waits for a new one.
     tasks = [Assignment(1, 2001 + n, 1, 1, cloudpickle.dumps((None, ("crash",), {}), 5)) for n in range(2)]
@@ -188,21 +134,3 @@ async def test_a_fork_server_that_dies_or_hangs_is_done_without(leader: FakeLead
     for index in range(2010, 2014):
         await run(leader, 100 + index, "crash")
         assert (await run(leader, index)).outcome == "succeeded"
-
-
-async def test_modules_that_cannot_be_imported_ahead_change_nothing(leader: FakeLeader, agent: AgentProcess) -> None:
-    def makes_modules(then: str) -> int:
-        import types
-        from importlib.machinery import ModuleSpec
-
-        module = types.ModuleType("made_up")
-        module.__spec__ = ModuleSpec("made_up", None)
-        sys.modules["made_up"] = module
-        if then == "crash":
-            os._exit(1)
-        return 1
-
-    leader.job(1, function(makes_modules))
-    for index in range(5):
-        assert value(await run(leader, index)) == 1
-        await run(leader, 100 + index, "crash")

@@ -135,24 +135,3 @@ async def test_one_task_is_one_process_when_asked(leader: FakeLeader, agent: Age
     assert [(seen, index) for _, seen, index in values] == [([], str(index)) for index in range(8)]
     assert (await leader.ask_output((1, 5, 1))).data == b"number 5"
     assert "sleep 1103" not in agent.below()
-
-
-async def test_a_slow_import_is_paid_once_also_by_isolated_tasks(leader: FakeLeader, agent: AgentProcess) -> None:
-    """What a task's process had to import, the worker imports too, before the next is forked."""
-    env = agent.install("slow_to_import", "import time\ntime.sleep(0.5)\nVALUE = 7\n")
-
-    def uses() -> tuple[bool, int]:
-        was_there = "slow_to_import" in sys.modules
-        import slow_to_import  # type: ignore[import-not-found]
-
-        return was_there, slow_to_import.VALUE
-
-    leader.job(1, function(uses, env=env, isolate=True))
-    values = []
-    for start in range(0, 20, 2):
-        await leader.assign(*[Assignment(1, index, 1, 1) for index in (start, start + 1)])
-        values += [value(await leader.report((1, index, 1))) for index in (start, start + 1)]
-
-    assert [seven for _, seven in values] == [7] * 20
-    # Each of the two workers forks one process that knows nothing yet.
-    assert sum(not was_there for was_there, _ in values) <= 2

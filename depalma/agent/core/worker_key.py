@@ -46,6 +46,7 @@ class WorkerKey(NamedTuple):
     image: WorkerImage | None = None
     state: str = ""  #: the `state_name` of its jobs
     has_private_jobs: bool = False
+    cwd: str = ""
 
     @property
     def state_name(self) -> str:
@@ -60,8 +61,8 @@ class WorkerKey(NamedTuple):
     @property
     def of_fork_server(self) -> WorkerKey:
         """The key of the fork server that such workers come from. It outlasts edits of a user's code."""
-        if self.isolated or self.user_code or self.source:
-            return self._replace(isolated=False, user_code=(), source=())
+        if self.isolated or self.user_code or self.source or self.cwd:
+            return self._replace(isolated=False, user_code=(), source=(), cwd="")
         return self
 
 
@@ -89,6 +90,7 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
         image=image,
         state=state_name(spec),
         has_private_jobs=bool(spec.private_workers),
+        cwd=spec.cwd,
     )
 
 

@@ -72,8 +72,6 @@ class LaunchPlan:
         self.interpreter = sys.executable  #: the Python of workers
         self.package_directory = _PACKAGE_DIRECTORY  #: where that Python finds the package `depalma`
         self.code_directory = ""  #: the first entry of a worker's `sys.path`
-        #: Hold modules that a worker finds before the installed ones, but that its fork server does not see.
-        self.module_directories: list[str] = []
         self.has_staged_files = False  #: a prepared directory becomes the scratch directory
         self.has_own_root = False  #: the processes do not see the host's root directory
         #: The endings of the directories beside the scratch directory that are thrown away when a worker ends.

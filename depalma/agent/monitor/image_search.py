@@ -6,7 +6,6 @@ Standard library only. A search holds up the monitor or a worker, so it ends aft
 from __future__ import annotations
 
 import os
-import sys
 from collections import deque
 from collections.abc import Iterable
 from itertools import islice
@@ -90,21 +89,15 @@ class ImageSearch:
         """Returns whether a directory of the last search has changed, which is much quicker than another search."""
         return not self._searched or any(_has_changed(directory, since_ns) for directory in self._searched)
 
-    def has_entries(self, cwd: str, count: int) -> bool:
-        """Returns whether the search for the files of a call has to pass at least so many entries."""
-        return _UNSEARCHED in self._first_results([cwd or "/", *self._tops], cwd, since_ns=sys.maxsize, most=count)
-
-    def _first_results(
-        self, directories: Iterable[str], start: str, since_ns: int = 0, most: int = MAX_ENTRIES
-    ) -> list[str]:
-        """Searches breadth first for files changed since `since_ns`, and gives up after `most` entries.
+    def _first_results(self, directories: Iterable[str], start: str, since_ns: int = 0) -> list[str]:
+        """Searches breadth first for files changed since `since_ns`, and gives up after `MAX_ENTRIES`.
 
         It returns at most one file more than a warning names, so that the warning can say "and more". `start` is the
         directory of the image in which the process has started, if any.
         """
         home = start if start == self._changes.home() else ""
         self._searched = {os.path.normpath(self._upper + directory) for directory in (*directories, home) if directory}
-        pending, left = deque(sorted(filter(self._changes.is_plain_directory, self._searched))), most
+        pending, left = deque(sorted(filter(self._changes.is_plain_directory, self._searched))), MAX_ENTRIES
         found: list[str] = []
         while pending and left > 0:
             entries = _first_entries(pending.popleft())

@@ -79,8 +79,7 @@ class ProjectFeature(Feature):
     def _add_project_files(self, plan: LaunchPlan, project: Project, digest: str) -> None:
         """Makes a task start in its copy of the project snapshot, and import the project's modules from there."""
         variables, workers_copy = plan.variables, plan.scratch + COPY_SUFFIX
-        tree = f"{self._root}/trees/{plan.user or '-'}/{digest}"
-        variables.set(Source.TASK, {SOURCE_TREE: tree})
+        variables.set(Source.TASK, {SOURCE_TREE: f"{self._root}/trees/{plan.user or '-'}/{digest}"})
         variables.withhold(SUBMIT_DIR_ID)  # The snapshot is used even where the original is shared.
         if not plan.cwd:
             own_copy = plan.scratch if plan.has_staged_files else workers_copy
@@ -91,7 +90,6 @@ class ProjectFeature(Feature):
             # A worker keeps modules from call to call, so they come from its own copy even if a call has another.
             # The directory of the caller was on the caller's path too.
             top, import_paths = workers_copy, (project.directory, *import_paths)
-            plan.module_directories += (f"{tree}/{path}" for path in import_paths)
         if import_paths:
             variables.append(Source.TASK, "PYTHONPATH", *(os.path.normpath(f"{top}/{path}") for path in import_paths))
             variables.prepend(Source.TASK, "PATH", f"{top}/{OWN_PACKAGES}/bin")

@@ -1,7 +1,7 @@
 """Finds the files that calls write into their worker's image. They cannot leave a root that is in use.
 
 So the files of earlier jobs stay, and each search has to pass them. A search after each call is needed, since
-a worker does not know which call is the last of a job. A worker with many files is therefore replaced between jobs.
+a worker does not know which call is the last of a job.
 """
 
 from __future__ import annotations
@@ -12,8 +12,6 @@ from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.monitor.stray_files import CLOCK_OF_FILES
 
-#: Searching more entries than these would cost several times as much as a short call.
-_MOST_ENTRIES = 100
 #: The clock of files ticks at least every 10 ms.
 _LONGEST_TICK_MS = 10
 
@@ -58,7 +56,3 @@ class DroppedFiles:
             return ""
         self._has_warned = self._has_warned_job = True
         return lost_files_warning(lost)
-
-    def are_too_many(self) -> bool:
-        """Returns whether the current job has left so many files that they would slow down the next one."""
-        return self._has_warned_job and self._image.has_entries(self._cwd, _MOST_ENTRIES)

@@ -1,4 +1,4 @@
-"""The fork server: a process that has imported what the tasks of a user and environment need, and forks workers.
+"""The fork server: a process that has imported only Depalma's own modules, and forks new workers.
 
 Started by file name as `forkserver.py DIRECTORY CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to the
 agent as descriptor 3. A worker is forked twice, so that it becomes a child of the monitor, which is told by the agent.
@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import array
 import contextlib
+import gc
 import marshal
 import os
 import socket
 import sys
-import time
 from typing import Any
 
 if "depalma" not in sys.modules:  # Started by file name.
@@ -25,46 +25,27 @@ if "depalma" not in sys.modules:  # Started by file name.
         sys.path.append(package_root)
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.workers.forks import after_fork
-from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.messages import MESSAGE_BYTES
-from depalma.agent.workers.preloading import Preloader
-from depalma.agent.workers.python_path import PythonPath
 from depalma.agent.workers.worker import Worker, prepare
 
 
 class ForkServer:
-    """Imports modules and forks workers for the agent. `limits`: of output and of results, in bytes."""
+    """Forks workers for the agent. `limits`: of output and of results, in bytes."""
 
     def __init__(self, sock: socket.socket, root: str, limits: tuple[int, int]) -> None:
         self.sock = sock
         self.root = root
         self.limits = limits
-        self._preloader = Preloader(root)
-        self._libraries = LibraryGlobals()
-        self._libraries.accept()
 
     def serve(self) -> None:
-        """Runs until the agent closes the socket, or until forking is not safe any more."""
+        """Runs until the agent closes the socket."""
         self._say("ready")
         while True:
             data, ancillary, _, _ = self.sock.recvmsg(MESSAGE_BYTES, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC)
             if not data:
                 return
-            message = marshal.loads(data)
-            if message[0] == "import":
-                began_s = time.process_time()
-                _, names, environment, unforkable = message
-                os.environ.update(environment)
-                PythonPath(dict(environment).get("PYTHONPATH", "")).add_absolute_entries()
-                if package := self._preloader.load(names, unforkable):
-                    self._say("unforkable", package)
-                    return
-                self._libraries.accept()
-                self._say("imported", time.process_time() - began_s)
-            else:
-                fds = array.array("i", ancillary[0][2])
-                self._fork(message[1], message[2], fds[0])
+            _, number, key = marshal.loads(data)
+            self._fork(number, key, array.array("i", ancillary[0][2])[0])
 
     def _say(self, *message: Any) -> None:
         self.sock.send(marshal.dumps(message))
@@ -111,10 +92,10 @@ class ForkServer:
             os.close(told)
             monitor = os.environ[process_tree.MARKER].partition(":")[0]
             os.environ[process_tree.MARKER] = f"{monitor}:{key}"
-            after_fork()
+            gc.freeze()
             sock = socket.socket(fileno=fd)
             sock.setblocking(True)
-            Worker(sock, self.root, str(number), *self.limits, self._libraries).serve()
+            Worker(sock, self.root, str(number), *self.limits).serve()
         finally:
             os._exit(0)
 

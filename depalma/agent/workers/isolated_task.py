@@ -1,12 +1,12 @@
 """Runs a task in a process of its own, which a warm worker forks, watches, and kills with everything that it started.
 
-A fork costs some milliseconds, and the process has all that the worker has imported. What it imports besides, the
-worker imports too before the next task, so that only the first one pays. Standard library only.
+A fork costs some milliseconds, and the process has all that the worker has imported. Standard library only.
 """
 
 from __future__ import annotations
 
 import contextlib
+import gc
 import marshal
 import os
 import resource
@@ -14,7 +14,7 @@ import select
 import signal
 import struct
 import sys
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable
 from typing import Any
 
 from depalma.agent.monitor import process_tree
@@ -28,43 +28,21 @@ from depalma.agent.monitor.task_limits import (
     rlimits,
     watched,
 )
-from depalma.agent.workers import background_work
-from depalma.agent.workers.configured_imports import ConfiguredImports
-from depalma.agent.workers.environment import Environment, current_entries
-from depalma.agent.workers.forks import after_fork, new_modules, newest_module
-from depalma.agent.workers.import_hook import ImportHook
 from depalma.agent.workers.messages import Outcome
-from depalma.agent.workers.preloading import Preloader
 
 _HEAD = struct.Struct("<Q")
 _RECORD_BYTES = 64 * 1024 * 1024
-#: More modules than that are not imported ahead: no library has so many, but a program that makes modules may.
-_LEARN = 5000
 
 
 class IsolatedTasks:
     """Runs tasks one after the other, each in its own process."""
 
-    def __init__(self, root: str, groups: str, environment: Environment) -> None:
-        self._environment = environment
+    def __init__(self, groups: str) -> None:
         self._groups = ControlGroups.borrowed(groups)
         self._count = 0
-        self.learnt: list[tuple[str, str]] = []  #: what the last task had to import, each with its file
-        self.configured: set[str] = set()  #: the packages that it has imported after setting a variable
         self.usage = (0.0, 0)  #: of the last task: processor seconds, peak of resident bytes
-        self.stopped_programs: list[str] = []  #: those that the last task has left running
         self.is_told_to_end = False  #: the worker has got SIGTERM during the last task
-        self._preloader = Preloader(root)
         process_tree.become_subreaper()  # what a task leaves behind becomes a child of this process, which kills it
-
-    def preload(self, unforkable: Collection[str]) -> str:
-        """Imports the modules that the last task needed, so that later forks have them.
-
-        Returns the name of a package that has made this process unsafe to fork, or else an empty string.
-        """
-        found, self.learnt = self.learnt, []
-        with _accepting_variables(self._environment):
-            return self._preloader.load([name for name, _ in found], unforkable)
 
     def run(
         self, work: Callable[[], Outcome], numbers: tuple[Any, ...], scratch: str, outputs: tuple[str, ...]
@@ -83,13 +61,12 @@ class IsolatedTasks:
         if pid == 0:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             os.close(reading)
-            _become(work, limits, watch, writing, self._environment)
+            _become(work, limits, watch, writing)
         os.close(writing)
         try:
             outcome = self._attend(pid, reading, watch)
         finally:
             os.close(reading)
-            self.stopped_programs = background_work.programs(background_work.children())
             process_tree.kill_descendants()
             self._groups.discard(watch.group)
         # A task that has outlived SIGTERM may have saved its work, so the worker has to answer before it ends.
@@ -131,14 +108,12 @@ class IsolatedTasks:
     def _outcome(self, status: int, data: bytearray, over: LimitExceeded | None) -> Outcome:
         """Returns the outcome that a task's process has sent, or else a failure that says how it died.
 
-        The modules that the task has imported are noted. `over` is the limit that the task has exceeded, if any.
+        `over` is the limit that the task has exceeded, if any.
         """
         code = os.waitstatus_to_exitcode(status)
         record = _decoded(data)
         if record is not None and code == 0:
-            outcome, modules, self.configured = record
-            self.learnt = modules[:_LEARN]
-            return Outcome(*outcome)
+            return Outcome(*record)
         if code < 0:
             # Real-time signals have no names.
             name = next((f" ({known.name})" for known in signal.Signals if known == -code), "")
@@ -150,42 +125,17 @@ class IsolatedTasks:
         return died
 
 
-@contextlib.contextmanager
-def _accepting_variables(environment: Environment) -> Iterator[None]:
-    """Keeps the variables that an import sets from being taken for those of a call."""
-    before = current_entries()
-    try:
-        yield
-    finally:
-        environment.accept_since(before)
-
-
-def _watch_imports(environment: Environment) -> ConfiguredImports:
-    configured = ConfiguredImports(environment)
-
-    @contextlib.contextmanager
-    def around(name: str) -> Iterator[None]:
-        with _accepting_variables(environment), configured.watching(name):
-            yield
-
-    ImportHook(around)
-    return configured
-
-
-def _become(
-    work: Callable[[], Outcome], limits: TaskLimits, watch: LimitWatch, writing: int, environment: Environment
-) -> None:
+def _become(work: Callable[[], Outcome], limits: TaskLimits, watch: LimitWatch, writing: int) -> None:
     """Runs the task in the forked process; never returns."""
     code = 1
     try:
-        after_fork()
+        gc.freeze()
         os.setsid()
         for path in watch.group.procs:
             with contextlib.suppress(OSError), open(path, "w") as file:
                 file.write("0")
         for number, pair in rlimits(limits, watch.group):
             resource.setrlimit(number, pair)
-        newest, configured = newest_module(), _watch_imports(environment)
         pid, streams = os.getpid(), (sys.stdout, sys.stderr)
         outcome = work()
         for stream in (sys.stdout, sys.stderr, *streams):
@@ -193,7 +143,7 @@ def _become(
                 stream.flush()
         if os.getpid() != pid:
             os._exit(0)  # the function forked, and its child came back here
-        data = marshal.dumps((tuple(outcome), new_modules(newest), configured.packages))
+        data = marshal.dumps(tuple(outcome))
         os.write(writing, _HEAD.pack(len(data)))
         while data:
             data = data[os.write(writing, data) :]
@@ -213,15 +163,15 @@ def _drain(fd: int, data: bytearray) -> bool:
     return True
 
 
-def _decoded(data: bytearray) -> tuple[tuple[Any, ...], list[tuple[str, str]], set[str]] | None:
-    """Decodes a task's outcome, its imported modules and its configured packages; None if they are incomplete."""
+def _decoded(data: bytearray) -> tuple[Any, ...] | None:
+    """Decodes a task's outcome; None if it is incomplete."""
     if len(data) < _HEAD.size:
         return None
     (size,) = _HEAD.unpack_from(data)
     if len(data) != _HEAD.size + size:
         return None
     try:
-        record, modules, configured = marshal.loads(bytes(data[_HEAD.size :]))
+        record: tuple[Any, ...] = marshal.loads(bytes(data[_HEAD.size :]))
     except (ValueError, EOFError, TypeError):
         return None
-    return record, modules, configured
+    return record

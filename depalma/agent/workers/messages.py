@@ -37,4 +37,3 @@ class Outcome(NamedTuple):
     signal: int | None = None
     error_code: str = ""
     system_exit: int | None = None  #: the code of `sys.exit`, which fails a call but may follow a good save
-    is_interrupted: bool = False  #: the call has exited in a way that may have cut a save short

@@ -141,13 +141,6 @@ class WorkerOutput:
             output_order.move(self._spool_stem, stem)
         return is_kept
 
-    def discard(self) -> None:
-        """Drops output that belongs to no task."""
-        for pipe in self._completed():
-            os.unlink(pipe.spool)
-        output_order.remove(self._spool_stem)
-        self.take_loss()
-
     def take_loss(self) -> str | None:
         """Returns why some output was lost since the last call; None if none was."""
         try:

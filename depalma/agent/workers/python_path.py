@@ -1,8 +1,7 @@
 """Puts a job's PYTHONPATH into a worker's `sys.path`, behind the code tree and in the order that a command has.
 
-A relative entry depends on the task's working directory, so a worker that has imported with one is not used again.
-An empty entry means that directory too. But many images have one by accident, from `PYTHONPATH=$PYTHONPATH:/app`, and
-their calls must not each cost a worker. So it counts only where that is free: in a project, or beside a relative entry.
+A relative entry depends on the task's working directory. An empty entry means that directory too. But many images have
+one by accident, from `PYTHONPATH=$PYTHONPATH:/app`. So it counts only in a project, or beside a relative entry.
 """
 
 from __future__ import annotations

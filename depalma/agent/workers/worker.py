@@ -3,8 +3,10 @@
 Started by file name (see `main`), with its socket to the agent as descriptor 3. One message is one task, with its job
 if that is new here, and the next one is read only after the answer to the one before. So what the agent can take back
 from the socket has not started, and of the messages that were read all but the last are answered: a crash costs exactly
-one task. A worker that cannot clean up after a task (`baseline.py`) answers and ends. If it finds that out only when it
-has read a task of another job, it declines that task, which the agent then gives to another worker.
+one task.
+
+What a call changes stays for the next one, as in any pool. Only its directory, its own variables and its descriptors 1
+and 2 are renewed. When the agent closes the socket, the worker ends as a Python program does.
 
 It imports little, because each worker pays for that; cloudpickle only when a value needs it.
 """
@@ -18,9 +20,8 @@ import os
 import socket
 import sys
 import traceback
-import warnings
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from os import urandom
 from time import process_time, sleep, time  # by name: a task may patch the module
@@ -37,30 +38,13 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.agent.workers import (
-    argument_files,
-    background_work,
-    earlier_imports,
-    finalizers,
-    harmful_hooks,
-    import_hook,
-    outcomes,
-    unfinished_saves,
-    worker_job,
-)
+from depalma.agent.workers import argument_files, outcomes, worker_job
 from depalma.agent.workers.argument_files import read_item, read_whole
-from depalma.agent.workers.baseline import Baseline
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
-from depalma.agent.workers.forks import new_modules, newest_module
-from depalma.agent.workers.import_seeds import seed_warnings
-from depalma.agent.workers.kept_objects import collect_garbage, drop_kept_state
-from depalma.agent.workers.library_globals import LibraryGlobals
+from depalma.agent.workers.kept_objects import drop_kept_state
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
-from depalma.agent.workers.object_baseline import ObjectBaseline
-from depalma.agent.workers.old_subclasses import OldSubclasses
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
-from depalma.agent.workers.own_packages import own_packages
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
 from depalma.agent.workers.python_path import (
     EMPTY_ENTRY_WARNING,
@@ -74,14 +58,12 @@ from depalma.model.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
 from depalma.model.in_task import CHECKPOINT_VARIABLE
 from depalma.shipping import (
     coroutines,
-    loaded_functions,
     loading,
     log_levels,
     main_module,
     preparation,
     results,
     script,
-    script_classes,
     source_results,
 )
 
@@ -90,7 +72,6 @@ if TYPE_CHECKING:
     from depalma.agent.workers.prepared_files import PreparedFiles
 
 _ERROR_BYTES = 65_536
-_MODULES = 2000  #: told to the agent at once
 _MEASURED_S = 0.01  #: what shorter tasks use is not worth the time to find it out
 _JOBS = 256  # many more than the agent counts on, see worker_handle.py
 #: Tracebacks leave out the frames of files whose names begin like this.
@@ -98,14 +79,10 @@ _HIDDEN_FILES = (
     __file__,
     argument_files.__file__,
     coroutines.__file__,
-    import_hook.__file__,
     outcomes.__file__,
     worker_job.__file__,
     "<frozen importlib.",
 )
-#: A shorter task cannot have run pip.
-_QUICKEST_PIP_S = 0.005
-_FINALIZER = "an object with a finalizer"  #: as a reason to replace this worker
 
 
 class Worker:
@@ -118,7 +95,6 @@ class Worker:
         number: str,
         output_limit_bytes: int,
         result_limit_bytes: int,
-        libraries: LibraryGlobals,
     ) -> None:
         self.sock = sock
         self.result_limit_bytes = result_limit_bytes
@@ -126,36 +102,24 @@ class Worker:
         self.scratch = f"{root}/scratch/w{number}"
         self.jobs: dict[int, WorkerJob] = {}
         self.pid = os.getpid()
-        self._code_dir = sys.path[0]
-        self._search_path: list[str] = []  #: `sys.path` before the first task
         #: The job whose environment and code are set up in this process.
         self._entered: WorkerJob | None = None
         self._job_of_last_call: int | None = None
-        self._warnings_of_modules: list[str] = []
-        self._warnings_of_seeds: list[str] = []  #: for the running task
-        self._variable_watch: earlier_imports.VariableWatch | None = None  #: during a job's first call
         self._project: ProjectCopy | None = None
         self._prepared: PreparedFiles | None = None  #: in the scratch directory, if there are any
         self._prepared_in_project: PreparedFiles | None = None
         #: An initializer or `setup` has begun and not succeeded, so this worker must not be reused.
         self._is_half_prepared = False
-        #: No call may follow, since a finalizer could write into its checkpoint, which would have the same path.
-        self._is_last_call = False
-        self._libraries = libraries
-        self._baseline: Baseline | None = None
-        self._old_subclasses = OldSubclasses(libraries)
         self._usage = UsageMeter()
         self._output = WorkerOutput(f"{root}/spool/w{number}", output_limit_bytes)
         self._exec_marker = f"w{number}.visited".encode()  #: in the spool directory, while users run commands here
         self._log_levels = log_levels.CallerLevels()
         self._task_variables: dict[str, str] = {}  #: of the last task
-        self._attempt_and_fence: tuple[int, int] | None = None  #: as the environment has them, if that is known
         self._pip_variables: dict[tuple[str | None, str], dict[str, str]] = {}  #: by `WorkerJob.search_paths`
         self._trashed = 0
         self._dropped = DroppedFiles(self.scratch) if os.path.isdir(OWN_DIRECTORY) else None
         #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
-        self._newest = newest_module()
         self._isolated: IsolatedTasks | None = None
         self._groups = os.environ.pop("DEPALMA_CGROUPS", "")
         os.makedirs(self.scratch, mode=0o700, exist_ok=True)
@@ -165,22 +129,19 @@ class Worker:
         self._start_variables = dict(os.environ)
         self._environment = Environment()
 
-    def serve(self) -> bool:
-        """Runs tasks until the agent closes the socket, or one has left this process tainted.
-
-        Returns whether the process should exit in order, because it has kept state that its user may want saved.
-        """
+    def serve(self) -> None:
+        """Runs tasks until the agent closes the socket, or this process is not fit for another one."""
         socket.send_fds(self.sock, [marshal.dumps(("ready",))], self._output.descriptors)
         buffer = memoryview(bytearray(MESSAGE_BYTES))  # `recv` would map and unmap so much for each message
         while True:
             data = buffer[: self.sock.recv_into(buffer)]
             if not data:
-                return self._entered is not None and bool(self._entered.keeps_state)
+                return
             task, job = marshal.loads(data)
             if job is not None:
                 self._remember_job(*job)
             if not self._run(WorkerTask(*task)):
-                return False
+                return
 
     def _remember_job(self, shared: tuple[Any, ...] | str, rest: tuple[Any, ...]) -> None:
         """Stores a job as `WorkerHandle.job_message` has sent it, and evicts the oldest one if there are too many."""
@@ -193,10 +154,6 @@ class Worker:
     def _run(self, task: WorkerTask) -> bool:
         """Runs a task and answers. Returns whether this process is fit for another one."""
         job = self.jobs[task.job_key]
-        is_new_job = job is not self._entered
-        if is_new_job and self._entered is not None and not self._is_clean(self._end_job(self._entered, job)):
-            self._say("declined")
-            return False
         self._drop_late_files()
         started_at = time()
         if self._prepared:
@@ -206,7 +163,7 @@ class Worker:
         elif task.inputs:
             os.rename(task.inputs, self.scratch)  # over the empty one
         try:
-            if is_new_job:
+            if job is not self._entered:
                 self._enter(job)
         except (OSError, ValueError) as error:
             failure = Outcome(error=f"the environment or the code of the task cannot be set up: {error!r}")
@@ -216,42 +173,18 @@ class Worker:
             return self._run_isolated(task, job, started_at)
         return self._run_here(task, started_at)
 
-    def _end_job(self, last: WorkerJob, following: WorkerJob) -> str | None:
-        """Runs the checks that are due between two jobs. Returns why this worker cannot run another job, or None."""
-        if self._dropped is not None and self._dropped.are_too_many() and not last.keeps_state:
-            return "many files in its image"
-        has_other_files = following.cwd != last.cwd or following.files_digest != last.files_digest
-        if self._baseline is not None and self._baseline.knows_directory and has_other_files:
-            return "a module that may have read its working directory"
-        if following.checkpoint and not last.checkpoint and finalizers.exist():  # They must not run during its calls.
-            if not last.keeps_state:
-                return _FINALIZER
-            collect_garbage()
-        if self._old_subclasses.free(None):
-            return "the subclasses of a class of the user's modules"
-        return self._baseline.end_job() if self._baseline is not None else None
-
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:
-        """Runs a task in this process and answers. Returns whether the worker is clean enough for another task."""
+        """Runs a task in this process and answers. Returns whether another task may follow."""
         cpu_s = process_time()
         outcome = self._work(task)
         if os.getpid() != self.pid:
             os._exit(0)  # The function has forked, and its child came back here.
-        took_s = time() - started_at
-        baseline = self._baseline
-        change = baseline.end_task(took_s) if baseline is not None else None
-        if baseline is not None and baseline.stopped_work:
-            self._warn_of_stopped_work(task, outcome, baseline.stopped_work)
-        usage = self._usage.since(cpu_s) if took_s > _MEASURED_S else None
+        usage = self._usage.since(cpu_s) if time() - started_at > _MEASURED_S else None
         self._answer(task, outcome, usage, started_at)
-        if self._is_last_call:
-            change = change or _FINALIZER
-        if baseline is not None and not self._is_clean(change or baseline.restore()):
-            return False
         if self._is_half_prepared:  # The next try must not find what this one has done.
             return False
         self._await_exec_sessions()
-        return took_s < _QUICKEST_PIP_S or self._has_no_packages()
+        return True
 
     def _run_isolated(self, task: WorkerTask, job: WorkerJob, started_at: float) -> bool:
         """Runs a task in a process of its own. Returns whether this process may fork again."""
@@ -259,43 +192,28 @@ class Worker:
             # Only workers that need it pay for it.
             from depalma.agent.workers.isolated_task import IsolatedTasks
 
-            self._isolated = IsolatedTasks(self.root, self._groups, self._environment)
+            self._isolated = IsolatedTasks(self._groups)
         isolated = self._isolated
 
         def work() -> Outcome:
             self.pid = os.getpid()
             self._output.close()  # Its descriptors would count against the task's limit of open files.
-            outcome = self._work(task)
-            if self._prepared is not None and not self._is_last_call:  # Otherwise `_free_objects` has done it.
-                drop_kept_state()
-            if os.getpid() == self.pid:  # Otherwise the function has forked, and its child came back here.
-                self._warn_of_stopped_work(task, outcome, background_work.threads() + background_work.processes())
-            return outcome
+            return self._work(task)
 
         outcome = isolated.run(work, job.limits, self.scratch, self._output.spools)
-        if isolated.is_told_to_end and outcome.exit_code == 0:  # Nothing tells where `os._exit` was called.
-            outcome = outcome._replace(is_interrupted=True)
-        self._warn_of_stopped_work(task, outcome, isolated.stopped_programs)
-        if isolated.learnt:  # The agent is told at once, since this worker may never get another task.
-            self._tell(isolated.learnt, isolated.configured)
         self._answer(task, outcome, isolated.usage, started_at)
         if isolated.is_told_to_end:
             return False
         self._await_exec_sessions()
-        return self._has_no_packages() and self._preload(isolated, job)
-
-    def _has_no_packages(self) -> bool:
-        """Returns whether no task has run pip. Otherwise the worker must end, since modules cannot be unloaded."""
-        return self._is_clean("the installed packages" if attempt_packages.is_used(self.scratch) else None)
+        if attempt_packages.is_used(self.scratch):
+            attempt_packages.renew(self.scratch, f"{self.root}/trash")
+        return True
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
         """Moves an ended task's output and files to their places, and sends its outcome to the agent."""
         ref = task.job, task.task, task.attempt
         if self._dropped is not None and (warning := self._dropped.after_call()):
             self._warn(task, warning, "dropped")
-        self._tell_modules()
-        while self._warnings_of_seeds:
-            self._warn(task, self._warnings_of_seeds.pop(), "warning")
         wrote = False
         if self._output.end_task():
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
@@ -313,38 +231,17 @@ class Worker:
             self._leave(task.keep_scratch)
         self._say("ended", ref, tuple(outcome), usage, started_at, time(), wrote, left_files)
 
-    def _warn_of_stopped_work(self, task: WorkerTask, outcome: Outcome, names: list[str]) -> None:
-        if names and not outcome.error:
-            self._warn(task, background_work.warning_of(names), "warning")
-
-    def _warn(self, task: WorkerTask, warning: str, kind: Literal["dropped", "unfinished", "warning"]) -> None:
+    def _warn(self, task: WorkerTask, warning: str, kind: Literal["dropped", "warning"]) -> None:
         """Adds to the attempt's warnings, through the agent, and to its stderr.
 
-        `dropped` is about lost files and `unfinished` about a save. Both are stored with the checkpoint.
+        `dropped` is about lost files, and is stored with the checkpoint.
         """
         self._say(kind, (task.job, task.task, task.attempt), warning)
         with suppress(OSError):  # The function has closed its standard error.
             os.write(2, os.fsencode(f"depalma: {warning}\n"))
 
-    def _is_clean(self, change: str | None) -> bool:
-        """Returns whether a check has found no `change`. Otherwise the agent is told why this worker is tainted."""
-        if change is not None:
-            self._say("tainted", change[:200])
-        return change is None
-
     def _say(self, *message: Any) -> None:
         self.sock.send(marshal.dumps(message))
-
-    def _preload(self, isolated: IsolatedTasks, job: WorkerJob) -> bool:
-        """Imports the modules that an isolated task needed, for later forks. Returns whether forking is still safe."""
-        if not isolated.learnt:
-            return True
-        package = isolated.preload(job.unforkable)
-        if package:
-            self._say("unforkable", [package])
-        if self._output.end_task():
-            self._output.discard()  # What the modules have printed is no output of the next task.
-        return not package
 
     def _await_exec_sessions(self) -> None:
         """Waits until the exec sessions of the last task are gone, so that the next task starts alone."""
@@ -357,35 +254,6 @@ class Worker:
             self._project.clean(took_s=0.0)
         self._renew_scratch("")
 
-    def _tell_modules(self) -> None:
-        """Tells the agent which modules were newly imported, so that the fork server imports them for later workers.
-
-        This also runs after each import, since the tasks that a task submits need new workers with the same modules.
-        """
-        if newest_module() == self._newest or os.getpid() != self.pid:
-            return
-        self._tell(new_modules(self._newest), self._baseline.configured.packages if self._baseline else set())
-        self._newest = newest_module()
-
-    def _tell(self, found: list[tuple[str, str]], configured: set[str]) -> None:
-        """Tells the agent which modules a fork server may import: none of the user's (ADR 0069) or of a task's pip.
-
-        Nor may it import the `configured` packages, which have followed a variable that the user's code has set.
-        Warnings about the `found` modules are kept for the task's answer.
-        """
-        job, left_out = self._entered, configured | own_packages(found, self._search_path)
-        if job is not None and (unforkable := left_out - job.unforkable):
-            job.unforkable |= unforkable
-            self._say("unforkable", list(unforkable))
-        if job is not None and job.may_repeat_seeds:
-            self._warnings_of_seeds += seed_warnings(found)
-        # What is learnt outlasts the files in these directories, whether or not they look installed.
-        short_lived: tuple[str, ...] = self._code_dir + "/", attempt_packages.site_of(self.scratch)
-        if self._project is not None:
-            short_lived += (self._project.top,)
-        libraries = [name for name, file in found if not (file.startswith(short_lived) or loading.is_shipped(name))]
-        self._say("learnt", libraries[:_MODULES])
-
     def _work(self, task: WorkerTask) -> Outcome:
         """Calls the task's function, and packs what it returns or raises."""
         job = self.jobs[task.job_key]
@@ -393,12 +261,9 @@ class Worker:
             found = f"{sys.executable} is Python {results.PYTHON}"
             error = f"HostMismatch: made by Python {job.caller_python}, but {found}"
             return Outcome(error=error, error_code="host_mismatch")
-        script.begin_task(job.function, keeps_state=job.keeps_state)
-        if not job.is_cleaned_up:
-            preparation.watch = partial(self._preparing, task)
-            preparation.warn = partial(self._warn, task, kind="warning")
-        may_commit = bool(job.checkpoint)
-        failed_threads = unfinished_saves.FailedThreads() if may_commit else None
+        script.begin_task(job.function, keeps_state=True)
+        preparation.watch = partial(self._preparing, task)
+        preparation.warn = partial(self._warn, task, kind="warning")
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -407,58 +272,14 @@ class Worker:
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
-            system_exit = outcomes.exit_code_of(problem)
-            may_commit &= system_exit is not None
-            is_interrupted = may_commit and unfinished_saves.may_have_interrupted_save(problem)
             error = describe(problem)
             failure = outcomes.pack_exception(self.root, problem, error, self.result_limit_bytes)
-            return failure._replace(error=error, system_exit=system_exit, is_interrupted=is_interrupted)
+            return failure._replace(error=error, system_exit=outcomes.exit_code_of(problem))
         finally:
-            value = None  # The result may have a finalizer too.
-            if failed_threads is not None and os.getpid() == self.pid:
-                with closing(failed_threads):
-                    if may_commit:
-                        self._finish_save(task, job, failed_threads)
-                    else:
-                        self._free_objects(job)
-            if job.is_cleaned_up and (loaded := script.current()) is not None:
-                self._old_subclasses.note(loaded)
             script.end_task()
-            watch, self._variable_watch = self._variable_watch, None
-            for warning in (*harmful_hooks.warnings, *(watch.warnings() if watch else ())):
-                self._warn(task, warning, "warning")
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:
                 reporting.end_task()
-
-    def _finish_save(self, task: WorkerTask, job: WorkerJob, failed_threads: unfinished_saves.FailedThreads) -> None:
-        finish = partial(unfinished_saves.finish, job.checkpoint, partial(self._free_objects, job), failed_threads)
-        warning = None
-        try:
-            warning = finish()
-        except SystemExit as late:  # The function's signal handlers are still in place.
-            if late.code:
-                raise
-        if warning is None:  # Within `except`, the traceback would keep the script alive.
-            warning = finish()
-        if warning:
-            self._warn(task, warning, "unfinished")
-
-    def _free_objects(self, job: WorkerJob) -> list[str]:
-        """Frees what a call has left, except for the state that is kept for later calls.
-
-        Returns descriptions of what could not be freed.
-        """
-        if not (job.limits or finalizers.exist()):
-            return []  # This spares the collections, and the worker can be used again.
-        if job.limits or job.is_cleaned_up:
-            self._is_last_call = True
-            finalizers.drop_signal_handlers()
-            loaded_functions.forget_all()  # A bound method or a `partial` holds objects too.
-        collect_garbage()
-        if not self._is_last_call:
-            return []
-        return finalizers.free_script(collect_garbage if self._prepared is None else drop_kept_state)
 
     def _call(self, task: WorkerTask) -> Any:
         """Sets up a task's environment, loads its argument and function, and calls it. A coroutine is awaited."""
@@ -467,17 +288,11 @@ class Worker:
         if task.job != self._job_of_last_call:
             self._job_of_last_call = task.job
             self._warn_of_imports(task, job)
-            self._variable_watch = earlier_imports.VariableWatch()
         source_results.begin_task(task.source_results)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else read_whole(task.path)
-        self._old_subclasses.free_young()
         own, args, kwargs = script.load(argument) if argument else (None, (), {})
         function = job.function() if own is None else find(own) if isinstance(own, str) else own
-        if remaining := self._old_subclasses.free(script.current()):
-            text = f"`__subclasses__()` also lists an earlier call's {remaining[0]}; isolate=True prevents that"
-            self._warn(task, text, "warning")
-        script_classes.note()
         return coroutines.completed(function(*args, **kwargs))
 
     @contextmanager
@@ -529,33 +344,18 @@ class Worker:
             project = self._project.start if self._project else ""
             job.python_path.add_absolute_entries(project=project, last=attempt_packages.site_of(self.scratch))
         loading.enter(self.root, job.user_code, of_user=job.of_user)
-        if self._entered is None:  # They have the same project and shipped modules too.
-            self._search_path = [entry for entry in sys.path if os.path.isabs(entry)]
-            in_project = [entry for entry in sys.path if self._project and entry.startswith(self._project.top)]
-            self._warnings_of_modules = list(earlier_imports.warnings_of_modules(in_project))
         self._entered, self._task_variables = job, {}
         if self._dropped is not None:
             self._dropped.begin_job()
-        self._attempt_and_fence = None
         if job.log_levels != self._log_levels.applied:
-            import logging  # noqa: F401 - The baseline must know the module before its settings change.
-
-            with self._baseline.changing_settings() if self._baseline else nullcontext():
-                self._log_levels.apply(job.log_levels)
-        with warnings.catch_warnings():
-            pass  # This makes Python forget which warnings it has shown to earlier jobs.
-        if self._baseline is None and job.is_cleaned_up:
-            self._baseline = Baseline(self._environment, self._libraries, self._tell_modules)
-            loaded_functions.watch = lambda function: ObjectBaseline([function]).changed
+            self._log_levels.apply(job.log_levels)
 
     def _enter_task(self, task: WorkerTask, job: WorkerJob) -> None:
         """Sets the variables and the working directory of a task."""
         environment, variables = self._environment, task.variables
         environment.set(b"DEPALMA_TASK_INDEX", b"%d" % task.task)
-        if (task.attempt, task.fence) != self._attempt_and_fence:  # Tasks that were assigned together share them.
-            environment.set(b"DEPALMA_ATTEMPT", b"%d" % task.attempt)
-            environment.set(b"DEPALMA_FENCE", b"%d" % task.fence)
-            self._attempt_and_fence = (task.attempt, task.fence) if job.is_cleaned_up else None
+        environment.set(b"DEPALMA_ATTEMPT", b"%d" % task.attempt)
+        environment.set(b"DEPALMA_FENCE", b"%d" % task.fence)
         if variables != self._task_variables:
             environment.replace(self._task_variables, variables)
             self._task_variables = variables
@@ -571,9 +371,7 @@ class Worker:
             job.python_path.add_relative_entries()
 
     def _warn_of_imports(self, task: WorkerTask, job: WorkerJob) -> None:
-        """Warns a job's first task in this worker if it may get other modules or settings than its user expects."""
-        for warning in (*self._warnings_of_modules, *earlier_imports.warnings_of_settings()):
-            self._warn(task, warning, "warning")
+        """Warns a job's first task in this worker if it may get other modules than its user expects."""
         if self._project is not None and (warning := self._project.rival_warning()):
             self._warn(task, warning, "warning")
         if job.python_path.has_relative_entries and (names := job.python_path.imported_earlier()):
@@ -647,6 +445,7 @@ def prepare(code_dir: str) -> None:
     prepare_streams()
     faulthandler.enable()
     main_module.install()
+    atexit.register(drop_kept_state)  # The handlers of the user come later, and so run before it.
 
 
 def main() -> None:
@@ -656,9 +455,7 @@ def main() -> None:
     sock = socket.socket(fileno=3)
     sock.setblocking(True)
     os.set_inheritable(3, False)
-    atexit.register(drop_kept_state)  # The handlers of the user come later, and so run before it.
-    if not Worker(sock, root, number, int(output_bytes), int(result_bytes), LibraryGlobals()).serve():
-        os._exit(0)
+    Worker(sock, root, number, int(output_bytes), int(result_bytes)).serve()
 
 
 if __name__ == "__main__":

@@ -8,13 +8,10 @@ import marshal
 import os
 import socket
 from collections.abc import Iterator
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
-from depalma.agent.core.events import DOUBTFUL_CHECKPOINT, DROPPED_FILES, LocalAttempt
+from depalma.agent.core.events import DROPPED_FILES, LocalAttempt
 from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.host.host_facts import printable
@@ -57,18 +54,12 @@ class WorkerHandle:
         self.is_gone = asyncio.Event()
         self.exit_problem = ""  #: why it has not ended with exit code 0
         self.suspended: set[str] = set()  #: the reasons, maybe from before the monitor knew it
-        self.imported: set[str] = set()  #: modules, as far as is known
-        self._imports: list[str] = []
-        self.unforkable: set[str] = set()  #: packages of which it has found that out
-        self.tainted: tuple[int, str] | None = None  #: why it ends: the job, and what its task has changed
         self.key = 0  #: the monitor's name for it
         self.jobs: dict[int, None] = {}  #: the last few jobs that it was told about
         self.sent: dict[AttemptRef, LocalAttempt] = {}  #: sent and not answered, oldest first
         self.spool_stem = ""  #: the path of its spool files without their ending; set before the process starts
         self._output_readers: list[OutputReader] = []
         self._job_files: set[Path] = set()
-        self._last_job = 0  #: of its last answer
-        self._declined: list[AttemptRef] = []  #: what it has read and will not start
         self.near, self.far = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.near.setblocking(False)
         for end in (self.near, self.far):
@@ -78,19 +69,15 @@ class WorkerHandle:
         """Returns a descriptor of the worker's end, to be given away."""
         return os.dup(self.far.fileno())
 
-    def job_message(
-        self, plan: LaunchPlan, function_path: str, directory: Path, unforkable: set[str]
-    ) -> tuple[Any, ...]:
+    def job_message(self, plan: LaunchPlan, function_path: str, directory: Path) -> tuple[Any, ...]:
         """Returns the arguments of a `WorkerJob`; if the first is large, a file in `directory` stands for it."""
         spec = plan.spec
         inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
         limits = tuple(limits_of(spec)) if self.worker_key.isolated else ()
-        settings = plan.variables.resolve(), plan.cwd, limits, bool(self.worker_key.state), spec.log_levels or {}
+        settings = plan.variables.resolve(), plan.cwd, limits, spec.log_levels or {}
         shared = (plan.job.key, spec.function, inline, function_path, *settings)
         has_one_task = spec.count == 1 and not spec.open
-        files = spec.inputs, spec.data, [dependency for dependency in spec.after if dependency.files]
-        files_digest = sha256(msgspec.msgpack.encode(files)).digest()
-        rest = self.worker_key.user_code, unforkable, bool(plan.user), has_one_task, spec.outputs, files_digest
+        rest = self.worker_key.user_code, bool(plan.user), has_one_task, spec.outputs
         data = marshal.dumps(shared)
         if len(data) <= ARGUMENT_LIMIT_BYTES:
             return shared, rest
@@ -133,8 +120,8 @@ class WorkerHandle:
         return True
 
     def recall(self) -> tuple[AttemptRef, ...]:
-        """Takes back every attempt that the worker has declined or not read, and returns them in order."""
-        refs, self._declined = self._declined, []
+        """Takes back every attempt that the worker has not read, and returns them in order."""
+        refs: list[AttemptRef] = []
         with contextlib.suppress(BlockingIOError):
             while data := self.far.recv(MESSAGE_BYTES, socket.MSG_DONTWAIT):
                 fields, job = marshal.loads(data)
@@ -182,9 +169,7 @@ class WorkerHandle:
                 report = self._report(ref, outcome, *details)
                 if outcome.system_exit is not None:
                     self.sent[ref].deciding_exits = (("the function", int(outcome.system_exit)),)
-                self.sent[ref].is_interrupted = bool(outcome.is_interrupted)
                 del self.sent[ref]  # This fails if it answers for the task of another worker.
-                self._last_job = report.job
                 if self.stopped and not self.sent:
                     # The task has handled SIGTERM. The worker ends when it reads the end of the stream, instead of
                     # keeping its slot for the rest of the grace time.
@@ -192,33 +177,15 @@ class WorkerHandle:
                 return report
             case ("dropped", ref, str(warning)):
                 self.sent[ref].warnings[DROPPED_FILES] = as_warning(warning)
-            case ("unfinished", ref, str(warning)):
-                self.sent[ref].warnings[DOUBTFUL_CHECKPOINT] = as_warning(warning)
             case ("warning", ref, str(warning)):
                 text = as_warning(warning)
                 if len(self.sent[ref].warnings) < _MOST_WARNINGS:
                     self.sent[ref].warnings[text] = text
             case ("preparing", ref, str(name)):
                 self.sent[ref].preparation = printable(name)
-            case ("learnt", libraries):
-                self._imports += libraries
-                self.imported.update(libraries)
-            case ("unforkable", packages):
-                self.unforkable.update(map(str, packages))
-            case ("tainted", str(change)):
-                self.tainted = self._last_job, change
-            case ("declined",) if self.sent:
-                oldest = next(iter(self.sent))
-                del self.sent[oldest]
-                self._declined.append(oldest)
             case _:
                 raise ValueError("a message of an unknown kind")
         return None
-
-    def take_imports(self) -> list[str]:
-        """Returns the modules of libraries that it had to import since the last call."""
-        taken, self._imports = self._imports, []
-        return taken
 
     def _report(
         self,

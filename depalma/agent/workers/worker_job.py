@@ -17,12 +17,9 @@ class WorkerJob:
 
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path = shared[:4]
-        self.environment, self.cwd, self.limits, self.keeps_state, self.log_levels = shared[4:]
-        self.user_code, self.unforkable, self.of_user, self.has_one_task, self.outputs, self.files_digest = rest
-        self.is_cleaned_up = not self.limits and not self.keeps_state
+        self.environment, self.cwd, self.limits, self.log_levels = shared[4:]
+        self.user_code, self.of_user, self.has_one_task, self.outputs = rest
         self.checkpoint: str = self.environment.get(CHECKPOINT_VARIABLE, "")
-        # A worker that keeps its state is like that of a pool, and a single isolated task is like a run at home.
-        self.may_repeat_seeds = not self.has_one_task if self.limits else self.is_cleaned_up
         python_path = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), python_path
         self.python_path = PythonPath(python_path)
@@ -37,6 +34,6 @@ class WorkerJob:
             return self._function
         if not (self.pickled or self.path):
             raise RuntimeError("neither the job nor the task's argument names a function")
-        if self.has_one_task and self.is_cleaned_up:
+        if self.has_one_task:
             return loaded_functions.load(self.pickled or self.path)
         return loaded_functions.function_of(self.pickled or self.path, self.key)

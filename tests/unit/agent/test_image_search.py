@@ -95,17 +95,6 @@ def test_the_last_of_many_short_calls_is_warned_beside_the_files_of_an_earlier_j
     assert "not kept: /own;" in dropped.after_call()
 
 
-def test_a_worker_with_many_files_is_too_full_for_another_job(tmp_path, write):
-    dropped = DroppedFiles(f"{tmp_path}/w1")
-    write("/data/first")
-    assert dropped.after_call()
-    assert not dropped.are_too_many()
-
-    for number in range(100):
-        write(f"/data/{number}")
-    assert dropped.are_too_many()
-
-
 def test_a_file_is_found_in_a_directory_that_earlier_calls_have_left_empty(tmp_path, write):
     dropped, made_ns = DroppedFiles(f"{tmp_path}/w1"), write("/out/deep/.hidden")
     while clock_of_files_ns() <= made_ns:

@@ -19,7 +19,6 @@ import pytest
 from depalma.agent.directory.agent_directory import OutputFiles, ReportJournal
 from depalma.agent.monitor.death_notice import _records
 from depalma.agent.workers import outcomes
-from depalma.agent.workers.library_globals import LibraryGlobals
 from depalma.agent.workers.worker import Worker
 from depalma.model import Report
 
@@ -148,7 +147,7 @@ def worker(tmp_path: Path) -> Iterator[Worker]:
     near, far = socket.socketpair()
     kept = [os.dup(1), os.dup(2)]
     try:
-        yield Worker(far, str(tmp_path), "1", 10_000, 10_000, LibraryGlobals())
+        yield Worker(far, str(tmp_path), "1", 10_000, 10_000)
     finally:
         for number, fd in ((1, kept[0]), (2, kept[1])):
             os.dup2(fd, number)
@@ -185,11 +184,10 @@ def test_a_function_may_lock_its_scratch_directory(tmp_path: Path) -> None:
     program = (
         "import os, socket\n"
         "from pathlib import Path\n"
-        "from depalma.agent.workers.library_globals import LibraryGlobals\n"
         "from depalma.agent.workers.worker import Worker\n"
         f"if os.geteuid() == 0: os.setresuid({NOBODY}, {NOBODY}, {NOBODY})\n"
         "for name in ('spool', 'scratch', 'trash'): Path(name).mkdir()\n"
-        "worker = Worker(socket.socketpair()[0], '.', '1', 1000, 1000, LibraryGlobals())\n"
+        "worker = Worker(socket.socketpair()[0], '.', '1', 1000, 1000)\n"
         "Path(worker.scratch, 'result').write_text('value')\n"
         "os.chmod(worker.scratch, 0o500)\n"
         "worker._renew_scratch('kept')\n"

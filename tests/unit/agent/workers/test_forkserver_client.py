@@ -9,7 +9,6 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.monitor import messages as msg
@@ -35,15 +34,13 @@ class Link:
 
 
 def made(
-    link: Link, ends: list[socket.socket], spawn: Callable[[WorkerHandle], None] = lambda handle: None, **more: Any
+    link: Link, ends: list[socket.socket], spawn: Callable[[WorkerHandle], None] = lambda handle: None
 ) -> ForkServerClients:
     """Returns some that keep what they would start a process with: the other ends of its socket."""
     return ForkServerClients(
         link,  # type: ignore[arg-type]
         start=lambda server: ends.append(socket.socket(fileno=server.far.detach())),
         spawn=spawn,
-        on_heavy=lambda index, names: None,
-        **more,
     )
 
 
@@ -100,7 +97,6 @@ async def test_a_worker_of_which_was_said_that_it_is_there_is_not_started_again(
 
 
 async def test_what_is_no_answer_costs_the_process_and_not_the_agent() -> None:
-    """It imports what tasks import, and that may write to any descriptor."""
     link, ends = Link(), list[socket.socket]()
     servers = made(link, ends)
     first = WorkerHandle(1, WorkerKey(0), "")
@@ -157,27 +153,3 @@ def test_a_worker_of_which_nobody_hears_reads_no_task(tmp_path: Path) -> None:
             process.kill()
             process.wait()
             handle.close()
-
-
-async def test_imports_ahead_wait_for_a_free_core_or_the_next_fork() -> None:
-    ends, busy, key = list[socket.socket](), [True], WorkerKey(0)
-    servers = made(Link(), ends, are_cores_busy=lambda: busy[0])
-    first, second = WorkerHandle(1, key, ""), WorkerHandle(2, key, "")
-    try:
-        servers.fork(first)  # opens it
-        server = servers._by_key[key]
-        ends[0].send(marshal.dumps(("ready",)))
-        await wait_until(lambda: server.ready, "its word")
-
-        servers.learn(key, ["numpy"])
-        assert not server.taught
-        servers.fork(second)
-        assert second.imported == {"numpy"}
-        servers.learn(key, ["scipy"])
-        assert server.taught == {"numpy"}
-        busy[0] = False
-        await wait_until(lambda: "scipy" in server.taught, "the import")
-    finally:
-        servers.forget_all()
-        for each in (first, second, *ends):
-            each.close()
