@@ -90,6 +90,7 @@ from depalma.agent.scratch.feature import FilesFeature
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.agent.scratch.task_data import TaskData
 from depalma.agent.session import LeaderSession
+from depalma.agent.shared_directories import SharedDirectories
 from depalma.agent.slow_links import RoamingConnector
 from depalma.agent.streams import Streams
 from depalma.agent.task_access import TaskAccessServer
@@ -101,6 +102,7 @@ from depalma.model import AttemptRef
 from depalma.model.isolation import Isolation
 from depalma.model.protocol import (
     AskCurves,
+    AskDirectory,
     AskLeases,
     AskMember,
     AskProcesses,
@@ -311,6 +313,7 @@ class Agent:
         self._leader_queries = LeaderQueries(
             self._host.name, runner, self._link, core, self._meter, self._staging, session.send
         )
+        self._shared_directories = SharedDirectories(self._host_commands, runner.directories, session.send)
         self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
         self._idle_tasks = IdleTasks(core, self._progress, self._meter, self.deliver)
@@ -799,6 +802,8 @@ class Agent:
             self._session.send_bulk(self._progress.answer(frame))
         elif isinstance(frame, AskProcesses):
             self._spawn(self._leader_queries.answer_processes(frame, self._sampler))
+        elif isinstance(frame, AskDirectory):
+            self._spawn(self._shared_directories.answer(frame))
         elif isinstance(frame, EndPrivateWorkers):
             self._spawn(self._leader_queries.end_private_workers(frame))
         elif isinstance(frame, Question):

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
 
 from depalma.back_off import pauses
+from depalma.consensus import NotLeader
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef, LoadHistory, ProcessView
+from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import JobSpec
 from depalma.model.kept_state import END_SPARE_S
 from depalma.model.output_lines import Search
@@ -17,11 +20,13 @@ from depalma.model.progress import AttemptCurves
 from depalma.model.protocol import (
     Answer,
     AskCurves,
+    AskDirectory,
     AskInstalled,
     AskLoadHistory,
     AskOutput,
     AskProcesses,
     CurvesAnswer,
+    DirectoryAnswer,
     EndPrivateWorkers,
     Installed,
     LoadHistoryAnswer,
@@ -30,10 +35,13 @@ from depalma.model.protocol import (
     Processes,
     Question,
 )
+from depalma.model.submit_directory import ANSWER_S
 
 #: The first and the longest pause between checks whether a host has connected. It grows, since a query may wait for a
 #: thousand hosts.
 _POLL_S = (0.01, 0.2)
+#: Once a host has found a directory, the others get this long, so that one with a dead mount delays no submission much.
+_STRAGGLERS_S = 2.0
 
 
 class AgentQueries:
@@ -64,6 +72,30 @@ class AgentQueries:
         names = self._by_host.keys() | {host.name for host in self._context.state.hosts.values() if host.state == "up"}
         answers, _ = await self._ask_all(names, lambda number: AskInstalled(number, modules), timeout_s)
         return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
+
+    async def shared_directory(
+        self, names: Iterable[str], directory: SubmitDirectory, user: str, *, enough: Container[str]
+    ) -> dict[str, bool]:
+        """Returns by host whether a user's tasks find a directory there. Hosts that do not answer in time are left out.
+
+        That time is shorter once one of the hosts `enough` has found it. Errors: NotLeader.
+        """
+        answers: dict[str, bool] = {}
+        loop = asyncio.get_running_loop()
+
+        async def ask(host: str) -> None:
+            answer = await self._ask_host(host, lambda number: AskDirectory(number, directory, user), ANSWER_S)
+            if isinstance(answer, DirectoryAnswer) and answer.is_shared is not None:
+                answers[host] = answer.is_shared
+                if answer.is_shared and host in enough and limit.when() is None:
+                    limit.reschedule(loop.time() + _STRAGGLERS_S)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit:
+                await asyncio.gather(*map(ask, names))
+        if not self._context.leading:
+            raise NotLeader(None)
+        return answers
 
     async def end_private_workers(self, spec: JobSpec, names: Iterable[str], *, kill_late: bool) -> list[str]:
         """Ends the worker processes that only this job uses, on the named hosts.

@@ -11,6 +11,7 @@ class SubmitDirectory(Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     path: str
     inode: int = 0
     changed_at: int = 0  #: its ctime, in whole seconds
+    hosts: tuple[str, ...] = ()  #: the job runs only on these, since others do not share it; empty = on any
 
     @property
     def identity(self) -> str:

@@ -373,7 +373,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     keep_state: bool | str = False
     #: a name that only one executor or one map knows; its workers keep their state, and may end with it
     private_workers: str = ""
-    submit_directory: SubmitDirectory | None = None  #: tasks start there on the hosts that share it
+    #: tasks start there on the hosts that share it; a call whose `cwd` it is fails on the others
+    submit_directory: SubmitDirectory | None = None
     host_cwd: HostCwd | None = None
     outside_image: OutsideImage | None = None
     slurm_script: SlurmScript | None = None  #: None = the job runs no script of Slurm

@@ -17,6 +17,7 @@ from depalma.model.code_tree import CodeEntry
 from depalma.model.environments import FailureKind, Platform
 from depalma.model.health import HealthReport
 from depalma.model.images import Image
+from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import Alternative
 from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -135,6 +136,13 @@ class Installed(Frame, frozen=True, tag="installed"):
 
     request: int
     modules: tuple[str, ...]
+
+
+class DirectoryAnswer(Frame, frozen=True, tag="directory"):
+    """Answers AskDirectory."""
+
+    request: int
+    is_shared: bool | None  #: None = no process could look
 
 
 class PrivateWorkersEnded(Frame, frozen=True, tag="private_workers_ended"):
@@ -507,6 +515,14 @@ class AskInstalled(Frame, frozen=True, tag="ask_installed"):
     modules: tuple[str, ...]
 
 
+class AskDirectory(Frame, frozen=True, tag="ask_directory"):
+    """Whether tasks in the sandbox of `user`, or in none, find the directory that a client saw."""
+
+    request: int
+    directory: SubmitDirectory
+    user: str
+
+
 #: The request number for a frame whose answer nobody awaits. Real numbers begin with 1.
 UNAWAITED = 0
 
@@ -664,10 +680,11 @@ Answer = (
     | PinnedImage
     | LoadHistoryAnswer
     | Installed
+    | DirectoryAnswer
     | Output
     | PrivateWorkersEnded
 )
-Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskOutput | EndPrivateWorkers
+Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskDirectory | AskOutput | EndPrivateWorkers
 ToEnvironments = (
     InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach | InstallImage | AskLayer | AskImage
 )

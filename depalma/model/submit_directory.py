@@ -2,10 +2,22 @@
 
 from __future__ import annotations
 
+from msgspec import Struct
+
+from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import JobSpec, has_staged_files
 
 #: Variables of a task. The monitor takes the id out when it chooses the directory (agent/monitor/submit_directory.py).
 SUBMIT_DIR, SUBMIT_DIR_ID = "DEPALMA_SUBMIT_DIR", "DEPALMA_SUBMIT_DIR_ID"
+#: A host that has not said by then whether it shares a directory counts as absent.
+ANSWER_S = 10.0
+
+
+class DirectoryChoice(Struct, frozen=True):
+    """Where a job is to run. In its caller's directory, it gets this `submit_directory`, and the path as its `cwd`."""
+
+    submit_directory: SubmitDirectory | None  #: None = in a scratch directory
+    hosts_left_out: int = 0  #: they could run the job, but are not known to share the directory
 
 
 def needs_other_directory(spec: JobSpec) -> bool:

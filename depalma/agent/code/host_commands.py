@@ -54,19 +54,23 @@ class HostCommands:
     async def run(
         self,
         argv: list[str],
-        log: Path,
+        log: Path | None,
         *,
         cwd: Path,
         variables: Mapping[str, str],
         timeout_s: float = 0.0,
         user: str = "",
     ) -> HostCommandResult:
-        """Runs a program to its end, in the sandbox of `user`, if any. It prints to `log`. Errors: Interrupted."""
-        log.unlink(missing_ok=True)
+        """Runs a program to its end, in the sandbox of `user`, if any. It prints to `log`, if any.
+
+        Errors: Interrupted.
+        """
+        if log is not None:
+            log.unlink(missing_ok=True)
         key = self._next_key
         self._next_key -= 1
         environment = self._tell_environment(user)
-        files = (f">{log}", f">{log}")
+        files = (f">{log}", f">{log}") if log else (os.devnull, os.devnull)
         extra = {os.fsencode(name): os.fsencode(value) for name, value in variables.items()}
         words = [os.fsencode(word) for word in argv]
         ended: asyncio.Future[ProcessExit] = asyncio.get_running_loop().create_future()
@@ -89,9 +93,10 @@ class HostCommands:
             raise Interrupted(end.error)
         code = os.waitstatus_to_exitcode(end.status)
         code = 128 - code if code < 0 else code
+        output = tail(log) if log else ""
         if late:
-            return HostCommandResult(124, f"timed out after {timeout_s:g} s", tail(log))
-        return HostCommandResult(code, end.error or (f"exit code {code}" if code else ""), tail(log))
+            return HostCommandResult(124, f"timed out after {timeout_s:g} s", output)
+        return HostCommandResult(code, end.error or (f"exit code {code}" if code else ""), output)
 
     def _kill(self, key: int) -> None:
         self._link.send(msg.Kill(key, _GRACE_S))

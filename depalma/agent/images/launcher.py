@@ -247,7 +247,7 @@ def _outside_directories(launch: Launch, shared: list[str]) -> dict[str, str]:
     wanted = dict(launch.outside_directories)
     if not (wanted and launch.submit_directory):
         return wanted
-    from depalma.agent.monitor.submit_directory import is_shared
+    from depalma.agent.monitor.same_directory import is_shared
 
     if is_shared(launch.submit_directory, launch.submit_directory_id.encode()):
         return wanted

@@ -9,6 +9,7 @@ import os
 
 from depalma.agent.monitor.fork_exec import ChildMessages
 from depalma.agent.monitor.mounts import Mounts
+from depalma.agent.monitor.same_directory import is_shared
 
 #: As in model/submit_directory.py. The id is `INODE:CTIME`, as the client saw them.
 SUBMIT_DIR, SUBMIT_DIR_ID = b"DEPALMA_SUBMIT_DIR", b"DEPALMA_SUBMIT_DIR_ID"
@@ -31,21 +32,3 @@ def choose(
     for name in environment.keys() & {SUBMIT_DIR, b"SLURM_SUBMIT_DIR"}:
         environment[name] = os.fsencode(scratch)
     return scratch, environment
-
-
-def is_shared(directory: str, identity: bytes) -> bool:
-    """Returns whether a directory is the one that the client saw; `identity` is its `INODE:CTIME` there.
-
-    An equal path proves nothing, and disks cloned from one image have equal inodes too. Such a clone has an older
-    ctime, though.
-    """
-    try:
-        inode, changed_at = map(int, identity.split(b":"))
-        fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)  # unlike `stat`, this asks Landlock and the NFS server
-        try:
-            found = os.fstat(fd)
-        finally:
-            os.close(fd)
-    except (OSError, ValueError):
-        return False
-    return found.st_ino == inode and found.st_ctime >= changed_at

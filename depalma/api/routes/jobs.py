@@ -32,6 +32,7 @@ from depalma.api.views.function_jobs import function_jobs
 from depalma.api.views.job_details import with_details
 from depalma.api.views.lifetimes import lifetimes_of
 from depalma.leader.dry_run import trial_in_steps
+from depalma.leader.shared_directories import choose_directory
 from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
 from depalma.model.advice import advice_for
@@ -39,6 +40,7 @@ from depalma.model.job_names import is_job_name
 from depalma.model.jobs import may_get_gpus
 from depalma.model.policy_views import TrialView
 from depalma.model.quotes import Quotes
+from depalma.model.submit_directory import DirectoryChoice
 from depalma.model.wire import SESSION_HEADER
 from depalma.scheduler.forecast import start_lines
 from depalma.scheduler.foreign_load import busy_lines
@@ -122,6 +124,19 @@ async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tupl
     if session:
         api.streams.attach(session, applied.value)
     return applied.value, applied.version
+
+
+async def directory_for(api: Api, request: web.Request) -> web.StreamResponse:
+    """Asks the hosts that could run a job whether they share its `submit_directory`. Nothing is submitted."""
+    spec = permitted_spec(await api.parsed(request, _SPEC), api.caller, request)
+    check_spec(spec)
+    if spec.submit_directory is None or not spec.submit_directory.path.startswith("/"):
+        raise Problem("bad_field", "submit_directory: an absolute path is needed, with its inode and changed_at")
+    await api.services.barrier()
+    spec, queries = spec_as_stored(spec, api.state), api.services.sessions.queries
+    assert spec.submit_directory is not None
+    user = spec.user if api.caller.proven else ""
+    return api.reply(request, await choose_directory(api.state, queries, spec, spec.submit_directory, user))
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
@@ -266,6 +281,8 @@ ROUTES = (
           status=201),
     Route("POST", "/v1/trials", Permission.SUBMIT, dry_run, Mode.WRITE, "Predict where and when a job would start",
           body=_SPEC, returns=TrialView),
+    Route("POST", "/v1/directory-choices", Permission.SUBMIT, directory_for, Mode.WRITE,
+          "Ask whether a job can run in its caller's directory", body=_SPEC, returns=DirectoryChoice),
     Route("POST", "/v1/jobs/cancel", Permission.CONTROL, cancel, Mode.WRITE, "Cancel jobs", body=_CANCEL,
           returns=JobsCancelled),
     Route("GET", "/v1/jobs/{job}", Permission.VIEW, or_archived(show, show_archived), Mode.READ,

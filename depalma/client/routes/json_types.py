@@ -292,6 +292,11 @@ class DependencyJson(TypedDict, total=False):
     job_name: str
 
 
+class DirectoryChoiceJson(TypedDict, total=False):
+    submit_directory: SubmitDirectoryJson | None
+    hosts_left_out: int
+
+
 class EmptyJson(TypedDict, total=False):
     pass
 
@@ -1459,6 +1464,7 @@ class SubmitDirectoryJson(TypedDict, total=False):
     path: str
     inode: int
     changed_at: int
+    hosts: list[str]
 
 
 class SummaryJson(TypedDict, total=False):

@@ -16,6 +16,7 @@ from depalma.client.routes.plain import get, get_unless_refused, send
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
     from depalma.client.routes.json_types import (
+        DirectoryChoiceJson,
         GraphCreatedJson,
         JobCreatedJson,
         LinesJson,
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
         TasksAddedJson,
         TrialViewJson,
     )
+
+#: `ANSWER_S` of model/submit_directory.py, which is slow to import.
+_HOSTS_ANSWER_S = 10.0
 
 
 def submit(make_body: MakeBody) -> ApiCall[tuple[JobCreatedJson, str]]:
@@ -50,6 +54,11 @@ def submit_like(job: int, make_body: MakeBody) -> ApiCall[JobCreatedJson]:
 def trial(spec: Mapping[str, object]) -> ApiCall[TrialViewJson]:
     """Returns where and when a job would run. Nothing is submitted."""
     return send("POST", "/v1/trials", spec)
+
+
+def directory_choice(spec: object) -> ApiCall[DirectoryChoiceJson]:
+    """Returns whether a job can run in its `submit_directory`, and on which hosts. Nothing is submitted."""
+    return send("POST", "/v1/directory-choices", spec, extra_time_s=_HOSTS_ANSWER_S)
 
 
 def trial_like(job: int, body: Mapping[str, object]) -> ApiCall[TrialViewJson]:

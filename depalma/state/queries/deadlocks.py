@@ -93,7 +93,7 @@ def _request(task: WaitingTask) -> ResourceRequest:
 def _suits(request: ResourceRequest, host: Host) -> bool:
     """Returns whether the host could run the request when empty. Its state is ignored, since it may come back."""
     return (
-        request.on_host in ("", host.name)
+        request.allows(host.name)
         and (not request.group or request.group in host.groups)
         and not broken(request.labels, host.labels)
         and host.slots >= request.slots

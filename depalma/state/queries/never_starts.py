@@ -118,6 +118,8 @@ def _shortfalls(request: ResourceRequest, host: Host) -> list[_Shortfall]:
     found = []
     if request.group and request.group not in host.groups:
         found.append(_Shortfall(f"group {request.group}", "is not in it"))
+    if request.sharing_hosts and host.name not in request.sharing_hosts:
+        found.append(_Shortfall("its caller's directory", "does not share it"))
     for rule in request.labels:
         if broken([rule], host.labels):
             key = rule_of(rule).key

@@ -36,6 +36,7 @@ OBSTACLES = {
     "resource": "lack a resource",
     "label": "do not have the labels",
     "group": "are not in the group",
+    "directory": "do not share the job's directory",
     "host": "are not the host that was asked for",
     "other": "do not fit",
 }
@@ -92,6 +93,8 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
         return "free" if may_start(request, host, host.slots) else "environment"
     if request.on_host and request.on_host != host.name:
         return "host"
+    if not request.allows(host.name):
+        return "directory"
     if request.group and request.group not in host.groups:
         return "group"
     if broken(request.labels, host.labels):

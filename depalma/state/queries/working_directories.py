@@ -14,7 +14,7 @@ _NAMED = 3
 
 def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
     """Summarises where a job's finished tasks ran, and which files or processes they left. Yields between slices."""
-    submit_dir = job.spec.submit_directory.path if job.spec.submit_directory else ""
+    submit_dir = job.spec.submit_directory.path if job.spec.submit_directory and not job.spec.cwd else ""
     hosts: set[str] = set()
     first: dict[str, LeftoverFiles] = {}
     first_killed: dict[str, str] = {}

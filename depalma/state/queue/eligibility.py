@@ -22,6 +22,8 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_software: 
     """
     if request.on_host and request.on_host != host.name:
         return f"the job wants host {request.on_host}"
+    if request.sharing_hosts and host.name not in request.sharing_hosts:
+        return "does not share the job's directory"
     if request.group and request.group not in host.groups:
         return f"not in group {request.group}"
     if request.labels and (wrong := broken(request.labels, host.labels)):
@@ -72,7 +74,7 @@ def no_host_has_python(request: ResourceRequest, hosts: Iterable[Host]) -> bool:
 def suits(request: ResourceRequest, host: Host) -> bool:
     """Returns whether the host is of the kind and size that the request asks for, whatever its state is now."""
     return (
-        request.on_host in ("", host.name)
+        request.allows(host.name)
         and (not request.group or request.group in host.groups)
         and not broken(request.labels, host.labels)
         and any(host.slots >= each.slots and not host.lacks(each) for each in request.variants)

@@ -105,6 +105,8 @@ class HostIndex:
         asked = [_ANYTHING]
         if request.on_host:
             asked.append(_ANYTHING._replace(on_host=request.on_host))
+        if request.sharing_hosts:
+            asked.append(_ANYTHING._replace(sharing_hosts=request.sharing_hosts))
         if request.group:
             asked.append(_ANYTHING._replace(group=request.group))
         if request.code_index:

@@ -56,6 +56,11 @@ class ResourceRequest(NamedTuple):
         return self.cards.described(words) if name == GPUS else words
 
     one_per_host: bool = False  #: no two members of a gang share a host
+    sharing_hosts: tuple[str, ...] = ()  #: the only ones that have the job's directory; empty = any will do
+
+    def allows(self, host: str) -> bool:
+        """Returns whether tasks may run on a host of this name."""
+        return self.on_host in ("", host) and (not self.sharing_hosts or host in self.sharing_hosts)
 
     @property
     def variants(self) -> tuple[ResourceRequest, ...]:
@@ -81,6 +86,7 @@ def request_of(spec: JobSpec, code_index: int, environment: str = "") -> Resourc
         ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "",
         environment, cards=_card_filter(spec), one_per_host=spec.hosts > 0,
         pool=pool_of(spec, code_index) if needs else "",
+        sharing_hosts=spec.submit_directory.hosts if spec.submit_directory else (),
     )  # fmt: skip
 
 
