@@ -26,6 +26,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from depalma import own_variables as own_variables  # It notes the variables of this moment.
 from depalma.integrations import joblib_registration
 
 if TYPE_CHECKING:

@@ -62,7 +62,7 @@ HOMES = {
     "sqlite3": ("jobarchive/", "history/", "backup/databases.py"),
 }
 #: Small modules of values that every package may import.
-SHARED = ("errors", "items", "model", "back_off")
+SHARED = ("errors", "items", "model", "back_off", "own_variables")
 #: It knows today's form of whatever it upgrades, and each package calls it where an old form comes in.
 UPGRADES = "upgrades"
 #: Each package or top-level module, and the further ones that it may import, also for annotations. A package imports
@@ -71,6 +71,7 @@ MAY_IMPORT = {
     "errors": "",
     "items": "",
     "back_off": "",
+    "own_variables": "",
     "model": "",
     "event_loop": "",
     "loop_errors": "",

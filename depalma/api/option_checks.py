@@ -16,7 +16,7 @@ from depalma.upgrades.job_variables import retired_variable_problem
 _MOST_CHARACTERS = 131_072
 _FIELDS = (
     "mail_type", "mail_user", "parent", "log_levels", "keep_state", "private_workers", "submit_directory", "host_cwd",
-    "outside_image", "slurm_script",
+    "outside_image", "slurm_script", "unset_env",
 )  # fmt: skip
 _values_of = attrgetter(*_FIELDS)
 
@@ -28,6 +28,8 @@ def check_options(spec: JobSpec) -> None:
     """
     if spec.env and (problem := retired_variable_problem(spec.env)):
         raise Problem("bad_field", problem)
+    if spec.unset_env and spec.kind != "function":
+        raise Problem("bad_field", "unset_env: given for a command; allowed: for functions")
     values = _values_of(spec)
     if not any(values):
         return
@@ -49,6 +51,8 @@ def _check(field: str, value: object) -> None:
         raise ValueError("allowed: numbers of at most 64 bits")
     if field == "mail_type":
         checked_types(texts)
+    elif field == "unset_env" and ("=" in joined or not all(texts)):
+        raise ValueError("allowed: names that are not empty and have no '='")
     elif field == "mail_user" and joined:
         recipients_of(",".join(texts))
 

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
 
-from depalma.client import contexts, functions, lifetime, option_checks, sources, specs
+from depalma.client import contexts, dask_shuffles, functions, lifetime, option_checks, sources, specs
 from depalma.client.background import in_background
 from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.ctrl_c import is_ctrl_c
@@ -28,6 +28,7 @@ from depalma.client.futures import MapFuture, TaskFuture
 from depalma.client.job_fields import bad_option
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import PreparedJob
+from depalma.client.surroundings import Surroundings
 from depalma.shipping.pickling import Packed
 from depalma.shipping.shared_arrays import all_tensors_are_shared
 
@@ -42,6 +43,8 @@ class ExecutorOptions(specs.FunctionOptions, total=False):
     initializer: Callable[..., object] | None
     initargs: Iterable[Any]
     max_tasks_per_child: int | None
+    in_scratch: bool
+    """Whether calls run in scratch directories even if hosts share the caller's. Default: False."""
 
 
 class _Callee(NamedTuple):
@@ -58,6 +61,8 @@ class Executor(StandardExecutor):
 
     Without a client it makes its own, for the current context. `max_workers` (also as in `Executor(4)`): at most so
     many calls run at once; by default as many as the cluster has room for. `mp_context` has no effect.
+    Calls get the variables that the program has set by its first call. Unless they have files or a `cwd` of their
+    own, they run in its directory if any host shares that, and then only on such hosts.
     With an `initializer` it has workers of its own, which call that with `initargs` first and keep their state.
     """
 
@@ -77,6 +82,10 @@ class Executor(StandardExecutor):
         if not isinstance(client, CoreOwner | None):
             raise TypeError(f"client: {client!r} given; allowed: a Client, or None for the current context")
         initializer, initargs = options.pop("initializer", None), options.pop("initargs", ())
+        in_scratch = options.pop("in_scratch", False)
+        if not isinstance(in_scratch, bool) or (in_scratch and options.get("cwd")):
+            raise bad_option("in_scratch", in_scratch, "False, or True if there is no cwd")
+        self._surroundings = Surroundings(in_scratch=in_scratch)
         self._options = option_checks.of_executor(options, max_workers)
         option_checks.of_context(mp_context)
         self._initializer = None if initializer is None else self._initializer_type(initializer, initargs or ())
@@ -89,6 +98,7 @@ class Executor(StandardExecutor):
         self._is_sibling = False  #: it shares the workers of the executor that has made it
         self._begin()
         self._core.executors.add(self)
+        dask_shuffles.begin(self)
 
     def _begin(self) -> None:
         """Gives the executor a new open job, which is closed when the executor is garbage-collected."""
@@ -179,6 +189,7 @@ class Executor(StandardExecutor):
 
         `cancel_futures`, and Ctrl-C while it waits, cancel the job: running tasks are stopped too.
         """
+        dask_shuffles.end(self)
         jobs = self._jobs()
         try:
             for job in jobs:
@@ -212,6 +223,8 @@ class Executor(StandardExecutor):
                 self._siblings[key] = Executor(self._client, **merged)
                 self._siblings[key]._initializer = self._initializer
                 self._siblings[key]._is_sibling = True
+                self._siblings[key]._surroundings = self._surroundings
+                dask_shuffles.end(self._siblings[key])  # Nobody shuts it down, as it ends with this one.
             return self._siblings[key]
 
     def flush(self, timeout_s: float | None = None) -> None:
@@ -230,6 +243,8 @@ class Executor(StandardExecutor):
         Dask and other libraries read this attribute of the standard executors to decide how many calls to keep in
         flight.
         """
+        if not self._job.closed:
+            dask_shuffles.begin(self)  # Dask may have been imported since the executor was made.
         limit = self._options.get("max_running")
         return limit or sum(host.slots for host in self._core.run(HostMethods.hosts()) if host.state == "up") or 1
 
@@ -276,6 +291,7 @@ class Executor(StandardExecutor):
                     own, options = self._initializer.before(fn), options.copy()
                     options.setdefault("name", functions.display_name(fn))
                 prepared = self._core.with_project(specs.function_job(own, [], is_open=True, options=options))
+                prepared = self._surroundings.added_to(prepared)
                 if self._initializer is not None:
                     spec = replace(prepared.spec, private_workers=self._initializer.private_workers)
                     prepared = replace(prepared, spec=spec)
@@ -339,6 +355,7 @@ class Executor(StandardExecutor):
 
     def _interrupt(self) -> None:
         """Cancels all jobs of the executor after Ctrl-C, which would also kill the processes of a local pool."""
+        dask_shuffles.end(self)
         jobs = self._jobs()
         for job in jobs:
             job.cancel()

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from depalma.client import calls, lifetime, submitting
+from depalma.client import calls, lifetime, submitting, surroundings
 from depalma.client.background import start_thread
 from depalma.client.core import ClientCore
 from depalma.client.futures import PendingFutures, TaskFuture
@@ -30,6 +30,7 @@ from depalma.client.worker_exits import PrivateWorkers
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
 from depalma.model.sources import SAME_SUBMISSION
+from depalma.model.submit_directory import DirectoryChoice
 from depalma.model.wire import TaskResult
 from depalma.shipping.pickling import Packed
 
@@ -69,6 +70,7 @@ class ExecutorJob:
         self._all_sent = threading.Event()
         self._tasks: _Tasks | None = None  #: of the job that is open
         self._cancelled = False
+        self._directory: DirectoryChoice | None = None  #: made for the first job, and kept for those that follow
         self._own_workers: list[PrivateWorkers] = []  #: which may not have exited yet
 
     def add(self, call: Call) -> None:
@@ -222,13 +224,17 @@ class ExecutorJob:
         `together` locates the batch's own futures, for calls that have one of them as an argument.
         """
         core, empty = self._core, batch[0].job
-        prepared = replace(empty, spec=replace(empty.spec, count=len(batch)), arguments=[call.data for call in batch])
+        spec = empty.spec
+        if spec.submit_directory is not None:
+            self._directory = self._directory or core.run(surroundings.choose_directory(spec))
+            spec = surroundings.in_chosen_directory(spec, self._directory)
+        prepared = replace(empty, spec=replace(spec, count=len(batch)), arguments=[call.data for call in batch])
         session = core.stream.prepare()
         submitted = core.run(submitting.submit(prepared, session, together=together))
         self.id = submitted.id
         if self._cancelled:
             core.cancel_soon(self.id)
-        workers = core.stream.notices.expect(submitted.id, prepared.echo, prepared.spec).workers
+        workers = core.stream.notices.expect(submitted.id, prepared.echo, prepared.spec, is_pool=True).workers
         if workers is not None:
             workers.futures = self.pending
             self._own_workers.append(workers)

@@ -9,7 +9,7 @@ import warnings
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from depalma.client import worker_exits
+from depalma.client import plain_output, worker_exits
 from depalma.client.console import is_notebook
 from depalma.client.echo import Echo
 from depalma.client.http.connections import ConnectionPool
@@ -34,11 +34,12 @@ class Expected(NamedTuple):
 
     is_echoed: bool
     workers: PrivateWorkers | None  #: The results tell where they are.
+    is_passed_on: bool = False  #: The output goes to a pipe or a file as it is.
 
     @property
     def must_be_watched(self) -> bool:
         """Whether the results are needed even if the program never asks for them."""
-        return self.is_echoed or self.workers is not None
+        return self.is_echoed or self.is_passed_on or self.workers is not None
 
 
 class Notices:
@@ -48,29 +49,34 @@ class Notices:
         self.echo = Echo(connections)
         self.echo_by_default = echo_by_default  #: None: only in a terminal or a notebook
         self._expected: dict[int, Expected] = {}  #: jobs that have no sink yet
-        self._connections = connections
+        self.connections = connections
         self._open: set[int] = set()  #: jobs of which results are still to come
         self._changed = threading.Condition()
         self._has_warned = False
         self._shown_warnings: set[str] = set()  #: of tasks; a loop of single calls would repeat them
         self._shown_kinds: dict[int, list[str]] = {}  #: of each of these warnings, by job
 
-    def expect(self, job: int, echo: bool | None = None, spec: JobSpec | None = None) -> Expected:
+    def expect(
+        self, job: int, echo: bool | None = None, spec: JobSpec | None = None, *, is_pool: bool = False
+    ) -> Expected:
         """Notes a function job that was just submitted with the option `echo`.
 
-        `spec` is needed if the job may have private workers.
+        `spec` is needed if the job may have private workers. `is_pool` says that it stands in for a local pool, whose
+        processes write to their parent's streams whatever these are.
         """
         if echo is None:
             echo = self.echo_by_default
+        is_passed_on = False
         if echo is None:
             echo = _is_terminal() or is_notebook()
-        workers = None if spec is None else worker_exits.remember(self._connections, job, spec)
-        expected = self._expected[job] = Expected(echo, workers)
+            is_passed_on = is_pool and not echo
+        workers = None if spec is None else worker_exits.remember(self.connections, job, spec)
+        expected = self._expected[job] = Expected(echo, workers, is_passed_on)
         return expected
 
     def expect_rerun(self, job: FunctionJobJson) -> Expected:
         """Notes a function job that was just retried or copied. Its output is not shown."""
-        expected = self._expected[job["id"]] = Expected(False, worker_exits.remember_rerun(self._connections, job))
+        expected = self._expected[job["id"]] = Expected(False, worker_exits.remember_rerun(self.connections, job))
         return expected
 
     def around(self, job: int, sink: ResultSink) -> ResultSink:
@@ -84,7 +90,9 @@ class Notices:
         self._open.add(job)
         if expected.is_echoed:
             self.echo.follow(job)
-        return _NoticingSink(self, job, _WarningSink(self, job, sink, is_echoed=expected.is_echoed), expected)
+        return _NoticingSink(
+            self, job, _WarningSink(self, job, sink, is_echoed=expected.is_echoed or expected.is_passed_on), expected
+        )
 
     def catch_up(self, job: int) -> None:
         """Waits briefly for the last results of a job that is over, so that their output is shown before the program
@@ -126,8 +134,8 @@ class Notices:
         self._has_warned = True
         message = (
             f"task {job}.{result.task} left {result.leftover_files[0]!r} in its scratch directory on {result.host}, "
-            'not in your working directory. Pass cwd="." to map() or executor() to run functions in your directory, '
-            "if the hosts share it, or outputs=[...] to fetch their files."
+            'not in your working directory. Pass cwd="." if the hosts share your directory, '
+            "or outputs=[...] to fetch such files."
         )
         try:
             warnings.warn_explicit(message, UserWarning, "depalma", 0)
@@ -171,6 +179,7 @@ class _NoticingSink:
         self._sink = sink
         self._workers = expected.workers
         self._is_echoed = expected.is_echoed
+        self._is_passed_on = expected.is_passed_on
         self._count = 0
 
     def deliver(self, results: Sequence[TaskResult]) -> None:
@@ -180,6 +189,8 @@ class _NoticingSink:
             self._workers.note(results)
         if self._is_echoed:
             self._notices.echo.tasks_ended(self._job, results)
+        elif self._is_passed_on:
+            plain_output.pass_on(self._notices.connections, self._job, results)
         for result in results:
             if result.leftover_files:
                 self._notices.warn_of_files(self._job, result)

@@ -40,7 +40,9 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
         if not isinstance(most, int) or most < 1:
             raise bad_option("max_tasks_per_child", most, "a whole number from 1 on")
         given["isolate"] = True
-    given = specs.with_absolute_paths(given, ("max_workers", "initializer", "initargs", "max_tasks_per_child"))
+    given = specs.with_absolute_paths(
+        given, ("max_workers", "initializer", "initargs", "max_tasks_per_child", "in_scratch")
+    )
     if given.get("hosts"):
         raise ValueError("hosts: given for an executor; use client.map(function, [item], hosts=N), with N results")
     request_of(**specs.project_options(given))

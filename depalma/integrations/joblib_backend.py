@@ -12,6 +12,7 @@ from weakref import WeakKeyDictionary
 
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
 
+from depalma import own_variables
 from depalma.client import specs
 from depalma.client.client import Client, newest_open_client
 from depalma.client.executor import Executor, ExecutorOptions
@@ -56,6 +57,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         *,
         initializer: Callable[..., object] | None = None,
         initargs: Iterable[Any] = (),
+        in_scratch: bool = False,
         **options: Unpack[FunctionOptions],
     ) -> None:
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
@@ -63,6 +65,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self.default_n_jobs = 1 if nesting_level else -1
         self._client = client
         self._worker_defaults: ExecutorOptions = {"initializer": initializer, "initargs": tuple(initargs)}
+        self._in_scratch = in_scratch
         self._options: FunctionOptions = specs.with_absolute_paths(options)
         #: By `Parallel`. Several use one backend at a time when they return generators.
         self._executors: dict[Any, Executor] = {}
@@ -132,17 +135,20 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
     def get_nested_backend(self) -> tuple[DepalmaBackend, None]:
         """Returns the backend of `Parallel`s inside a task: the cluster that runs it."""
         options: Any = {name: value for name, value in self._options.items() if name not in _OUTERMOST_ONLY}
+        # To the task, this program's variables are inherited ones.
+        options |= {"env": own_variables.changes()[0] | dict(options.get("env") or {}), "in_scratch": self._in_scratch}
         return DepalmaBackend(None, (self.nesting_level or 0) + 1, self.inner_max_num_threads, **options), None
 
     def __reduce__(self) -> tuple[Callable[..., DepalmaBackend], tuple[object, ...]]:
         """Pickles only the backend's options, without its client and executors, so that it can be sent to a task."""
-        make = functools.partial(DepalmaBackend, **self._options)
+        make = functools.partial(DepalmaBackend, in_scratch=self._in_scratch, **self._options)
         return make, (None, self.nesting_level, self.inner_max_num_threads)
 
     def _executor_of(self, parallel: Any) -> Executor:
         """Returns the executor of a `Parallel`, which is made at its first batch with `n_jobs` as its limit."""
         if parallel not in self._executors:
             options: ExecutorOptions = {"name": "joblib", **self._options, **self._worker_options.get(parallel, {})}
+            options["in_scratch"] = self._in_scratch
             if parallel.n_jobs != -1:
                 n_jobs = self.effective_n_jobs(parallel.n_jobs)
                 options["max_running"] = min(n_jobs, options.get("max_running") or n_jobs)

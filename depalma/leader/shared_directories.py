@@ -28,19 +28,17 @@ async def choose_directory(
     hosts = [host for host in hosts if suits(request, host)]
     ready = {host.name for host in hosts if not all(misfit(each, host, host.slots) for each in request.variants)}
     asked = [host.name for host in hosts]
-    return _choice(directory, asked, ready, await queries.shared_directory(asked, directory, user, enough=ready))
+    return _choice(asked, ready, await queries.shared_directory(asked, directory, user, enough=ready))
 
 
-def _choice(
-    directory: SubmitDirectory, asked: Collection[str], ready: Collection[str], answers: Mapping[str, bool]
-) -> DirectoryChoice:
+def _choice(asked: Collection[str], ready: Collection[str], answers: Mapping[str, bool]) -> DirectoryChoice:
     """Chooses by the hosts' answers. Those that are `ready` take work now."""
     # The caller's own workstation may be the only one to share it, and take no tasks while its owner is there.
     deciding = [is_shared for host, is_shared in answers.items() if host in ready] or list(answers.values())
     if deciding and not any(deciding):
-        return DirectoryChoice(None)
+        return DirectoryChoice(is_shared=False)
     if not deciding or sum(answers.values()) == len(asked):
         # Hosts that come later may take part. On one that lacks the directory a task fails, which loses nothing.
-        return DirectoryChoice(replace(directory, hosts=()))
+        return DirectoryChoice(is_shared=True)
     sharing = tuple(sorted(host for host in answers if answers[host]))
-    return DirectoryChoice(replace(directory, hosts=sharing), hosts_left_out=len(asked) - len(sharing))
+    return DirectoryChoice(is_shared=True, hosts=sharing, hosts_left_out=len(asked) - len(sharing))

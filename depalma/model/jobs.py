@@ -385,6 +385,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     script: bool = False  #: the command's first word names a script that was sent among the `inputs`
     columns: Columns | None = None  #: None = a task's argument is one value, and only `{}` stands for it
     attachments: Attached | None = None  #: what `function_pickle` refers to; None = not stated
+    unset_env: tuple[str, ...] = ()  #: variables that functions do not inherit from their host
     # fmt: on
 
     def __post_init__(self) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import JobSpec, has_staged_files
 
 #: Variables of a task. The monitor takes the id out when it chooses the directory (agent/monitor/submit_directory.py).
@@ -14,9 +13,10 @@ ANSWER_S = 10.0
 
 
 class DirectoryChoice(Struct, frozen=True):
-    """Where a job is to run. In its caller's directory, it gets this `submit_directory`, and the path as its `cwd`."""
+    """Whether a job can run in its caller's directory."""
 
-    submit_directory: SubmitDirectory | None  #: None = in a scratch directory
+    is_shared: bool  #: If so, the path becomes its `cwd`. If not, it runs in a scratch directory.
+    hosts: tuple[str, ...] = ()  #: for its `submit_directory`
     hosts_left_out: int = 0  #: they could run the job, but are not known to share the directory
 
 

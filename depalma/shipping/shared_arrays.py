@@ -18,8 +18,8 @@ _TENSOR_IS_COPIED = (
     "if they change it, they have to return it"
 )
 _SHUFFLE_LOSES_ROWS = (
-    "Dask shuffles this data through temporary files, so on several hosts, rows are lost; "
-    'call dask.config.set({"dataframe.shuffle.method": "tasks"}) before you make the bag or data frame'
+    "Dask shuffles this data through temporary files, which hosts do not share; "
+    'import Dask and make the executor before you group a bag, and do not choose the shuffle method "disk"'
 )
 
 #: Set while an executor pickles arguments: for `ProcessPoolExecutor`, torch would share every tensor among them.
@@ -34,7 +34,7 @@ def warn_if_shared(value: Any) -> None:
         elif kind.__name__ == "Tensor" and kind.__module__ == "torch" and _is_shared_tensor(value):
             warnings.warn(_TENSOR_IS_COPIED, stacklevel=1)
         elif kind.__name__ == "File" and kind.__module__ == "partd.file":
-            warnings.warn(_SHUFFLE_LOSES_ROWS, stacklevel=1)
+            raise TypeError(_SHUFFLE_LOSES_ROWS)
 
 
 def _is_shared_tensor(tensor: Any) -> bool:

@@ -196,11 +196,14 @@ def test_an_executor_warns_only_of_arrays_whose_writes_would_be_shared(client, t
         assert executor.submit(len, large_result).result(60) == 10**6
 
 
-@pytest.mark.parametrize(("method", "is_warned"), [(None, True), ("tasks", False)])
-def test_dask_is_warned_of_a_shuffle_through_the_files_of_one_host(client, recwarn, method, is_warned):
+def test_dask_shuffles_without_the_files_of_one_host(client):
     import dask.bag
 
-    with client.executor() as executor, dask.config.set({"dataframe.shuffle.method": method}):
-        groups = dask.bag.from_sequence(range(10), npartitions=2).groupby(bool).compute(scheduler=executor)
-    assert any("rows are lost" in str(warning.message) for warning in recwarn) == is_warned
-    assert is_warned or sorted(len(numbers) for _, numbers in groups) == [1, 9]
+    too_early = dask.bag.range(10, npartitions=2).groupby(bool)
+    with client.executor() as executor:
+        groups = dask.bag.range(10, npartitions=2).groupby(bool).compute(scheduler=executor)
+        for through_files in (too_early, dask.bag.range(10, npartitions=2).groupby(bool, shuffle="disk")):
+            with pytest.raises(TypeError, match="temporary files"):
+                through_files.compute(scheduler=executor)
+    assert dask.config.get("dataframe.shuffle.method") is None
+    assert sorted(len(numbers) for _, numbers in groups) == [1, 9]

@@ -339,7 +339,7 @@ class Worker:
         job.environment.update(self._pip_variables[job.search_paths])
         job.environment.setdefault("PWD", os.path.realpath(job.cwd) if job.cwd else self._real_scratch)
         self._environment.replace(self._task_variables, {})
-        self._environment.replace(self._entered.environment if self._entered else {}, job.environment)
+        self._environment.replace(self._entered.variables if self._entered else {}, job.variables)
         if self._entered is None:  # All jobs of a worker have the same PYTHONPATH.
             project = self._project.start if self._project else ""
             job.python_path.add_absolute_entries(project=project, last=attempt_packages.site_of(self.scratch))
@@ -362,6 +362,7 @@ class Worker:
         if job.checkpoint:
             path = scratch_links.stable_path(job.checkpoint, self.scratch, task.job, task.task)
             environment.set(CHECKPOINT_VARIABLE.encode(), os.fsencode(path))
+        job.check_directory()
         directory = job.cwd or self.scratch
         try:
             os.chdir(directory)

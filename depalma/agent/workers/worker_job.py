@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from depalma.agent.monitor.same_directory import is_shared
 from depalma.agent.workers.messages import CALLER_PYTHON
 from depalma.agent.workers.python_path import PythonPath
 from depalma.model.function_names import find
 from depalma.model.in_task import CHECKPOINT_VARIABLE
 from depalma.shipping import loaded_functions, results
+
+#: As in model/submit_directory.py, which workers do not import.
+_SUBMIT_DIR_ID = "DEPALMA_SUBMIT_DIR_ID"
 
 
 class WorkerJob:
@@ -17,14 +21,29 @@ class WorkerJob:
 
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path = shared[:4]
-        self.environment, self.cwd, self.limits, self.log_levels = shared[4:]
+        self.environment, self.cwd, self.limits, self.log_levels, self._unset = shared[4:]
         self.user_code, self.of_user, self.has_one_task, self.outputs = rest
         self.checkpoint: str = self.environment.get(CHECKPOINT_VARIABLE, "")
         python_path = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), python_path
         self.python_path = PythonPath(python_path)
         self.caller_python: str = self.environment.get(CALLER_PYTHON) or results.PYTHON
+        self._directory_id = self.environment.pop(_SUBMIT_DIR_ID, "") if self.cwd else ""  #: until it was found
         self._function: Callable[..., Any] | None = None
+
+    @property
+    def variables(self) -> dict[str, str | None]:
+        """The variables of the job, with None for those that it removes."""
+        return dict.fromkeys(self._unset) | dict(self.environment)
+
+    def check_directory(self) -> None:
+        """Raises RuntimeError if the job is to run in its caller's directory, and this host has another or none."""
+        if self._directory_id and not is_shared(self.cwd, self._directory_id.encode()):
+            raise RuntimeError(
+                f"the call was to run in its caller's directory {self.cwd}, which {self.environment['DEPALMA_HOST']} "
+                "does not share; if it needs no files from there, pass in_scratch=True"
+            )
+        self._directory_id = ""
 
     def function(self) -> Callable[..., Any]:
         """Returns the job's function. Errors: whatever its module raises."""

@@ -293,7 +293,8 @@ class DependencyJson(TypedDict, total=False):
 
 
 class DirectoryChoiceJson(TypedDict, total=False):
-    submit_directory: SubmitDirectoryJson | None
+    is_shared: bool
+    hosts: list[str]
     hosts_left_out: int
 
 
@@ -852,6 +853,7 @@ class JobSpecJson(TypedDict, total=False):
     script: bool
     columns: ColumnsJson | None
     attachments: AttachedJson | None
+    unset_env: list[str]
 
 
 class JobUsageJson(TypedDict, total=False):
