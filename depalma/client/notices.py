@@ -90,9 +90,7 @@ class Notices:
         self._open.add(job)
         if expected.is_echoed:
             self.echo.follow(job)
-        return _NoticingSink(
-            self, job, _WarningSink(self, job, sink, is_echoed=expected.is_echoed or expected.is_passed_on), expected
-        )
+        return _NoticingSink(self, job, _WarningSink(self, job, sink, is_echoed=expected.is_echoed), expected)
 
     def catch_up(self, job: int) -> None:
         """Waits briefly for the last results of a job that is over, so that their output is shown before the program

@@ -268,6 +268,7 @@ def test_an_inner_parallel_needs_nothing_of_the_callers_machine(
 ) -> None:
     from depalma.integrations.joblib_backend import DepalmaBackend  # The first stage has no joblib.
 
+    monkeypatch.setattr("depalma.own_variables.inherited", os.environ.copy)  # Those that pytest has set would travel.
     options = {name: "sub" if name == "cwd" else sample_of(OPTIONS[name]).value}
     expected = specs.function_job("m:f", [], options=options if OPTIONS[name].nested else {})
     sent = pickle.dumps(DepalmaBackend(**options).get_nested_backend()[0])
