@@ -79,6 +79,7 @@ nav:
           - webhooks.md
       - Use Python:
           - python.md
+          - python/executors.md
           - python/futures.md
           - python/code-and-data.md
           - python/libraries.md

@@ -41,5 +41,7 @@ def _travels(name: str, value: str | None) -> bool:
     """Returns whether a change means the same on a host. `value` is None for a deletion."""
     if name.endswith("_VISIBLE_DEVICES"):  # Numbers name this machine's GPUs, and a task has those that it was given.
         return value in ("", "-1")
+    if name == "MPLBACKEND" and "matplotlib_inline" in (value or ""):  # Jupyter sets it, to draw into its notebook.
+        return False
     # Depalma's own configure the client, and may hold its token. The seed of hashes counts only at the program's start.
     return bool(name) and not name.startswith("DEPALMA_") and name != "PYTHONHASHSEED"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+from contextlib import suppress
 from functools import cache, cached_property
 from typing import TYPE_CHECKING
 
@@ -37,7 +38,7 @@ class Surroundings:
     @cached_property
     def _directory(self) -> SubmitDirectory | None:
         here = None if self._in_scratch else submit_directory.current()
-        return None if here is None or _is_of_task(here.path) else here
+        return None if here is None or _is_of_task(here.path) else _with_umask(here)
 
     def added_to(self, job: PreparedJob) -> PreparedJob:
         """Returns a job with the variables. Unless it needs another directory, it also offers the caller's."""
@@ -45,6 +46,15 @@ class Surroundings:
         has_files = job.inputs is not None or spec.image is not None or bool(spec.project and spec.project.source)
         here = None if has_files or needs_other_directory(spec) else self._directory
         return replace(job, spec=replace(spec, env=own | spec.env, unset_env=deleted, submit_directory=here))
+
+
+def _with_umask(directory: SubmitDirectory) -> SubmitDirectory:
+    """Adds this process's umask, on Linux. Asking `os.umask` would change it under the other threads."""
+    with suppress(OSError), open("/proc/self/status", "rb") as status:
+        for line in status:
+            if line.startswith(b"Umask:"):
+                return replace(directory, umask=int(line.split()[1], 8), uid=os.getuid())
+    return directory
 
 
 def _is_of_task(path: str) -> bool:

@@ -8,6 +8,8 @@ from depalma.model.jobs import JobSpec, has_staged_files
 
 #: Variables of a task. The monitor takes the id out when it chooses the directory (agent/monitor/submit_directory.py).
 SUBMIT_DIR, SUBMIT_DIR_ID = "DEPALMA_SUBMIT_DIR", "DEPALMA_SUBMIT_DIR_ID"
+#: `UID:UMASK` of a call's caller. The worker takes it out (agent/workers/worker_job.py).
+SUBMIT_UMASK = "DEPALMA_SUBMIT_UMASK"
 #: A host that has not said by then whether it shares a directory counts as absent.
 ANSWER_S = 10.0
 

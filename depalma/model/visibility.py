@@ -81,7 +81,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(everybody="job when each checkpoint checkpoint_task task", readers="files", nobody="job_name"),
     Parent: _seen_by(nobody="job task attempt fence"),
-    SubmitDirectory: _seen_by(nobody="path inode changed_at hosts"),
+    SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid"),
     HostCwd: _seen_by(nobody="path is_required"),
     OutsideImage: _seen_by(nobody="directories submit_directory"),
     SlurmScript: _seen_by(nobody="path submit_dir"),

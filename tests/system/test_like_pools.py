@@ -14,7 +14,7 @@ from tests.system.one_master import small_cluster  # noqa: F401
 
 SCRIPT = Path(__file__).parent / "originals/pools.py"
 PROGRAMS = re.findall(r"@program\ndef (\w+)", SCRIPT.read_text())
-TABLE = Differences("reference/functions.md", "Differences from `ProcessPoolExecutor`")
+TABLE = Differences("python/executors.md", "Differences from `ProcessPoolExecutor`")
 
 
 @pytest.mark.parametrize("program", PROGRAMS)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 from depalma import Client, LocalCluster, Rejected
 from depalma.client.core import core_of
 from depalma.client.routes import submissions
+from tests.support.differences import DOCS
 from tests.system.one_master import cluster_of_two_hosts  # noqa: F401
 
 
@@ -42,6 +44,11 @@ def python(environment, tmp_path):
     return call
 
 
+def test_the_page_prints_what_it_says(python):
+    (program,) = re.findall(r"(?ms)^```python\n(.*?)^```", (DOCS / "python/executors.md").read_text())
+    assert python(program).stdout.decode().splitlines() == re.findall(r"print\(.*  # (.*)", program)
+
+
 # ---------------------------------------------------------------- the directory
 
 
@@ -55,6 +62,12 @@ def test_calls_read_and_write_relative_paths(client, here, ctl, caplog):
     for shown in (str(executor.job_id), f"{executor.job_id}.0"):
         (line,) = (line for line in ctl("show", shown).stdout.splitlines() if line.startswith("Directory"))
         assert line.endswith(str(here))
+
+
+@pytest.mark.parametrize(("umask", "mode"), [(0o077, 0o600), (0o002, 0o664)])
+def test_calls_write_with_their_callers_umask(python, tmp_path, umask, mode):
+    python(f"import depalma, pathlib\nos.umask({umask})\ndepalma.Executor().submit(pathlib.Path('out').touch).result()")
+    assert (tmp_path / "out").stat().st_mode & 0o777 == mode
 
 
 @pytest.mark.parametrize("options", [{"in_scratch": True}, {"outputs": ["*.txt"]}, {"inputs": [__file__]}])
@@ -162,8 +175,9 @@ SETS_VARIABLES = """
 os.environ["EARLY"] = "1"
 import depalma
 os.environ.update(CHANGED="new", GIVEN="own", DEPALMA_SECRET="2", CUDA_VISIBLE_DEVICES="3")
+os.environ["MPLBACKEND"] = "module://matplotlib_inline.backend_inline"
 del os.environ["HOME"]
-names = "EARLY CHANGED GIVEN KEY HOME DEPALMA_SECRET CUDA_VISIBLE_DEVICES".split()
+names = "EARLY CHANGED GIVEN KEY HOME DEPALMA_SECRET CUDA_VISIBLE_DEVICES MPLBACKEND".split()
 with depalma.Executor(env={"GIVEN": "option"}) as executor:
     print(*(value or None for value in executor.map(os.getenv, names)))
 """
@@ -171,7 +185,7 @@ with depalma.Executor(env={"GIVEN": "option"}) as executor:
 
 def test_calls_get_the_variables_that_the_program_has_set_and_no_inherited_ones(python):
     done = python(SETS_VARIABLES, KEY="secret", CHANGED="old", HOME="/")
-    assert done.stdout == b"1 new option None None None None\n"
+    assert done.stdout == b"1 new option None None None None None\n"
 
 
 def test_the_executor_of_a_task_passes_on_only_what_the_task_has_set(client):

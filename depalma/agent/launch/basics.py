@@ -18,7 +18,7 @@ from depalma.model.in_task import REPORT_DIRECTORY
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER, PARENT, TASK_ID
 from depalma.model.shell_variables import FEW_PROCESSES, MOST_OF_FEW
 from depalma.model.slurm_scripts import SCRIPT_PATH
-from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID
+from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID, SUBMIT_UMASK
 
 #: Names the agent's Python, with which scontrol and scancel run inside a Slurm script.
 AGENT_PYTHON = "DEPALMA_PYTHON"
@@ -67,6 +67,8 @@ def _of_options(spec: JobSpec) -> dict[str, str]:
         variables[PARENT] = f"{parent.job}.{parent.task}.{parent.attempt}.{parent.fence}"
     if spec.submit_directory is not None:
         variables |= {SUBMIT_DIR: spec.submit_directory.path, SUBMIT_DIR_ID: spec.submit_directory.identity}
+        if spec.submit_directory.umask is not None and spec.kind == "function":
+            variables[SUBMIT_UMASK] = f"{spec.submit_directory.uid}:{spec.submit_directory.umask}"
     if spec.host_cwd is not None:
         variables[HOST_CWD] = spec.host_cwd.path + (REQUIRED_CWD if spec.host_cwd.is_required else "")
     if spec.slurm_script is not None:

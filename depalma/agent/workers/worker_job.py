@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -13,7 +14,7 @@ from depalma.model.in_task import CHECKPOINT_VARIABLE
 from depalma.shipping import loaded_functions, results
 
 #: As in model/submit_directory.py, which workers do not import.
-_SUBMIT_DIR_ID = "DEPALMA_SUBMIT_DIR_ID"
+_SUBMIT_DIR_ID, _SUBMIT_UMASK = "DEPALMA_SUBMIT_DIR_ID", "DEPALMA_SUBMIT_UMASK"
 
 
 class WorkerJob:
@@ -29,6 +30,7 @@ class WorkerJob:
         self.python_path = PythonPath(python_path)
         self.caller_python: str = self.environment.get(CALLER_PYTHON) or results.PYTHON
         self._directory_id = self.environment.pop(_SUBMIT_DIR_ID, "") if self.cwd else ""  #: until it was found
+        self._umask = self.environment.pop(_SUBMIT_UMASK, "")
         self._function: Callable[..., Any] | None = None
 
     @property
@@ -37,13 +39,21 @@ class WorkerJob:
         return dict.fromkeys(self._unset) | dict(self.environment)
 
     def check_directory(self) -> None:
-        """Raises RuntimeError if the job is to run in its caller's directory, and this host has another or none."""
-        if self._directory_id and not is_shared(self.cwd, self._directory_id.encode()):
+        """Makes sure, once, that a job which is to run in its caller's directory finds it, and adopts the umask.
+
+        Errors: RuntimeError if this host has another directory there, or none.
+        """
+        if not self._directory_id:
+            return
+        if not is_shared(self.cwd, self._directory_id.encode()):
             raise RuntimeError(
                 f"the call was to run in its caller's directory {self.cwd}, which {self.environment['DEPALMA_HOST']} "
                 "does not share; if it needs no files from there, pass in_scratch=True"
             )
         self._directory_id = ""
+        uid, _, umask = self._umask.partition(":")
+        if uid == str(os.getuid()):
+            os.umask(int(umask) & 0o777)
 
     def function(self) -> Callable[..., Any]:
         """Returns the job's function. Errors: whatever its module raises."""

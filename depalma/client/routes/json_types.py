@@ -1467,6 +1467,8 @@ class SubmitDirectoryJson(TypedDict, total=False):
     inode: int
     changed_at: int
     hosts: list[str]
+    umask: int | None
+    uid: int
 
 
 class SummaryJson(TypedDict, total=False):

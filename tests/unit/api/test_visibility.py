@@ -82,7 +82,7 @@ class Scene:
     async def add_work(self, agent: Agent) -> None:
         spec, plant, apply = self.spec, self.markers.plant, self.master.apply
         # Views show these paths to readers, and a mail has to name its recipient.
-        here = replace(spec.submit_directory, path=plant("submit directory", READERS))
+        here = replace(spec.submit_directory, path=plant("submit directory", READERS), hosts=())
         script = SlurmScript(plant("script", READERS), plant("directory of the script", READERS))
         spec = replace(spec, submit_directory=here, slurm_script=script, mail_type=("all",), mail_user=())
         # Some fields exclude each other, so it takes three specifications to use them all.
