@@ -174,6 +174,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
 
     job: JobHandle
     addresses: list[str]  #: at which workers look for it
+    _hold: Comm
 
     def __init__(
         self,
@@ -243,7 +244,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         except asyncio.CancelledError:
             await self.close()
             raise
-        hold = await connect(self.address, **self._security.get_connection_args("client"))
+        hold = self._hold = await connect(self.address, **self._security.get_connection_args("client"))
         await hold.write({"op": HOLD, "reply": False})
         self.addresses = await hold.read()
         self._watch = asyncio.create_task(self._close_cluster_after(hold))
@@ -271,6 +272,11 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         elif worker := self._owner.workers.get(subject):
             worker.is_retired = kind == "retired"
             worker.has_joined, worker.failed_starts = True, 0
+
+    async def give_up(self, worker: int) -> None:
+        """Tells the scheduler that a worker will never join, so that `Client.run` does not wait for it."""
+        with contextlib.suppress(OSError):
+            await self._hold.write(worker)
 
     async def _watch_settings(self) -> None:
         """Checks periodically whether the program has changed a setting of Dask's scheduler too late, and warns."""
@@ -351,6 +357,7 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
             reason = view.failure.cause if view.failure else view.reason
             if view.state == "cancelled":
                 log.warning("%s has ended: %s", who, reason)
+                await self._owner.scheduler.give_up(self._name)
                 return
             self.failed_starts += not self.has_joined
             self._owner._give_up_if_none_starts(reason)
@@ -397,6 +404,8 @@ class _WorkerJob(ProcessInterface):  # type: ignore[misc]
                     await _in_thread(lambda: job.wait(_WORKER_END_S))
                 except TimeoutError:
                     log.warning("Dask's worker %s has not ended yet; see: depalmactl show %d", self._name, job.id)
+            elif self._owner.status == Status.running:
+                await self._owner.scheduler.give_up(self._name)
         await super().close()
         if self._name in self._owner.plan and self._owner.status == Status.running and not self.is_retired:
             # Dask gives up a worker that has been away for 15 s, and would not replace it before the next `scale`.

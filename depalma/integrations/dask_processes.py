@@ -23,6 +23,8 @@ from typing import Any
 
 import cloudpickle
 import dask.config
+from dask.task_spec import Task
+from dask.utils import parse_timedelta
 from distributed import Nanny, Scheduler, SchedulerPlugin, Security, Status, Worker, WorkerPlugin, rpc
 from distributed.comm import Comm, get_address_host, unparse_host_port
 
@@ -36,11 +38,14 @@ SCHEDULER = "DEPALMA_DASK_SCHEDULER"
 WORKER = "DEPALMA_DASK_WORKER"
 #: The scheduler answers this request with its addresses and then with news, and ends when that connection does.
 #: Each piece of news is `["joined", name]`, `["retired", name]` or `["warning", text]`.
+#: The caller writes to it the name of each worker that will never join.
 HOLD = "depalma_hold"
 _WARN = "depalma_warn"
 _IS_EVICTED = "depalma_is_evicted"
 #: Arguments of `Worker` that its nanny has to know, or that it would overrule.
 _FOR_NANNY = ("nthreads", "memory_limit", "local_directory", "death_timeout", "host", "interface", "silence_logs")
+#: How the keys begin of the tasks that make the directory of a shuffle on disk: for bags, and for data frames.
+_SHUFFLE_DIRECTORIES = ("partd-", "zpartd-")
 _HOLD_WITHIN_S = 300.0
 _CONNECT_S = 15.0
 #: The nanny kills a closing worker after four fifths of this, unless the job's grace time is shorter.
@@ -100,15 +105,15 @@ def spelled_as_in(section: dict[Any, Any], key: Any) -> Any:
 
 
 class _News(SchedulerPlugin):  # type: ignore[misc]
-    """Collects what the calling program has to be told."""
+    """Collects what the calling program has to be told, and refuses what would silently leave out workers."""
 
     name = "depalma-news"
 
     def __init__(self, scheduler: Scheduler, n_workers: int) -> None:
         self._queue: asyncio.Queue[tuple[str, object]] = asyncio.Queue()
         self._names: dict[str, object] = {}
-        self._joined: set[object] = set()
-        self._awaited = n_workers  #: `Client.run` warns while fewer workers have joined; 0 after the warning
+        self._awaited: set[object] = set(range(n_workers))  #: the names of the first workers, until they join
+        self._all_have_joined = asyncio.Event()
         self._scheduler = scheduler
         scheduler.handlers[_WARN] = scheduler.stream_handlers[_WARN] = self.warn
         scheduler.handlers["broadcast"] = self._broadcast
@@ -116,8 +121,14 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
     def add_worker(self, scheduler: Scheduler, worker: str) -> None:
         """Queues the news that a worker has joined. Dask's scheduler calls this hook."""
         name = self._names[worker] = scheduler.workers[worker].name
-        self._joined.add(name)
+        self.stop_awaiting(name)
         self._queue.put_nowait(("joined", name))
+
+    def stop_awaiting(self, name: object) -> None:
+        """Notes that a worker has joined, or never will."""
+        self._awaited.discard(name)
+        if not self._awaited:
+            self._all_have_joined.set()
 
     def remove_worker(self, scheduler: Scheduler, worker: str, *, stimulus_id: str, **_: object) -> None:
         """Queues the news that a worker has retired, if it has left on purpose. Dask's scheduler calls this hook."""
@@ -125,27 +136,33 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
         if stimulus_id.startswith(("retire-workers", "worker-close-gracefully")):
             self._queue.put_nowait(("retired", name))
 
-    def update_graph(self, scheduler: Scheduler, *, tasks: list[object], **_: object) -> None:
-        """Warns of a shuffle that assumes a common temporary directory. Dask's scheduler calls this hook."""
-        names = (key[0] for key in tasks if isinstance(key, tuple) and len(key) == 1)
-        if any(str(name).startswith(("partd-", "zpartd-")) for name in names):  # Those of bags, and of data frames.
-            self.warn(
-                "Dask shuffles this data through temporary files, so on several hosts, rows are lost; "
-                "make Dask's Client before the bag or data frame, and do not choose the shuffle method 'disk'"
-            )
+    def update_graph(self, scheduler: Scheduler, *, tasks: list[Any], **_: object) -> None:
+        """Fails a shuffle that assumes a common temporary directory. Dask's scheduler calls this hook.
+
+        It would only log an error of the hook, so the task that makes that directory has to raise it.
+        """
+        for key in tasks:
+            if isinstance(key, tuple) and len(key) == 1 and str(key[0]).startswith(_SHUFFLE_DIRECTORIES):
+                scheduler.tasks[key].run_spec = Task(key, _refuse_shuffle)
 
     def warn(self, text: str, **_: object) -> None:
         """Queues a warning for the program that owns the cluster. Workers call this through the scheduler."""
         self._queue.put_nowait(("warning", text))
 
     async def _broadcast(self, *, msg: dict[str, Any], **arguments: Any) -> Any:
-        """Broadcasts as the scheduler does, but warns once if `Client.run` is called before all workers have joined."""
-        if msg.get("op") == "run" and arguments.get("workers") is None and len(self._joined) < self._awaited:
-            self.warn(
-                f"Dask's `run` reaches {len(self._joined)} of the {self._awaited} workers, as the others have not "
-                f"started yet; call client.wait_for_workers({self._awaited}) first"
-            )
-            self._awaited = 0
+        """Broadcasts as the scheduler does. `Client.run` waits for the first workers, which Dask's own cluster has.
+
+        Errors: TimeoutError, since their jobs may be queued for long.
+        """
+        if msg.get("op") == "run" and arguments.get("workers") is None and self._awaited:
+            wait_s = parse_timedelta(dask.config.get("distributed.comm.timeouts.connect"))
+            try:
+                await asyncio.wait_for(self._all_have_joined.wait(), wait_s)
+            except TimeoutError:
+                raise TimeoutError(
+                    f"Dask's `run` would miss {len(self._awaited)} of the workers, which have not started within "
+                    f"{wait_s:g} s; call client.wait_for_workers first, or name those to be reached with workers="
+                ) from None
         return await self._scheduler.broadcast(msg=msg, **arguments)
 
     async def send(self, comm: Comm) -> None:
@@ -153,6 +170,13 @@ class _News(SchedulerPlugin):  # type: ignore[misc]
         with contextlib.suppress(OSError):
             while True:
                 await comm.write(await self._queue.get())
+
+
+def _refuse_shuffle() -> None:
+    raise TypeError(
+        "Dask shuffles this data through temporary files, which hosts do not share; "
+        'make Dask\'s Client before you group a bag, and do not choose the shuffle method "disk"'
+    )
 
 
 async def _schedule(security: Security, n_workers: int, is_local: bool) -> None:
@@ -174,7 +198,8 @@ async def _schedule(security: Security, n_workers: int, is_local: bool) -> None:
             await comm.write([f"tls://{unparse_host_port(each, port)}" for each in ([host] if host else _addresses())])
             sending = asyncio.create_task(news.send(comm))
             try:
-                await comm.read()
+                while True:
+                    news.stop_awaiting(await comm.read())
             finally:
                 sending.cancel()
         abandoned.set()

@@ -196,6 +196,37 @@ def test_an_executor_warns_only_of_arrays_whose_writes_would_be_shared(client, t
         assert executor.submit(len, large_result).result(60) == 10**6
 
 
+SHUFFLES = """
+import os, dask, dask.bag, dask.dataframe, depalma
+
+def use_own_temporary_directory(top):
+    "Local hosts share all directories, but the path of this descriptor leads to another one on each."
+    directory = os.path.join(top, os.environ.get("DEPALMA_HOST", "caller"))
+    os.makedirs(directory, exist_ok=True)
+    os.dup2(os.open(directory, os.O_RDONLY), 200)
+
+use_own_temporary_directory(os.getcwd())
+dask.config.set(temporary_directory="/proc/self/fd/200")
+frame = dask.dataframe.from_dict({"key": [number % 7 for number in range(1000)]}, npartitions=6)
+shuffled = frame.shuffle("key")
+with depalma.Executor(initializer=use_own_temporary_directory, initargs=(os.getcwd(),)) as executor:
+    groups = dask.bag.range(1000, npartitions=6).groupby(lambda number: number % 7).compute(scheduler=executor)
+    print(sum(len(members) for _, members in groups), len(shuffled.compute(scheduler=executor)))
+    try:
+        frame.shuffle("key", shuffle_method="disk").compute(scheduler=executor)
+    except TypeError as error:
+        print(error)
+"""
+
+
+def test_dask_shuffles_all_rows_on_hosts_with_separate_temporary_directories(start_cluster, tmp_path):
+    with start_cluster(masters=1, agents=2, slots=1, settings=STEADY, start_s=START_S) as two:
+        env = os.environ | {"DEPALMA_MASTERS": ",".join(two.masters), "DEPALMA_TOKEN_FILE": two.token_file}
+        done = subprocess.run([sys.executable, "-c", SHUFFLES], env=env, cwd=tmp_path, capture_output=True, text=True)
+    assert re.fullmatch(r"1000 1000\nDask shuffles this data through temporary files.*\n", done.stdout), done.stderr
+    assert {"h1", "h2"} <= set(os.listdir(tmp_path))
+
+
 def test_dask_shuffles_without_the_files_of_one_host(client):
     import dask.bag
 

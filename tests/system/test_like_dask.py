@@ -39,14 +39,13 @@ PATIENCE = {
 WARNED = {
     "late_configuration": "distributed.scheduler.worker-saturation was set after Dask's scheduler had started",
     "relative_file": r"a task has written 'result.txt' .*cwd=",
-    "run_at_once": r"reaches 0 of the 1 workers.*wait_for_workers",
 }
 #: What Depalma must say besides, in programs that do the same on both.
 TOLD = {
     "dies_at_each_start": r"RuntimeError: .*3 times.*No module named 'a_module_that_is_missing'",
     "dies_at_restart": r"Dask's worker 0 \(job \d+\) has failed, and starts again: signal 9",
     "dies_in_task": r"Dask's worker 0 \(job \d+\) has failed, and starts again: .*exit code 1",
-    "disk_shuffle": "on several hosts, rows are lost",
+    "disk_shuffle": "TypeError: Dask shuffles this data through temporary files",
 }
 
 
@@ -226,6 +225,35 @@ with DepalmaCluster(worker_options={"preload": "import os; os._exit(7)"}) as clu
 """)
     assert done.stdout == "cancelled\n"
     assert re.search("failed 3 times to start.*exit code 7; the cluster is closed", done.stderr)
+
+
+def test_run_fails_while_a_worker_is_missing_that_is_still_wanted(python) -> None:
+    done = python("""
+import dask, distributed
+dask.config.set({"distributed.comm.timeouts.connect": "10s"})
+with DepalmaCluster(1, hold=True) as cluster, distributed.Client(cluster) as client:
+    try:
+        client.run(abs, -1)
+    except TimeoutError as error:
+        print(error)
+    cluster.scale(0)
+    print(client.run(abs, -1))
+""")
+    assert re.fullmatch(r"Dask's `run` would miss 1 of the workers.*\n{}\n", done.stdout)
+
+
+def test_a_data_frame_is_shuffled_whole_or_not_at_all(python) -> None:
+    done = python("""
+import dask.dataframe, distributed
+frame = dask.dataframe.from_dict({"key": [number % 7 for number in range(1000)]}, npartitions=4)
+with DepalmaCluster(2) as cluster, distributed.Client(cluster):
+    print(len(frame.shuffle("key").compute()))
+    try:
+        frame.shuffle("key", shuffle_method="disk").compute()
+    except TypeError as error:
+        print(error)
+""")
+    assert re.fullmatch(r"1000\nDask shuffles this data through temporary files.*\n", done.stdout)
 
 
 #: Prints each option that is neither refused, nor warned of, nor passed on to a job.
