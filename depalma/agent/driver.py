@@ -515,7 +515,7 @@ class Agent:
     def _start_monitor(self) -> None:
         owner_activity.inherited_monitors.clear()
         self._link.start(self._root, self._lock, self._settings.output_limit_bytes)
-        self._outdated_monitor.version = depalma.__version__
+        self._outdated_monitor.note_version(depalma.__version__)
         self._unanswered_pings = 0
         for message in self._owner_watch.monitor_messages():
             self._link.send(message)
@@ -525,7 +525,7 @@ class Agent:
         """Continues with the monitor and the running commands of an earlier agent."""
         log.info("taking over %d commands from an earlier agent", len(inheritance.commands))
         self._link.take_over(self._root, self._lock, self._settings.output_limit_bytes, inheritance)
-        self._outdated_monitor.version = inheritance.notes.monitor_version
+        self._outdated_monitor.note_version(inheritance.notes.monitor_version)
         owner_activity.inherited_monitors.add(inheritance.monitor_pid)
         self._owner_watch.welcomed(inheritance.notes.welcome)
         # `deliver` would carry out the actions at once, but the runner has to learn of the attempts first.

@@ -35,7 +35,6 @@ from depalma.model.protocol import (
     Installed,
     LoadHistoryAnswer,
     Output,
-    PrivateWorkersEnded,
     Processes,
 )
 from depalma.model.working_directory import (
@@ -106,9 +105,8 @@ class LeaderQueries:
         self._send(Processes(ask.request, tuple(told)))
 
     async def end_private_workers(self, ask: EndPrivateWorkers) -> None:
-        """Ends the workers that keep a user's named state, and answers; if the leader waits, when they are gone."""
-        problems = await self._runner.end_private_workers(ask)
-        self._send(PrivateWorkersEnded(ask.request, problems))
+        """Ends the workers of an executor, a map or a client, and answers; if the leader waits, when they are gone."""
+        self._send(await self._runner.end_private_workers(ask))
 
     def _answer_output(self, ask: AskOutput) -> None:
         """Reads output, or the files of a running attempt.

@@ -26,6 +26,11 @@ class OutdatedMonitor(AttemptListener):
         self._commands = commands
         self._replace = replace
 
+    def note_version(self, version: str) -> None:
+        """Notes the release of the monitor that the agent has started or inherited."""
+        self.version = version
+        self._runner.has_current_monitor = version == depalma.__version__
+
     async def sampled(self, running: list[Running]) -> None:
         """Replaces a monitor of another release once the host is idle. Its idle workers are ended first."""
         if self.version == depalma.__version__ or not self._is_host_idle():

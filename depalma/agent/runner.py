@@ -30,7 +30,7 @@ from depalma.agent.core.events import (
 )
 from depalma.agent.core.outcomes import bare_report
 from depalma.agent.core.warning_text import as_warning
-from depalma.agent.core.worker_key import WorkerKey
+from depalma.agent.core.worker_key import WorkerKey, limits_of
 from depalma.agent.directory.agent_directory import OutputFiles, cut, empty_directory, read_slice
 from depalma.agent.host.host_facts import printable
 from depalma.agent.inheritance import Inheritance
@@ -42,7 +42,7 @@ from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.channel import Message
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
 from depalma.agent.monitor.spawner import FORK_SERVER
-from depalma.agent.monitor.task_limits import encode
+from depalma.agent.monitor.task_limits import NOTHING, TaskLimits, encode
 from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
@@ -56,14 +56,13 @@ from depalma.agent.workers.worker_handle import (
     ARGUMENT_LIMIT_BYTES,
     BadWorkerMessage,
     WorkerHandle,
-    limits_of,
 )
 from depalma.model import AttemptRef, JobSpec, Report, faults
 from depalma.model.exception_lines import SEARCHED_BYTES, exception_in
 from depalma.model.faults import Fault
 from depalma.model.in_task import report_file_name
 from depalma.model.jobs import JOB_SLOT
-from depalma.model.protocol import UNAWAITED, EndPrivateWorkers
+from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, PrivateWorkersEnded
 from depalma.model.typed_commands import needs_slot
 from depalma.model.working_directory import DirectoryReport
 
@@ -139,6 +138,7 @@ class Runner:
         self.queues: dict[int, CommandQueue] = {}  #: by slot
         self.workers: dict[int, WorkerHandle] = {}
         self._exits = OrderlyExits(link, root)
+        self.has_current_monitor = True  #: otherwise it is of the previous release, see outdated_monitor.py
         self.fork_servers = ForkServerClients(link, self._start_fork_server, self._spawn_worker)
         self._by_key: dict[int, AttemptRef | WorkerHandle | ForkServerClient] = {}  #: what runs under a monitor's key
         self._next_key = 1
@@ -333,7 +333,7 @@ class Runner:
     # ------------------------------------------------------------ workers
 
     def start_worker(self, number: int, worker_key: WorkerKey, job: LocalJob, code_digest: str) -> None:
-        """Starts a worker process by the plan of its first job; a kept one also under that job's limits."""
+        """Starts a worker process by the plan of its first job, and under its limits unless it forks its tasks."""
         handle = self.workers[number] = WorkerHandle(number, worker_key, code_digest)
         handle.key = self._new_key(handle)
         self._exits.records.started(handle)
@@ -345,15 +345,20 @@ class Runner:
             self.directories.prepare(worker_key.proven_user)
             handle.spool_stem = str(self.spool_of(handle))
             plan = handle.plan = self.plan(job, f"w{number}")
-            if worker_key.kept is not None:  # What a fork server has imported has not seen this worker's GPUs.
-                self._spawn_worker(handle, encode(limits_of(job.spec)))
-            elif plan.has_own_root or worker_key.state_name:
-                # The workers of a fork server would all have one root, and at their exit run its atexit handlers.
-                self._spawn_worker(handle)
+            limits = encode(self._limits_of_worker(worker_key))
+            if limits or plan.has_own_root:  # A fork would have the limits and the root of its server.
+                self._spawn_worker(handle, limits)
             else:
                 self.fork_servers.fork(handle)
         except PLANNING_ERRORS as error:
             self.link.send(SpawnRequest(handle.key, [], _INHERITED, {}, "", ("", ""), refusal=str(error)))
+
+    def _limits_of_worker(self, key: WorkerKey) -> TaskLimits:
+        """Returns the limits that the monitor applies to a worker. An isolated one applies them to each task."""
+        if key.isolated:
+            return NOTHING
+        # The previous release knows no `CallEnded`, and would add up the CPU time of all calls.
+        return key.limits if self.has_current_monitor else key.limits._replace(cpu_s=0.0)
 
     def _spawn_worker(self, handle: WorkerHandle, limits: tuple[object, ...] = ()) -> None:
         """Starts a worker without a fork server."""
@@ -442,29 +447,33 @@ class Runner:
         self.emit(Recalled(number, handle.recall() if handle is not None else ()))
 
     def stop_worker(self, number: int, grace_s: float) -> None:
-        """Ends a worker process and everything below it. An idle one that keeps state may first exit in order."""
+        """Ends a worker process and everything below it. An idle one may first exit in order."""
         handle = self.workers.get(number)
         if handle is None:
             return
         handle.stopped = True
-        if handle.worker_key.state_name and handle.ready and not handle.sent and handle.plan is not None:
+        if handle.ready and not handle.sent and handle.plan is not None:
             self._exits.begin(handle)
         else:
             self.link.send(msg.Kill(handle.key, grace_s))
 
     async def let_idle_workers_exit(self) -> None:
-        """Gives the idle workers that keep state a moment to exit in order, before the agent stops."""
-        idle = [each for each in self.workers.values() if each.worker_key.state_name and each.ready and not each.sent]
+        """Gives the idle workers a moment to exit in order, before the agent stops."""
+        idle = [each for each in self.workers.values() if each.ready and not each.sent]
         if idle:
             self.emit(WorkersOutdated(frozenset(handle.number for handle in idle)))
             await wait_at_agent_stop(idle)
 
-    async def end_private_workers(self, ask: EndPrivateWorkers) -> tuple[str, ...]:
-        """Ends the workers that keep a state once they are idle. Returns their problems, if the leader waits."""
+    async def end_private_workers(self, ask: EndPrivateWorkers) -> PrivateWorkersEnded:
+        """Ends the workers of an executor, a map or a client. If the leader waits, it tells how that has gone."""
         keyed = ((handle, handle.worker_key) for handle in self.workers.values())
-        handles = [handle for handle, key in keyed if (key.user, key.state_name) == (ask.user, ask.name)]
+        handles = [handle for handle, key in keyed if (key.user, key.owner) == (ask.user, ask.name)]
+        if ask.request != UNAWAITED:  # A map may go on after its client is closed.
+            handles = [handle for handle in handles if handle.stopped or not handle.sent]
         self.emit(WorkersOutdated(frozenset(handle.number for handle in handles)))
-        return () if ask.request == UNAWAITED else await self._exits.problems(ask, handles)
+        if ask.request == UNAWAITED:
+            return PrivateWorkersEnded(UNAWAITED, ())
+        return await self._exits.wait(ask, handles)
 
     def suspend(self, number: int | None, reason: str, *, resume: bool = False) -> None:
         """Suspends what runs on an executor, or (None) everything, for a reason; or takes the reason back."""
@@ -535,6 +544,8 @@ class Runner:
         except BadWorkerMessage as error:
             log.warning("worker %d sent what is no answer (%s): it is killed", handle.number, error)
             self.stop_worker(handle.number, 0.0)
+        if reports and self._limits_of_worker(handle.worker_key).cpu_s:
+            self.link.send(msg.CallEnded(handle.key))
         return reports
 
     def _worker_ended(self, handle: WorkerHandle, end: ProcessExit) -> None:
@@ -549,9 +560,7 @@ class Runner:
         code = os.waitstatus_to_exitcode(end.status)
         how = f"signal {-code} ({signal_name(-code)})" if code < 0 else f"exit code {code}"
         reason = printable(end.error) or f"worker process died: {how}"
-        if code and handle.ready and not handle.exit_problem:
-            handle.exit_problem = reason
-        self._exits.records.ended(handle, handle.exit_problem)
+        self._exits.ended(handle, reason if code else "")
         self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}")
         if not handle.ready:
             reason += self.output.last_words(f"w{handle.number}")

@@ -10,13 +10,14 @@ from msgspec.structs import astuple
 
 from depalma.api.problems import Problem
 from depalma.model import JobSpec
+from depalma.model.function_names import check_module_names
 from depalma.model.mail import checked_types, recipients_of
 from depalma.upgrades.job_variables import retired_variable_problem
 
 _MOST_CHARACTERS = 131_072
 _FIELDS = (
     "mail_type", "mail_user", "parent", "log_levels", "keep_state", "private_workers", "submit_directory", "host_cwd",
-    "outside_image", "slurm_script", "unset_env",
+    "outside_image", "slurm_script", "client", "preload", "calls_per_worker", "unset_env",
 )  # fmt: skip
 _values_of = attrgetter(*_FIELDS)
 
@@ -53,6 +54,10 @@ def _check(field: str, value: object) -> None:
         checked_types(texts)
     elif field == "unset_env" and ("=" in joined or not all(texts)):
         raise ValueError("allowed: names that are not empty and have no '='")
+    elif field == "preload":
+        check_module_names(texts)
+    elif field == "calls_per_worker" and isinstance(value, int) and value < 0:
+        raise ValueError("allowed: 0 or more")
     elif field == "mail_user" and joined:
         recipients_of(",".join(texts))
 

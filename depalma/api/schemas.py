@@ -26,7 +26,7 @@ class FunctionJob(Struct, frozen=True):
     id: int
     task_count: int
     grace_s: float
-    has_private_workers: bool  #: they are prepared by `setup` or an initializer, and exit when the job ends
+    has_private_workers: bool  #: its workers exit when it ends
 
 
 class JobCreated(Struct, frozen=True, omit_defaults=True):
@@ -79,6 +79,11 @@ class Explanation(Struct, frozen=True):
 class WorkersToEnd(Struct, frozen=True, forbid_unknown_fields=True):
     hosts: list[str]  #: those that have run tasks of the job
     kill_late: bool = True  #: otherwise the reply only names the workers that exceed their grace time
+
+
+class WorkersEnded(Struct, frozen=True):
+    lines: list[str]  #: one for each problem
+    has_killed: bool  #: a worker was killed because its exit took too long
 
 
 class Empty(Struct, frozen=True):

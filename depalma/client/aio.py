@@ -154,7 +154,7 @@ class AsyncClient(
             try:
                 await self._flush_burst()  # it may have futures that this call needs
                 session = await self._prepared()
-                single_calls.watch(future, await self._run(submitting.submit(prepared, session)), session)
+                single_calls.watch(prepared, future, await self._run(submitting.submit(prepared, session)), session)
             except Exception:
                 single_calls.end_burst()
                 raise
@@ -227,7 +227,7 @@ class AsyncClient(
         `in_loop` says that many calls may follow, so that a recent upload may be reused.
         """
         if not self._core.projects.has_project(prepared):
-            return prepared
+            return self._core.as_own(prepared)
         # Preparing a project reads files and runs uv.
         return await _in_thread(lambda: self._core.with_project(prepared, in_loop=in_loop))
 
@@ -369,7 +369,7 @@ class AsyncClient(
         await _in_thread(self._sync.flush)
 
     async def close(self) -> None:
-        """Closes the connections. Work on the cluster goes on."""
+        """Like `Client.close`."""
         self._closed = True
         if known := self._sessions.get(asyncio.get_running_loop()):
             await known[1].aclose()

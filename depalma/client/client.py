@@ -390,8 +390,11 @@ class Client(
         self._core.flush(None)
 
     def close(self) -> None:
-        """Sends what was submitted, and closes executors and connections. Work on the cluster goes on; futures that are
-        not done get an error."""
+        """Sends what was submitted, and closes executors and connections, and waits until idle workers have exited.
+
+        Work on the cluster goes on; futures that are not done get an error.
+        Errors: DepalmaError if a worker had to be killed, because its exit took longer than `grace_s`.
+        """
         self._core.close()
 
     def __enter__(self) -> Client:

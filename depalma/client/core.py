@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from depalma.client import api_call, calls, result_download, sources, submitting, worker_exits
+from msgspec.structs import replace
+
+from depalma.client import api_call, calls, result_download, setup_method, sources, submitting, worker_exits
 from depalma.client.api_call import ApiCall
 from depalma.client.background import ThreadPool, in_background, start_thread
 from depalma.client.cancellations import Cancellations
@@ -94,6 +96,7 @@ class ClientCore:
         """Creates the thread pools and the records of submitted work, which a forked child must not share with its
         parent.
         """
+        self._name = setup_method.private_workers()  #: for `JobSpec.client`
         self._fetchers = ThreadPool(_FETCHERS, "depalma-fetch")
         self.single_calls = SingleCalls(self.connections, self.stream)
         self.cancellations = Cancellations()
@@ -107,9 +110,10 @@ class ClientCore:
         return self.connections.call(request, deadline_s=deadline_s)
 
     def close(self) -> None:
-        """Sends what was submitted, and closes the jobs of executors and the connections.
+        """Sends what was submitted, closes the jobs of executors, waits for idle workers to exit, and disconnects.
 
         It waits for as long as an executor has unsent calls. Cancellations and downloads get only `_CLOSE_S`.
+        Errors: DepalmaError if a worker had to be killed in its exit.
         """
         if self.closed:
             return
@@ -128,7 +132,8 @@ class ClientCore:
             if is_ctrl_c(sys.exception()):  # If the program catches Ctrl-C, its end would name no jobs.
                 self.tell_of_unfinished_jobs()
             self._end_fetchers()
-            worker_exits.wait_on_leaving(lambda endpoints: endpoints is self.endpoints)
+            kills = worker_exits.wait_on_leaving(lambda endpoints: endpoints is self.endpoints, kill_late=True)
+            worker_exits.fail_for(kills)
         finally:
             self._finalizer()
             large_data.recent.forget()
@@ -142,7 +147,13 @@ class ClientCore:
 
         `in_loop` says that many calls may follow, so that a recent upload may be reused.
         """
-        return self.projects.attach(prepared, self.run, in_loop=in_loop)
+        return self.projects.attach(self.as_own(prepared), self.run, in_loop=in_loop)
+
+    def as_own(self, prepared: PreparedJob) -> PreparedJob:
+        """Returns a function job with this client's name, so that no other program shares its workers."""
+        if prepared.spec.kind != "function":
+            return prepared
+        return replace(prepared, spec=replace(prepared.spec, client=self._name))
 
     def flush(self, timeout_s: float | None, *, close_jobs: bool = False) -> bool:
         """Waits until all submitted calls are sent, those of executors too. Returns False after the timeout.

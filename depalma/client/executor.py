@@ -18,7 +18,17 @@ from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
 from msgspec.structs import replace
 
-from depalma.client import contexts, dask_shuffles, functions, lifetime, option_checks, sources, specs
+from depalma.client import (
+    contexts,
+    dask_shuffles,
+    functions,
+    lifetime,
+    option_checks,
+    setup_method,
+    sources,
+    specs,
+    worker_exits,
+)
 from depalma.client.background import in_background
 from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.ctrl_c import is_ctrl_c
@@ -63,10 +73,11 @@ class Executor(StandardExecutor):
     many calls run at once; by default as many as the cluster has room for. `mp_context` has no effect.
     Calls get the variables that the program has set by its first call. Unless they have files or a `cwd` of their
     own, they run in its directory if any host shares that, and then only on such hosts.
-    With an `initializer` it has workers of its own, which call that with `initargs` first and keep their state.
+    It has workers of its own, which keep their state from call to call, and call any `initializer` first.
     """
 
     _initializer_type = functions.Initializer
+    _has_own_workers = True  #: otherwise, and without an initializer, its calls run in those of the client
     _original_shares_tensors = True  #: the pool in whose place this one is used
 
     def __init__(
@@ -87,6 +98,7 @@ class Executor(StandardExecutor):
             raise bad_option("in_scratch", in_scratch, "False, or True if there is no cwd")
         self._surroundings = Surroundings(in_scratch=in_scratch)
         self._options = option_checks.of_executor(options, max_workers)
+        self._calls_per_worker = options.get("max_tasks_per_child") or 0
         option_checks.of_context(mp_context)
         self._initializer = None if initializer is None else self._initializer_type(initializer, initargs or ())
         self._own_client = client is None
@@ -103,6 +115,7 @@ class Executor(StandardExecutor):
     def _begin(self) -> None:
         """Gives the executor a new open job, which is closed when the executor is garbage-collected."""
         self._lock = threading.RLock()
+        self._workers_name = setup_method.private_workers()
         self._job = ExecutorJob(self._core)
         self._core.executor_jobs.add(self._job)
         weakref.finalize(self, self._job.close).atexit = False
@@ -184,10 +197,11 @@ class Executor(StandardExecutor):
         return _values(futures, deadline)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls and closes the job; with `wait` returns when all futures are done, and the workers of an
-        initializer have exited.
+        """Takes no more calls and closes the job; with `wait` returns when all futures are done, and the workers
+        have exited.
 
         `cancel_futures`, and Ctrl-C while it waits, cancel the job: running tasks are stopped too.
+        Errors: DepalmaError if a worker had to be killed, because its exit took longer than `grace_s`.
         """
         dask_shuffles.end(self)
         jobs = self._jobs()
@@ -223,6 +237,8 @@ class Executor(StandardExecutor):
                 self._siblings[key] = Executor(self._client, **merged)
                 self._siblings[key]._initializer = self._initializer
                 self._siblings[key]._is_sibling = True
+                self._siblings[key]._workers_name = self._workers_name
+                self._siblings[key]._calls_per_worker = self._calls_per_worker
                 self._siblings[key]._surroundings = self._surroundings
                 dask_shuffles.end(self._siblings[key])  # Nobody shuts it down, as it ends with this one.
             return self._siblings[key]
@@ -292,13 +308,22 @@ class Executor(StandardExecutor):
                     options.setdefault("name", functions.display_name(fn))
                 prepared = self._core.with_project(specs.function_job(own, [], is_open=True, options=options))
                 prepared = self._surroundings.added_to(prepared)
-                if self._initializer is not None:
-                    spec = replace(prepared.spec, private_workers=self._initializer.private_workers)
-                    prepared = replace(prepared, spec=spec)
+                prepared = self._for_own_workers(prepared)
                 if not isinstance(fn, types.FunctionType) or sources.futures_in([prepared.function]):
                     prepared = replace(prepared, function=b"")
                 self._prepared = prepared
             return self._prepared
+
+    def _for_own_workers(self, prepared: PreparedJob) -> PreparedJob:
+        """Returns the job with the name of the executor's workers, and with what says how long these live."""
+        has_initializer = self._initializer is not None
+        spec = replace(
+            prepared.spec,
+            private_workers=self._workers_name if self._has_own_workers or has_initializer else "",
+            keep_state=prepared.spec.keep_state or has_initializer,
+            calls_per_worker=self._calls_per_worker,
+        )
+        return replace(prepared, spec=spec)
 
     def _callee(self, fn: Function, *, may_change: bool = False) -> _Callee:
         """Returns the function as calls are to send it, with the current values of its globals and closure.
@@ -341,17 +366,17 @@ class Executor(StandardExecutor):
     def _wait(self, jobs: list[ExecutorJob]) -> None:
         """Waits until the futures of these jobs are done and their cancellations are sent.
 
-        It then ends the workers that an initializer has set up, unless this executor only shares them, and closes the
-        client if the executor has made it.
+        It then ends the workers, unless this executor only shares them, and closes the client if the executor has made
+        it.
         """
         for job in jobs:
             job.flush()
             job.pending.wait()
         self._core.cancellations.wait()
-        for job in () if self._is_sibling else jobs:
-            job.end_workers()
+        kills = [] if self._is_sibling else [kill for job in jobs for kill in job.end_workers()]
         if self._own_client:
             self._core.close()
+        worker_exits.fail_for(kills)
 
     def _interrupt(self) -> None:
         """Cancels all jobs of the executor after Ctrl-C, which would also kill the processes of a local pool."""
@@ -366,6 +391,8 @@ class Executor(StandardExecutor):
         """Gives the executor a job of its own in a forked child, since the results of the old job go to the parent."""
         closed = self._job.closed
         self._begin()
+        if self._prepared is not None:
+            self._prepared = self._for_own_workers(self._core.as_own(self._prepared))
         if closed:
             self._job.close()
 

@@ -118,10 +118,12 @@ class ExecutorJob:
             self._core.cancel_soon(self.id)
         self.pending.cancel()
 
-    def end_workers(self) -> None:
-        """Waits until the workers of an initializer have exited, and warns of those that could not do so in order."""
+    def end_workers(self) -> list[str]:
+        """Waits until the executor's own workers have exited. Returns what `worker_exits.fail_for` takes."""
+        kills = []
         while self._own_workers:
-            self._own_workers.pop().shut_down()
+            kills += self._own_workers.pop().shut_down()
+        return kills
 
     def cancel_task(self, job: int, task: int) -> None:
         """Queues the cancellation of one task, unless its whole job is being cancelled anyway."""
@@ -235,6 +237,8 @@ class ExecutorJob:
         if self._cancelled:
             core.cancel_soon(self.id)
         workers = core.stream.notices.expect(submitted.id, prepared.echo, prepared.spec, is_pool=True).workers
+        if not prepared.spec.private_workers:  # They are the client's.
+            workers = None
         if workers is not None:
             workers.futures = self.pending
             self._own_workers.append(workers)

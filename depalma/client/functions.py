@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from depalma.client.setup_method import private_workers
 from depalma.model.function_names import find, name_of
 from depalma.shipping import initializer, loaded_functions, pickling, results
 from depalma.shipping.large_data import REPEATED_BYTES
@@ -207,7 +206,6 @@ class Initializer(_Unopened):
         except Exception as error:
             _explain(error, {"initializer": function, "initargs": arguments})
             raise
-        self.private_workers = private_workers()
 
     def before(self, function: Function) -> Callable[..., Any]:
         """Returns what a task calls to run the function after this initializer."""

@@ -103,15 +103,15 @@ def with_projects(core: ClientCore, jobs: Mapping[str, PreparedJob]) -> dict[str
 def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[int]) -> None:
     """Registers the submitted jobs of a graph with the client.
 
-    A function job whose output is echoed, or that has private workers, is watched at once, and not only when the
-    program asks for its results.
+    A function job is watched at once, and not only when the program asks for its results, since they tell where its
+    workers are.
     """
     for prepared, job in zip(jobs, ids, strict=True):
         core.submitted.append(job)
         if prepared.spec.kind != "function":
             continue
-        if core.stream.notices.expect(job, prepared.echo, prepared.spec).must_be_watched:
-            core.stream.watch(job, JobResults(job))
+        core.stream.notices.expect(job, prepared.echo, prepared.spec)
+        core.stream.watch(job, JobResults(job))
 
 
 class _AlternativeEntry(TypedDict, total=False):

@@ -19,6 +19,7 @@ import msgspec
 from depalma.client.job_inputs import data_version, is_job_or_task, split_inputs
 from depalma.client.login import login_name
 from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
+from depalma.model.function_names import check_module_names
 from depalma.model.job_names import is_job_name
 from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, Dependency, Parent
 from depalma.model.mail import checked_types, recipients_of
@@ -151,6 +152,12 @@ def _named(name: str, parse: Callable[..., T], *arguments: object) -> T:
         return parse(*arguments)
     except ValueError as error:
         raise OptionError(name, str(error)) from None
+
+
+def _preload(name: str, given: Any) -> tuple[str, ...]:
+    modules = texts(name, given)
+    _named(name, check_module_names, modules)
+    return modules
 
 
 def _size(name: str, given: Any) -> int:
@@ -311,5 +318,6 @@ _BY_KEYWORD: dict[str, Callable[[str, Any], Any]] = {
     "data": lambda name, given: tuple(dict.fromkeys(map(data_version, texts(name, given)))),
     "env": lambda name, given: {str(key): str(value) for key, value in _mapping(name, given).items()},
     "ports": lambda name, given: tuple(dict.fromkeys(texts(name, given))),
+    "preload": _preload,
     "terminal": lambda _, given: "detached" if given else "",
 }  # fmt: skip

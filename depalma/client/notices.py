@@ -61,7 +61,7 @@ class Notices:
     ) -> Expected:
         """Notes a function job that was just submitted with the option `echo`.
 
-        `spec` is needed if the job may have private workers. `is_pool` says that it stands in for a local pool, whose
+        With `spec`, the program waits for the job's workers. `is_pool` says that it stands in for a local pool, whose
         processes write to their parent's streams whatever these are.
         """
         if echo is None:

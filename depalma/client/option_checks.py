@@ -39,7 +39,8 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
     if (most := given.pop("max_tasks_per_child", None)) is not None:
         if not isinstance(most, int) or most < 1:
             raise bad_option("max_tasks_per_child", most, "a whole number from 1 on")
-        given["isolate"] = True
+        if most == 1:
+            given["isolate"] = True
     given = specs.with_absolute_paths(
         given, ("max_workers", "initializer", "initargs", "max_tasks_per_child", "in_scratch")
     )

@@ -206,8 +206,11 @@ class FunctionOptions(JobOptions, total=False):
     echo: bool | None
     """Whether what tasks print is shown here. Default: the client's `echo` decides."""
     keep_state: bool | str
-    """Whether calls find their worker as earlier calls have left it, with its GPUs. With a name, only the
-    jobs that give the same name share workers. Default: False."""
+    """Whether a worker with GPUs stays when its map has ended, and for a holding time while other jobs wait. With a
+    name, only the jobs that give the same one share workers. Default: False."""
+    preload: str | Sequence[str]
+    """Modules that a worker imports before its first call. With `isolate`, no call then pays for their import.
+    Default: none."""
     durable: bool
     """Whether results are stored so that they outlive their host. If not, a large result stays where it was made until
     a task or the client asks for it, and is computed again if it is lost. Default: True."""

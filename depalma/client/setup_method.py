@@ -8,7 +8,7 @@ from typing import Any
 
 
 def private_workers() -> str:
-    """Returns a new name, which gives a job workers of its own that keep their state between tasks."""
+    """Returns a new name, which gives a job or a client workers of its own."""
     return os.urandom(8).hex()
 
 

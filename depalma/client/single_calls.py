@@ -6,8 +6,7 @@ succession, it no longer waits: a background thread sends its calls in batches, 
 the difference waits for the batches first: `future.job_id`, any other request of the client, `close`, and the program's
 end.
 
-Making the calls tasks of a hidden job was rejected. It would have changed their ids, `cancel`, and what a worker checks
-between two jobs (docs/adr/0043).
+Making the calls tasks of a hidden job was rejected. It would have changed their ids and `cancel` (docs/adr/0043).
 """
 
 from __future__ import annotations
@@ -101,7 +100,7 @@ class SingleCalls:
             except Exception:
                 self.end_burst()
                 raise
-            self.watch(future, submitted, session)
+            self.watch(prepared, future, submitted, session)
         self.note_return()
 
     def is_in_burst(self, prepared: PreparedJob) -> bool:
@@ -147,11 +146,11 @@ class SingleCalls:
             future.fail(error)
         return error is None
 
-    def watch(self, future: LoneFuture, submitted: submitting.Submitted, session: str) -> None:
+    def watch(self, prepared: PreparedJob, future: LoneFuture, submitted: submitting.Submitted, session: str) -> None:
         """Gives a future the id of its job, and subscribes it to the job's result."""
         future.job_id = submitted.id
         self.pending.add(future)
-        self._stream.notices.expect(submitted.id)
+        self._stream.notices.expect(submitted.id, spec=prepared.spec)
         self._stream.watch(submitted.id, future, session, submitted.master)
         self._stream.follow_here(future.done)
 
@@ -216,12 +215,12 @@ class SingleCalls:
             return
         for future, job in zip(futures, jobs, strict=True):
             future.job_id = job.id
-        self._notifier.submit(partial(self._watch_all, futures, session, jobs[0].master))
+        self._notifier.submit(partial(self._watch_all, batch, session, jobs[0].master))
 
-    def _watch_all(self, futures: list[LoneFuture], session: str, master: str) -> None:
+    def _watch_all(self, batch: list[_Call], session: str, master: str) -> None:
         """Subscribes the futures of a batch that was accepted to the results and the output of their jobs."""
-        for future in futures:
-            self._stream.notices.expect(future.job_id)
+        for prepared, future in batch:
+            self._stream.notices.expect(future.job_id, spec=prepared.spec)
             self._stream.watch(future.job_id, future, session, master)
 
 

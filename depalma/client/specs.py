@@ -313,6 +313,7 @@ def function_job(
     if is_map and not by_reference and setup_method.has_setup(function):
         function = setup_method.after_setup(function)
         values["private_workers"] = setup_method.private_workers()
+        values.setdefault("keep_state", True)
     # The function comes first: a map has the values of its start, whatever a generator of its items changes.
     pickled = b"" if by_reference else functions.dumps(function)
     arguments = [functions.pack_call(None, args, kwargs, pickled) for args, kwargs in calls]

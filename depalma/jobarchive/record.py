@@ -46,7 +46,7 @@ _HISTORIES = 1_000
 _NOT_ARCHIVED: dict[str, Any] = {
     "arguments": None, "function_pickle": None, "inputs": None, "sources": (), "env": {}, "mail_type": (),
     "mail_user": (), "parent": None, "log_levels": None, "keep_state": False, "private_workers": "", "host_cwd": None,
-    "outside_image": None, "slurm_script": None, "attachments": None,
+    "outside_image": None, "slurm_script": None, "attachments": None, "client": "",
 }  # fmt: skip
 _TALLIED = (SUCCEEDED, FAILED, TIMED_OUT, CANCELLED, LOST)
 

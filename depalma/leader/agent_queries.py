@@ -9,12 +9,13 @@ from contextlib import suppress
 
 from depalma.back_off import pauses
 from depalma.consensus import NotLeader
+from depalma.errors import Rejected
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
+from depalma.leader.kept_workers import idle_workers_of
 from depalma.model import AttemptRef, LoadHistory, ProcessView
 from depalma.model.job_paths import SubmitDirectory
-from depalma.model.jobs import JobSpec
-from depalma.model.kept_state import END_SPARE_S
+from depalma.model.kept_state import END_SPARE_S, worker_owner
 from depalma.model.output_lines import Search
 from depalma.model.progress import AttemptCurves
 from depalma.model.protocol import (
@@ -36,6 +37,7 @@ from depalma.model.protocol import (
     Question,
 )
 from depalma.model.submit_directory import ANSWER_S
+from depalma.state.jobs import Job
 
 #: The first and the longest pause between checks whether a host has connected. It grows, since a query may wait for a
 #: thousand hosts.
@@ -97,25 +99,44 @@ class AgentQueries:
             raise NotLeader(None)
         return answers
 
-    async def end_private_workers(self, spec: JobSpec, names: Iterable[str], *, kill_late: bool) -> list[str]:
-        """Ends the worker processes that only this job uses, on the named hosts.
+    async def end_workers(self, job: Job, names: Iterable[str], *, kill_late: bool) -> tuple[list[str], bool]:
+        """Ends the idle workers of the executor, map or client that a job belongs to, on the named hosts.
 
-        Returns a message for each host or worker for which an orderly exit is not confirmed.
+        Returns a message for each host or worker for which an orderly exit is not confirmed, and whether a worker was
+        killed because its exit took too long.
         """
-        hosts = self._context.state.hosts
-        # Nobody waits for a host that is lost.
-        asked = {name for name in names if name in hosts and hosts[name].state in ("up", "suspect")}
-        answers, missing = await self._ask_all(
-            asked,
-            lambda number: EndPrivateWorkers(number, spec.user, spec.private_workers, kill_late),
-            spec.grace_s + END_SPARE_S,
-        )
-        lines = [f"{host} has not answered" for host in missing]
-        lines += [f"{host} is not up" for host in sorted(set(names) - asked)]
-        for host, answer in answers.items():
+        user, owner, hosts = job.spec.user, worker_owner(job.spec, job.id), sorted(set(names))
+
+        def question(number: int) -> Question:
+            return EndPrivateWorkers(number, user, owner, kill_late)
+
+        timeout_s = job.spec.grace_s + END_SPARE_S
+        answers = await asyncio.gather(*(self._ask_unless_lost(host, question, timeout_s) for host in hosts))
+        lines, has_killed = [], False
+        for host, answer in zip(hosts, answers, strict=True):
             if isinstance(answer, PrivateWorkersEnded):
                 lines += [f"on {host}: {problem}" for problem in answer.problems]
-        return lines
+                has_killed |= answer.has_killed
+            else:
+                lines.append(f"{host} has not answered" if self._is_alive(host) else f"{host} is not up")
+        for command in idle_workers_of(self._context.state, user, owner, self._context.wall()):
+            with suppress(Rejected):  # The host has been removed meanwhile.
+                await self._context.execute(command)
+        return lines, has_killed
+
+    def _is_alive(self, name: str) -> bool:
+        host = self._context.state.hosts.get(name)
+        return host is not None and host.state in ("up", "suspect")
+
+    async def _ask_unless_lost(self, host: str, question: Callable[[int], Question], timeout_s: float) -> Answer | None:
+        """Asks one host, and stops waiting as soon as that is lost."""
+        asking = asyncio.ensure_future(self._ask_host(host, question, timeout_s))
+        try:
+            while self._is_alive(host) and not asking.done():
+                await asyncio.wait([asking], timeout=_POLL_S[1])
+            return asking.result() if asking.done() else None
+        finally:
+            asking.cancel()
 
     async def curves(self, host: str, refs: tuple[AttemptRef, ...], timeout_s: float) -> tuple[AttemptCurves, ...]:
         """Asks a host for the progress curves of attempts, in the order of `refs`; none if it does not answer."""

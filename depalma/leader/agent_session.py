@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from aiohttp import WSCloseCode, web
 
-from depalma.model import AttemptRef, HostFacts, JobSpec, Load, protocol
+from depalma.model import AttemptRef, HostFacts, Load, protocol
 from depalma.model.faults import Fault
 from depalma.model.health import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -55,7 +55,7 @@ class AgentSession:
         self.offers: dict[AttemptRef, RendezvousOffer] = {}
         self.sent_jobs: dict[int, int] = {}  #: by job, the revision of the template that this connection has had
         #: the sent jobs that have private workers, until they have ended
-        self.with_private_workers: dict[int, JobSpec] = {}
+        self.with_private_workers: dict[int, tuple[str, str]] = {}  #: user and `worker_owner`
         self.code_sent = 0  #: the last code index that was sent over this connection
         self.code_sent_whole = False  #: the whole code log was sent, because the host had another tree
         self.killed: dict[tuple[AttemptRef, str], str] = {}  #: (attempt to end, its outcome) → the reason given

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from depalma.leader.agent_session import AgentSession
 from depalma.model import AttemptRef
+from depalma.model.kept_state import worker_owner, workers_end_with_job
 from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, EndWorkers, JobTemplate
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import RetireWorkers
@@ -29,6 +30,20 @@ def unneeded_workers(state: ClusterState, now: float) -> list[RetireWorkers]:
             if names:
                 commands.append(RetireWorkers(host.name, names, now))
     return commands
+
+
+def idle_workers_of(state: ClusterState, user: str, owner: str, now: float) -> list[RetireWorkers]:
+    """Returns the log commands that retire the idle kept workers of an executor or a client that is closed."""
+
+    def is_owned(worker: KeptWorker) -> bool:
+        job = state.jobs.get(worker.job)
+        return job is not None and (job.spec.user, worker_owner(job.spec, job.id)) == (user, owner)
+
+    return [
+        RetireWorkers(host.name, names, now)
+        for host in state.hosts.values()
+        if (names := tuple(name for name, worker in host.workers.items() if worker.is_idle and is_owned(worker)))
+    ]
 
 
 def _beyond_quotas(state: ClusterState) -> Iterator[tuple[str, AttemptRef]]:
@@ -65,15 +80,15 @@ def _beyond_quotas(state: ClusterState) -> Iterator[tuple[str, AttemptRef]]:
 def _is_unneeded(state: ClusterState, host: Host, worker: KeptWorker, now: float) -> bool:
     """Returns whether an idle worker is to end.
 
-    It is if its host is draining or in use by its owner, its GPUs are not offered, the job that it is private to has
-    ended, or it has been idle for too long.
+    It is if its host is draining or in use by its owner, its GPUs are not offered, or it has been idle for too
+    long. It ends with its job if it is private to that, or holds GPUs without `keep_state`.
     """
     if not worker.is_idle:
         return False
     if host.presence is not None or host.drain is not None or not set(worker.gpus).issubset(host.offered_gpus):
         return True
     job = state.jobs.get(worker.job)
-    if job is not None and job.is_final and job.spec.private_workers:
+    if job is not None and job.is_final and (job.spec.private_workers or (worker.gpus and not job.spec.keep_state)):
         return True
     return now >= worker.used_at + max(IDLE_S, worker.hold_s)
 
@@ -89,8 +104,9 @@ def end_retired(session: AgentSession, host: Host) -> None:
 def note_private_workers(session: AgentSession, templates: Iterable[JobTemplate]) -> None:
     """Remembers which of the jobs sent to an agent have private workers, to end these when the job ends."""
     for template in templates:
-        if template.spec.private_workers:
-            session.with_private_workers[template.job] = template.spec
+        spec = template.spec
+        if spec.kind == "function" and workers_end_with_job(spec):
+            session.with_private_workers[template.job] = spec.user, worker_owner(spec, template.job)
 
 
 def end_private_workers(session: AgentSession, state: ClusterState) -> None:
@@ -99,13 +115,9 @@ def end_private_workers(session: AgentSession, state: ClusterState) -> None:
     On a host that is drained, all of them end.
     """
     noted = session.with_private_workers
-    ended = [noted.pop(job) for job in list(noted) if job not in state.jobs or state.jobs[job].is_final]
-    for spec in ended:
-        name = spec.private_workers
-        # The executors of `with_options` have jobs of their own, and share their workers.
-        if all(other.private_workers != name for other in noted.values()):
-            session.send(EndPrivateWorkers(UNAWAITED, spec.user, name))
+    ended = {noted.pop(job) for job in list(noted) if job not in state.jobs or state.jobs[job].is_final}
+    going_on = set(noted.values())  # The executors of `with_options` have jobs of their own, and share their workers.
     host = state.hosts.get(session.host)
-    if host is not None and host.drain is not None:  # Its agent may soon be stopped, which would kill them.
-        for spec in noted.values():
-            session.send(EndPrivateWorkers(UNAWAITED, spec.user, spec.private_workers))
+    is_drained = host is not None and host.drain is not None  # Its agent may soon be stopped, which would kill them.
+    for user, owner in sorted(ended | going_on if is_drained else ended - going_on):
+        session.send(EndPrivateWorkers(UNAWAITED, user, owner))

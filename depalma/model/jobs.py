@@ -369,9 +369,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: None = no task has submitted the job
     parent: Annotated[Parent | None, Option(copied=False)] = None
     log_levels: dict[str, int] | None = None  #: of the caller's loggers, by their names; they hold in its functions
-    #: workers are not cleaned between calls; with a name, only the jobs that give the same one share them
+    #: a worker with GPUs stays; with a name, only the jobs that give the same one share workers
     keep_state: bool | str = False
-    #: a name that only one executor or one map knows; its workers keep their state, and may end with it
+    #: a name that only one executor or one map knows; its workers end with it
     private_workers: str = ""
     #: tasks start there on the hosts that share it; a call whose `cwd` it is fails on the others
     submit_directory: SubmitDirectory | None = None
@@ -386,6 +386,11 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     columns: Columns | None = None  #: None = a task's argument is one value, and only `{}` stands for it
     attachments: Attached | None = None  #: what `function_pickle` refers to; None = not stated
     unset_env: tuple[str, ...] = ()  #: variables that functions do not inherit from their host
+    #: a name that only one client knows; its jobs without `private_workers` share workers
+    client: str = ""
+    #: modules that a worker imports before its first call, and so before it forks an isolated one
+    preload: Annotated[tuple[str, ...], Option(kind="texts", label="Preloaded")] = ()
+    calls_per_worker: int = 0  #: an executor's `max_tasks_per_child`; 0 = any number
     # fmt: on
 
     def __post_init__(self) -> None:

@@ -150,6 +150,7 @@ class PrivateWorkersEnded(Frame, frozen=True, tag="private_workers_ended"):
 
     request: int
     problems: tuple[str, ...]
+    has_killed: bool = False  #: a worker was killed because its exit took too long
 
 
 class Output(Frame, frozen=True, tag="output"):
@@ -528,7 +529,7 @@ UNAWAITED = 0
 
 
 class EndPrivateWorkers(Frame, frozen=True, tag="end_private_workers"):
-    """Has the user's workers of this `private_workers` name exit once they are idle."""
+    """Has the user's workers of this `worker_owner` exit. Busy ones exit later if this is UNAWAITED, or else stay."""
 
     request: int
     user: str

@@ -70,11 +70,11 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
         "keep share",
         readers="argv line shell script columns function cwd stdout stderr outputs checkpoint project data image "
-        "entrypoint",
+        "entrypoint preload",
         owner="env function_pickle arguments inputs stdin",
         # Views show the paths of a submission to readers, in fields of their own.
         nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "
-        "attachments outside_image slurm_script unset_env",
+        "client calls_per_worker attachments outside_image slurm_script unset_env",
     ),
     Columns: _seen_by(readers="count names in_rows literal_braces"),
     Attached: _seen_by(nobody="code data"),

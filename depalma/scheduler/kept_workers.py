@@ -12,6 +12,7 @@ from math import inf
 from typing import NamedTuple
 
 from depalma.model import AttemptRef
+from depalma.model.kept_state import keeps_state
 from depalma.scheduler.backfill import Reservation
 from depalma.scheduler.placement import HostCandidate, HostPool, numbers_of
 from depalma.state.cluster_state import ClusterState
@@ -22,6 +23,8 @@ from depalma.state.queue.resource_requests import ResourceRequest, held
 
 #: The calls that a round gives one worker.
 Calls = list[AttemptRef]
+#: The holding time without `keep_state`. It only keeps jobs with short calls from starting workers by turns.
+_BRIEF_HOLD_S = 1.0
 
 
 def idle_workers(hosts: HostPool, request: ResourceRequest, bits: int, now: float) -> Iterator[Calls]:
@@ -127,8 +130,11 @@ def _places(
     def is_held(worker: KeptWorker) -> bool:
         """Returns whether the worker is protected: its job goes on, and its holding time has not run out."""
         job = state.jobs.get(worker.job)
-        is_wanted = job is not None and not job.is_final
-        return is_wanted and not request.preempts and not (worker.is_warm and now >= worker.since + worker.hold_s)
+        if job is None or job.is_final or request.preempts:
+            return False
+        if not keeps_state(job.spec):
+            return now < worker.since + _BRIEF_HOLD_S
+        return not (worker.is_warm and now >= worker.since + worker.hold_s)
 
     workers = candidate.host.workers.values()
     gone = [each for each in workers if each.retiring]

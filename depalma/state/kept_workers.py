@@ -1,4 +1,4 @@
-"""Workers that hold GPUs or memory from call to call, because their job keeps state (ADR 0047). [pure]
+"""Workers that hold GPUs or memory from call to call (ADR 0047). [pure]
 
 The jobs that may share such workers are a *pool*. A call of a pool that is assigned like any other task opens a worker,
 and its attempt is that worker's name. Later calls are assigned to the worker, and take nothing of the host themselves.
@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, JobSpec
 from depalma.model.jobs import wants_gpus
-from depalma.model.kept_state import state_name
+from depalma.model.kept_state import keeps_state
 from depalma.upgrades.job_variables import variables_in_pool_name
 
 #: The holding time is so many times that of the first call, which includes the loading, within these bounds.
@@ -61,20 +61,23 @@ class KeptWorker(Struct, array_like=True):
 
 def pool_of(spec: JobSpec, code_index: int) -> str:
     """Returns a hash that is equal for jobs that may share kept workers; empty for a job that does not keep any."""
-    if spec.kind != "function" or not state_name(spec) or not (spec.memory_bytes or wants_gpus(spec)):
-        return ""
-    if _needs_a_process_for_each_call(spec):
+    if spec.kind != "function" or not (spec.memory_bytes or wants_gpus(spec)) or not _may_hold_resources(spec):
         return ""
     variables = variables_in_pool_name(spec)
     resources = spec.cpus, spec.memory_bytes, spec.gpus, spec.gpu_memory_bytes, spec.gpu_model, spec.resources
     shared = spec.user, code_index, spec.project, variables, resources, spec.max_processes, spec.max_files
     with_image = shared if spec.image is None else (*shared, spec.image, spec.cwd)  # Pools of 0.4 keep their names.
-    return blake2b(msgspec.msgpack.encode(with_image, order="deterministic"), digest_size=12).hexdigest()
+    limits_of_a_call = spec.cpu_time_s, spec.max_output_bytes, spec.scratch_bytes
+    whole = (*with_image, spec.client, limits_of_a_call, spec.preload) if spec.client else with_image
+    return blake2b(msgspec.msgpack.encode(whole, order="deterministic"), digest_size=12).hexdigest()
 
 
-def _needs_a_process_for_each_call(spec: JobSpec) -> bool:
-    """Returns whether a job has an option, such as isolation or a limit for each call, that rules out kept workers."""
-    limits_of_a_call = spec.cpu_time_s, spec.max_output_bytes, spec.scratch_bytes, spec.memory_max_bytes
-    return any(
-        (spec.isolate, spec.warn_signal, spec.ports, spec.gang, spec.hosts, spec.alternatives, *limits_of_a_call)
-    )
+def _may_hold_resources(spec: JobSpec) -> bool:
+    """Returns whether a job's calls share a process, are placed one by one, and all take the same resources."""
+    if spec.isolate or spec.gang or spec.hosts or spec.alternatives or spec.memory_max_bytes:
+        return False
+    if spec.client:
+        return True
+    # Old rule: the jobs in old logs name no client, and have kept workers only on request and without these options.
+    of_a_call = spec.warn_signal, spec.ports, spec.cpu_time_s, spec.max_output_bytes, spec.scratch_bytes
+    return keeps_state(spec) and not any(of_a_call)

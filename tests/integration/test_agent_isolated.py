@@ -25,6 +25,7 @@ def agent_settings() -> dict[str, Any]:
 
 
 def function(target: Callable[..., Any] | str, **fields: Any) -> JobSpec:
+    fields["client"] = "tests"
     if isinstance(target, str):
         return JobSpec(kind="function", function=target, grace_s=0.2, **fields)
     data = cloudpickle.dumps(target, 5)
@@ -71,7 +72,6 @@ def cannot_be_pickled() -> Any:
     return (x for x in ())
 
 
-# A worker is replaced at any time if it lacks a slow import of another one, so the agent is new and has only one.
 @pytest.mark.parametrize("agent_settings", [{"slots": 1}], ids=["one slot"])
 @pytest.mark.parametrize(
     ("target", "words", "exit_code", "number"),
@@ -110,21 +110,13 @@ async def test_a_bad_function_in_its_own_process_costs_not_even_the_worker(
 
 
 async def test_one_task_is_one_process_when_asked(leader: FakeLeader, agent: AgentProcess) -> None:
-    """Nothing of one is seen by the next, and what it leaves behind dies with it."""
+    """Nothing of one is seen by the next."""
 
     def pollutes(x: int) -> tuple[int, list[str], str]:
-        import subprocess
-
         seen = [name for name in vars(sys) if name.startswith("left_by_")]
         setattr(sys, f"left_by_{x}", True)
         os.environ["LEFT"] = str(x)
         sys.stdout.write(f"number {x}")
-        subprocess.Popen(["setsid", "sleep", "1103"], env={"PATH": os.environ["PATH"]})
-        if not os.fork():
-            os.setsid()
-            if not os.fork():
-                os.execvp("sleep", ["sleep", "1103"])
-            os._exit(0)
         return os.getpid(), seen, os.environ["DEPALMA_TASK_INDEX"]
 
     leader.job(1, function(pollutes, isolate=True))
@@ -134,4 +126,22 @@ async def test_one_task_is_one_process_when_asked(leader: FakeLeader, agent: Age
     assert len({pid for pid, _, _ in values}) == 8
     assert [(seen, index) for _, seen, index in values] == [([], str(index)) for index in range(8)]
     assert (await leader.ask_output((1, 5, 1))).data == b"number 5"
+
+
+@pytest.mark.long
+async def test_what_a_task_leaves_running_is_killed_and_fails_it(leader: FakeLeader, agent: AgentProcess) -> None:
+    def leaves_programs() -> None:
+        import subprocess
+
+        subprocess.Popen(["setsid", "sleep", "1103"], env={"PATH": os.environ["PATH"]})
+        if not os.fork():
+            os.setsid()
+            if not os.fork():
+                os.execvp("sleep", ["sleep", "1103"])
+            os._exit(0)
+
+    report = await leader.run(function(leaves_programs, isolate=True))
+
+    assert report.outcome == "failed"
+    assert "were killed" in report.error
     assert "sleep 1103" not in agent.below()

@@ -60,5 +60,5 @@ class Slot:
 
 def _evaluating(sources: tuple[str, ...], fields: dict[str, Any]) -> tuple[JobSpec, list[tuple[Any, ...]]]:
     programs = [f"import os, sys; it = None\n{source}" for source in sources]
-    spec = JobSpec(kind="function", function="builtins:eval", **fields)
+    spec = JobSpec(kind="function", function="builtins:eval", **{"client": "tests", **fields})
     return spec, [(f"exec({program!r}) or it", {}) for program in programs]

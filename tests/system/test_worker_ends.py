@@ -15,6 +15,7 @@ from functools import partial
 
 import pytest
 
+from depalma.errors import DepalmaError
 from tests.system.calm import START_S
 from tests.system.one_master import small_cluster  # noqa: F401
 
@@ -31,10 +32,11 @@ def test_a_drain_lets_a_worker_exit_in_order(client, tmp_path, wait_until, caplo
     assert "workers of job" not in caplog.text
 
 
+@pytest.mark.long
 def test_the_worker_of_a_map_may_save_for_longer_than_its_grace_time(client, tmp_path, wait_until):
     def save_slowly():
         threading.main_thread().join()
-        time.sleep(2)
+        time.sleep(6)
         (tmp_path / "saved").touch()
 
     class Model:
@@ -155,19 +157,34 @@ UNAWAITED = {
 }
 
 
-def stderr_of(line, environment, directory, grace_s):
+#: These close their client, which kills what takes too long.
+CLOSING = ("closed client", "async copy")
+
+
+def stderr_of(line, environment, directory, grace_s, *, fails=False):
     argv = [sys.executable, "-c", PROGRAM.format(line), directory, str(grace_s)]
-    return subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=100, check=True).stderr
+    done = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=100)
+    assert done.returncode == fails, done.stderr
+    return done.stderr
 
 
 @pytest.mark.parametrize("way", UNAWAITED)
-def test_a_program_waits_for_its_workers_or_says_that_they_still_run(environment, tmp_path, wait_until, way):
+def test_a_program_waits_for_its_workers(environment, tmp_path, way):
     assert "workers of job" not in stderr_of(UNAWAITED[way], environment, tmp_path, 60)
-    (tmp_path / "saved").rename(tmp_path / "held")
+    assert (tmp_path / "saved").exists()
 
-    assert "still run after 0.5 s" in stderr_of(UNAWAITED[way], environment, tmp_path, 0.5)
+
+@pytest.mark.long
+@pytest.mark.parametrize("way", UNAWAITED)
+def test_a_program_is_told_of_workers_that_still_run(environment, tmp_path, wait_until, way):
+    (tmp_path / "held").touch()
+    said = stderr_of(UNAWAITED[way], environment, tmp_path, 0, fails=way in CLOSING)
     (tmp_path / "held").unlink()
-    wait_until((tmp_path / "saved").exists)
+    if way in CLOSING:
+        assert "have not finished their work" in said
+    else:
+        assert "still run after 5 s" in said
+        wait_until((tmp_path / "saved").exists)
 
 
 @pytest.mark.parametrize("wait", [False, True])
@@ -280,12 +297,14 @@ def test_an_agent_that_is_stopped_lets_idle_workers_exit_and_logs_the_late(clust
         (tmp_path / "saved").touch()
         threading.Event().wait()
 
-    with client.executor(initializer=partial(atexit.register, save_and_hang)) as executor:
-        executor.submit(int).result(60)
-        cluster.kill("h1", signal.SIGTERM, timeout_s=START_S)
-        assert "since its agent was stopped" in cluster.log("h1")
-        cluster.restart("h1", wait_s=START_S)
-        wait_until((tmp_path / "saved").exists)
+    executor = client.executor(initializer=partial(atexit.register, save_and_hang))
+    executor.submit(int).result(60)
+    cluster.kill("h1", signal.SIGTERM, timeout_s=START_S)
+    assert "since its agent was stopped" in cluster.log("h1")
+    cluster.restart("h1", wait_s=START_S)
+    wait_until((tmp_path / "saved").exists)
+    with pytest.raises(DepalmaError, match="since its agent was stopped"):
+        executor.shutdown()
 
 
 def test_an_exit_handler_does_not_run_among_the_outputs_of_the_last_call(client, tmp_path, wait_until):

@@ -1022,6 +1022,7 @@ class AgentCore:
         if started:
             self._actions.append(ev.ReportStarted(tuple(started)))
         self._give_back(now)
+        self.executors.stop_abandoned_workers(now, self._actions)
         self._finish_event(now)
 
     def _check_time_limit(self, attempt: LocalAttempt, age_s: float, now: float) -> None:

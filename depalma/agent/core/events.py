@@ -303,7 +303,9 @@ class LocalJob:
         self.spec: JobSpec = template.spec
         self.is_function = template.spec.kind == "function"
         self.code_index: int = max(0, template.code_index)
-        self.worker_key = worker_key(self.spec, self.code_index, template.proven_user) if self.is_function else None
+        self.worker_key = (
+            worker_key(self.spec, self.id, self.code_index, template.proven_user) if self.is_function else None
+        )
         self.needs = needs  #: what every attempt waits for
         self.problem = problem  #: why this host cannot run it; empty = it can
         self.average_s = -1.0  #: how long its tasks take; negative = not known yet

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Container, Iterable, Iterator
 from itertools import chain, count, takewhile
+from math import inf
 
 from depalma.agent.core.events import (
     Action,
@@ -26,17 +27,20 @@ from depalma.agent.core.events import (
 )
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.model import AttemptRef
+from depalma.model.kept_state import workers_end_with_job
 
 #: Work handed ahead to an executor, in seconds and in tasks.
 AHEAD_S = 0.05
 AHEAD_TASKS = 128
+#: A client's worker ends when it has had no call for so long, since its program may have died.
+CLIENT_IDLE_S = 300.0
 
 
 class SlotExecutor:
     """One worker process, or the commands of one slot."""
 
     __slots__ = (
-        "head_since_s", "id", "key", "outdated", "queue", "ready", "recalling", "slot",
+        "ended_count", "head_since_s", "id", "idle_until_s", "key", "outdated", "queue", "ready", "recalling", "slot",
         "start_timed_out", "stopping", "suspended", "suspended_since_s", "weight",
     )  # fmt: skip
 
@@ -47,6 +51,8 @@ class SlotExecutor:
         self.slot = -1  #: -1 = idle
         self.weight = 0.0  #: how much of the slots it takes
         self.head_since_s = 0.0  #: when the first of the queue became the first
+        self.ended_count = 0  #: attempts
+        self.idle_until_s = inf  #: when it ends if it gets no other attempt
         self.ready = key is None  #: a worker has to start first
         self.start_timed_out = False
         self.recalling = False
@@ -152,6 +158,11 @@ class SlotExecutors:
     def stop_spare_workers(self, actions: list[Action]) -> None:
         """Ends the idle workers beyond two a slot, which nested tasks have needed."""
         for worker in self._idle[: -2 * self.slots]:
+            self.stop(worker, 0.0, actions)
+
+    def stop_abandoned_workers(self, now: float, actions: list[Action]) -> None:
+        """Ends the workers whose client has not used them for a long time."""
+        for worker in [worker for worker in self._idle if now >= worker.idle_until_s]:
             self.stop(worker, 0.0, actions)
 
     def queue_of(self, attempt: LocalAttempt) -> deque[LocalAttempt]:
@@ -277,7 +288,7 @@ class SlotExecutors:
         for position in reversed(range(len(self._idle))):
             if self._idle[position].key == key:
                 return self._idle.pop(position)
-        if self._idle and sum(executor.is_worker for executor in self.by_id.values()) >= 2 * self.slots:
+        if self._idle and sum(each.is_worker and not each.stopping for each in self.by_id.values()) >= 2 * self.slots:
             self.stop(self._idle[0], 0.0, actions)
         worker = self._new_executor(key)
         actions.append(StartWorker(worker.id, key, attempt.job))
@@ -304,6 +315,10 @@ class SlotExecutors:
         executor = self.by_id[attempt.executor]
         executor.queue.remove(attempt)
         executor.head_since_s = now
+        spec = attempt.job.spec
+        executor.ended_count += 1
+        executor.outdated |= executor.is_worker and 0 < spec.calls_per_worker <= executor.ended_count
+        executor.idle_until_s = inf if workers_end_with_job(spec) else now + CLIENT_IDLE_S
         if _is_single_call(attempt.job):
             self._last_call = attempt.job
         if not executor.queue:
@@ -365,4 +380,6 @@ def learn_duration(job: LocalJob, duration_s: float) -> None:
     known = job.average_s
     job.average_s = duration_s if known < 0 or duration_s > 4 * known else 0.8 * known + 0.2 * duration_s
     # Members of a gang run at once, each in a slot of its own: none of them waits behind another one.
-    job.prefetch = 1 if job.spec.gang else max(1, min(AHEAD_TASKS, int(AHEAD_S / job.average_s)))
+    # Nor may a call wait at a worker that is to end before it.
+    is_one_by_one = job.spec.gang or job.spec.calls_per_worker
+    job.prefetch = 1 if is_one_by_one else max(1, min(AHEAD_TASKS, int(AHEAD_S / job.average_s)))

@@ -7,12 +7,13 @@ from typing import NamedTuple
 
 import msgspec
 
+from depalma.agent.monitor.task_limits import NOTHING, TaskLimits
 from depalma.model import AttemptRef, JobSpec
 from depalma.model.environments import python_of
 from depalma.model.hub import JOB_REPOSITORIES
 from depalma.model.job_paths import HostCwd
 from depalma.model.jobs import hub_data, may_get_gpus, wants_gpus
-from depalma.model.kept_state import state_name
+from depalma.model.kept_state import worker_owner
 
 #: Libraries that start a thread for each core of the machine, unless these say otherwise when they are loaded.
 THREAD_VARIABLES = (
@@ -44,33 +45,28 @@ class WorkerKey(NamedTuple):
     source: tuple[str, ...] = ()  #: the digest of a project snapshot, and its directories on `sys.path`
     kept: AttemptRef | None = None  #: the name of a kept worker (state/kept_workers.py), which has its own limits
     image: WorkerImage | None = None
-    state: str = ""  #: the `state_name` of its jobs
-    has_private_jobs: bool = False
+    owner: str = ""  #: the `worker_owner` of its jobs
+    state_name: str = ""  #: their `keep_state`, if that is a name
     cwd: str = ""
-
-    @property
-    def state_name(self) -> str:
-        """The name under which the worker keeps its state from task to task; empty if it does not."""
-        return "" if self.isolated else self.state
-
-    @property
-    def is_private(self) -> bool:
-        """Whether the worker belongs to one executor or one map."""
-        return self.has_private_jobs and not self.isolated
+    limits: TaskLimits = NOTHING  #: of the worker, or of each task if it is isolated
+    preload: tuple[str, ...] = ()
 
     @property
     def of_fork_server(self) -> WorkerKey:
-        """The key of the fork server that such workers come from. It outlasts edits of a user's code."""
-        if self.isolated or self.user_code or self.source or self.cwd:
-            return self._replace(isolated=False, user_code=(), source=(), cwd="")
-        return self
+        """The key of the fork server that such workers come from. It runs no user's code, so programs share it."""
+        return WorkerKey(
+            self.code_index,
+            self.user,
+            self.environment,
+            proven_user=self.proven_user,
+            python=self.python,
+            image=self.image,
+        )
 
 
-def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
+def worker_key(spec: JobSpec, job: int, code_index: int, user: str = "") -> WorkerKey:
     """Returns the key of the workers of a function job."""
     environment = _key_of_environment(spec.cpus, tuple(spec.env.items()))
-    if spec.hosts:  # Their fork server leaves out the modules that read a rank when they are imported.
-        environment += (("DEPALMA_GANG_SIZE", str(spec.hosts)),)
     if spec.data and (repositories := hub_data(spec)):  # Modules remember the hub's cache, and the models from it.
         environment += ((JOB_REPOSITORIES, msgspec.json.encode(repositories).decode()),)
     python = python_of(spec, authenticated=bool(user))
@@ -88,9 +84,11 @@ def worker_key(spec: JobSpec, code_index: int, user: str = "") -> WorkerKey:
         python=python,
         source=source,
         image=image,
-        state=state_name(spec),
-        has_private_jobs=bool(spec.private_workers),
+        owner=worker_owner(spec, job),
+        state_name=spec.keep_state if isinstance(spec.keep_state, str) else "",
         cwd=spec.cwd,
+        limits=limits_of(spec),
+        preload=spec.preload,
     )
 
 
@@ -111,12 +109,19 @@ def thread_variables(cpus: float, variables: dict[str, str]) -> dict[str, str]:
 def is_isolated(spec: JobSpec) -> bool:
     """Returns whether each task of a function job runs in a process of its own, below its worker.
 
-    A task with limits does, because a worker cannot change its limits from task to task. So does a task with GPUs,
-    because libraries keep those that they saw first, and one that is warned by a signal or has ports. The leader may
-    assign it to a kept worker instead.
+    A process can join only one group of `torch.distributed` or MPI, and libraries keep the GPUs that they saw first. So
+    a task with GPUs needs its own process too, unless the leader assigns it to a kept worker, as it normally does.
     """
-    if spec.hosts:  # A process can join only one group of `torch.distributed` or MPI.
-        return True
-    sizes = spec.memory_bytes, spec.max_output_bytes, spec.scratch_bytes
-    limits = spec.cpu_time_s, spec.max_processes, spec.max_files, *sizes
-    return any((spec.isolate, spec.warn_signal, spec.ports, wants_gpus(spec), *limits))
+    return bool(spec.isolate or spec.hosts or wants_gpus(spec))
+
+
+def limits_of(spec: JobSpec) -> TaskLimits:
+    """Returns the limits of each task of a job, except its time limit, which the core applies."""
+    return TaskLimits(
+        spec.memory_bytes,
+        spec.cpu_time_s,
+        spec.max_processes,
+        spec.max_files,
+        spec.max_output_bytes,
+        spec.scratch_bytes,
+    )

@@ -71,6 +71,8 @@ SignalSession = NamedTuple("SignalSession", [("key", int), ("number", int)])
 SignalTask = NamedTuple("SignalTask", [("key", int), ("name", str)])
 #: Lets a task that is about to be evicted run, even while it is suspended.
 LetSave = NamedTuple("LetSave", [("key", int), ("unused", None)])
+#: A worker has answered, so the CPU time of its next call is counted from now.
+CallEnded = NamedTuple("CallEnded", [("key", int)])
 PrintWarning = NamedTuple("PrintWarning", [("key", int), ("text", str)])
 #: Lets a command outlive its agent, until `Release`. The notes are for the next agent, and begin with the attempt.
 LetOutlive = NamedTuple("LetOutlive", [("key", int), ("notes", tuple[Any, ...])])
@@ -106,7 +108,7 @@ Exits = NamedTuple("Exits", [("ends", list[ProcessExit])])
 Expired = NamedTuple("Expired", [("late_s", float)])
 SandboxLost = NamedTuple("SandboxLost", [("reason", str)])
 
-ToProcess = Kill | SignalSession | SignalTask | LetSave | PrintWarning | LetOutlive
+ToProcess = Kill | SignalSession | SignalTask | LetSave | PrintWarning | LetOutlive | CallEnded
 Setting = Deadlines | Environment | Identity | UseWatchdog | Link | Lower
 Question = Recall | KillAll | Ping | ListProcesses
 ToMonitor = SpawnRequest | ExecRequest | Adopt | ToProcess | Suspend | Resume | Release | Stop | Setting | Question
@@ -117,7 +119,7 @@ _TO_MONITOR: dict[str, type[ToMonitor]] = {
     "signal": SignalSession, "signal_task": SignalTask, "let_save": LetSave, "remark": PrintWarning,
     "keep": LetOutlive, "suspend": Suspend, "resume": Resume, "lower": Lower, "watchdog": UseWatchdog, "link": Link,
     "release": Release, "environment": Environment, "identity": Identity, "kill_all": KillAll, "ping": Ping,
-    "stop": Stop, "trees": ListProcesses,
+    "stop": Stop, "trees": ListProcesses, "call_ended": CallEnded,
 }  # fmt: skip
 _FROM_MONITOR: dict[str, type[FromMonitor]] = {
     "ready": Ready, "exits": Exits, "recalled": Recalled, "expired": Expired, "all_dead": AllDead, "pong": Pong,

@@ -400,6 +400,8 @@ class Monitor:
                 # No SIGCONT for what runs: with a second signal right behind it, the warning may go to another thread,
                 # and a Python program whose main thread waits would not run its handler.
                 self.suspender.resume_unsuspended(self.by_key.values())
+            case msg.CallEnded() if process.limit_watch is not None and process.status is None:
+                process.limit_watch.count_cpu_anew(process.pids)
             case msg.LetOutlive(key, notes):
                 self.outliving[key] = notes
 

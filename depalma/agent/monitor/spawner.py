@@ -574,13 +574,18 @@ class Spawner:
     ) -> list[bytes]:
         """Returns the command line that runs `argv` under limits, and watches them; `files`: where it writes."""
         watch = process.limit_watch = self._watch_limits(process, limits, files)
-        return shim(watch.limits, watch.group, with_dropped_variables(argv, variables))
+        if process.slot < 0:  # The kernel would add up the CPU time of all calls of a worker.
+            limits = limits._replace(cpu_s=0.0)
+        return shim(limits, watch.group, with_dropped_variables(argv, variables))
 
     def _watch_limits(self, process: SpawnedProcess, limits: TaskLimits, files: list[int]) -> LimitWatch:
         """Makes the control groups and the watch for a task's limits. Only new output in `files` counts."""
         outputs = [(f"/proc/self/fd/{fd}", os.fstat(fd).st_size) for fd in files]
         named = [(os.readlink(path), size_bytes) for path, size_bytes in outputs]
-        scratch = self.slots.scratch_of(process.slot) if process.slot >= 0 else ""
+        if process.slot >= 0:
+            scratch = self.slots.scratch_of(process.slot)
+        else:  # A worker's directory is named like its spool files, such as `w3.out`.
+            scratch = f"{self.slots.scratch}/{os.path.basename(named[0][0]).partition('.')[0]}"
         return watched(self.groups, str(process.key), limits, scratch, list(dict(named).items()))
 
     def _stdin(self, given: bytes | str, opened: list[int]) -> int:

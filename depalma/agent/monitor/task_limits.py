@@ -1,8 +1,8 @@
 """Applies the limits of one task: by the kernel where it can, by looking ten times a second where it cannot.
 
 When a limit ends a task, the report has a code and words for it. Limits hold for the whole process tree, except open
-files, which the kernel counts for each process. Standard library only: the monitor uses this for commands, and workers
-use it for isolated functions.
+files, which the kernel counts for each process. Standard library only: the monitor uses this for commands and
+workers, and workers use it for isolated functions.
 """
 
 from __future__ import annotations
@@ -117,6 +117,15 @@ class LimitWatch:
         self._outputs = outputs
         self._walk: Iterator[int] | None = None
         self._walked_bytes = 0
+        self._earlier_cpu_s = 0.0
+
+    def count_cpu_anew(self, pids: Callable[[], list[int]]) -> None:
+        """Leaves out the CPU time that was used so far. In a worker, that limit is for each call."""
+        used = self.group.cpu_s()
+        self._earlier_cpu_s = sum(map(cpu_time_of, pids())) if used is None else used
+
+    def _is_over_cpu_limit(self, used_s: float | None) -> bool:
+        return used_s is not None and used_s - self._earlier_cpu_s > self.limits.cpu_s
 
     def look(self, pids: Callable[[], list[int]]) -> LimitExceeded | None:
         """Returns the limit that the task exceeds now, if any; `pids` returns all processes of the task."""
@@ -127,7 +136,7 @@ class LimitWatch:
             return limits.exceeded("memory_limit")
         if limits.processes and group.forks_refused():
             return limits.exceeded("process_limit")
-        if limits.cpu_s and (used := group.cpu_s()) is not None and used > limits.cpu_s:
+        if limits.cpu_s and self._is_over_cpu_limit(group.cpu_s()):
             return limits.exceeded("cpu_time_limit")
         return self._measured(pids) or (self._scratch_look() if limits.scratch_bytes else None)
 
@@ -144,7 +153,7 @@ class LimitWatch:
             return limits.exceeded("process_limit")
         if memory and sum(map(resident_bytes_of, living)) > limits.memory_bytes:
             return limits.exceeded("memory_limit")
-        if cpu and sum(map(cpu_time_of, living)) > limits.cpu_s:
+        if cpu and self._is_over_cpu_limit(sum(map(cpu_time_of, living))):
             return limits.exceeded("cpu_time_limit")
         return None
 
@@ -157,7 +166,7 @@ class LimitWatch:
         number = os.WTERMSIG(status) if os.WIFSIGNALED(status) else 0
         if limits.cpu_s and number == signal.SIGXCPU:
             return limits.exceeded("cpu_time_limit")
-        if limits.cpu_s and (used := group.cpu_s()) is not None and used > limits.cpu_s:
+        if limits.cpu_s and self._is_over_cpu_limit(group.cpu_s()):
             return limits.exceeded("cpu_time_limit")
         if limits.memory_bytes and (group.out_of_memory() or (status and peak_bytes > limits.memory_bytes)):
             return limits.exceeded("memory_limit")

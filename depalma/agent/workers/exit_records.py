@@ -1,4 +1,4 @@
-"""Remembers the private workers that have not exited in order, so that their caller can warn of them.
+"""Remembers the workers that have not exited in order, so that their caller hears of them.
 
 Each has a file from its start on, which only an orderly exit removes. So the record outlasts the agent. A disk that
 fails costs the warning, but no worker.
@@ -17,6 +17,8 @@ from depalma.agent.workers.worker_handle import WorkerHandle
 _KEPT_S = 30 * 86_400
 #: What an empty file means.
 _WITH_ITS_AGENT = "it was killed, since its agent has ended or was cut off"
+#: Ends the name of the file of a worker whose exit took too long.
+_KILLED = "-killed"
 
 
 class ExitRecords:
@@ -32,23 +34,20 @@ class ExitRecords:
                     file.unlink()
 
     def started(self, handle: WorkerHandle) -> None:
-        """Begins the record of a worker, if it is a private one."""
+        """Begins the record of a worker."""
         key = handle.worker_key
-        if key.is_private:
-            file = self._of_living[handle] = (
-                self._directory / f"{_stem(key.user, key.state_name)}.{os.urandom(8).hex()}"
-            )
-            with suppress(OSError):
-                file.touch()
+        file = self._of_living[handle] = self._directory / f"{_stem(key.user, key.owner)}.{os.urandom(8).hex()}"
+        with suppress(OSError):
+            file.touch()
 
-    def ended(self, handle: WorkerHandle, problem: str) -> None:
-        """Ends the record of a worker. `problem` is empty if it has exited in order."""
+    def ended(self, handle: WorkerHandle) -> None:
+        """Ends the record of a worker, or stores its `exit_problem` there."""
         if file := self._of_living.pop(handle, None):
             with suppress(OSError):
-                if problem:
+                if problem := handle.exit_problem:
                     # Workers with the same problem share a file, since each call of a large map may crash.
                     file.write_text(problem, "utf-8")
-                    file.rename(file.with_suffix(f".{_stem(problem)}"))
+                    file.rename(file.with_suffix(f".{_stem(problem)}{_KILLED if handle.was_killed_in_exit else ''}"))
                 else:
                     file.unlink()
 
@@ -56,12 +55,12 @@ class ExitRecords:
         """Notes that no worker lives any more."""
         self._of_living.clear()
 
-    def problems(self, user: str, name: str) -> list[str]:
-        """Returns why ended workers that have kept this state did not exit in order."""
+    def problems(self, user: str, name: str) -> dict[str, bool]:
+        """Returns why ended workers of an owner did not exit in order, each with whether it was killed in its exit."""
         with suppress(OSError):
             files = set(self._directory.glob(f"{_stem(user, name)}.*")) - set(self._of_living.values())
-            return [file.read_text("utf-8", "replace") or _WITH_ITS_AGENT for file in files]
-        return []
+            return {one.read_text("utf-8", "replace") or _WITH_ITS_AGENT: one.name.endswith(_KILLED) for one in files}
+        return {}
 
 
 def _stem(*texts: str) -> str:

@@ -2,6 +2,7 @@
 
 Started by file name as `forkserver.py DIRECTORY CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to the
 agent as descriptor 3. A worker is forked twice, so that it becomes a child of the monitor, which is told by the agent.
+It returns from the server's loop before it serves, so that it ends as any Python program does.
 """
 
 from __future__ import annotations
@@ -37,20 +38,21 @@ class ForkServer:
         self.root = root
         self.limits = limits
 
-    def serve(self) -> None:
-        """Runs until the agent closes the socket."""
+    def serve(self) -> Worker | None:
+        """Returns None when the agent closes the socket. In each forked process, it returns the new worker."""
         self._say("ready")
         while True:
             data, ancillary, _, _ = self.sock.recvmsg(MESSAGE_BYTES, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC)
             if not data:
-                return
+                return None
             _, number, key = marshal.loads(data)
-            self._fork(number, key, array.array("i", ancillary[0][2])[0])
+            if worker := self._fork(number, key, array.array("i", ancillary[0][2])[0]):
+                return worker
 
     def _say(self, *message: Any) -> None:
         self.sock.send(marshal.dumps(message))
 
-    def _fork(self, number: int, key: int, fd: int) -> None:
+    def _fork(self, number: int, key: int, fd: int) -> Worker | None:
         """Forks a worker on the socket `fd`, and tells the agent its process id and start time.
 
         The middle process of a double fork exits at once, so that the worker becomes a child of the monitor.
@@ -64,9 +66,10 @@ class ForkServer:
                 os.close(reading)
                 os.close(tell)
                 if os.fork() == 0:
-                    self._become_worker(number, key, fd, writing, told)
-            finally:
-                os._exit(0)
+                    return self._become_worker(number, key, fd, writing, told)
+            except OSError:
+                os._exit(1)
+            os._exit(0)
         os.close(writing)
         os.close(told)
         os.close(fd)
@@ -77,27 +80,25 @@ class ForkServer:
         with contextlib.suppress(BrokenPipeError):
             os.write(tell, b".")
         os.close(tell)
+        return None
 
-    def _become_worker(self, number: int, key: int, fd: int, writing: int, told: int) -> None:
-        """Runs in the new worker: tells the fork server its id, waits until the agent knows it, and serves."""
-        try:
-            os.setsid()
-            # The session exists before anybody knows the process, and its start time is known however soon it dies.
-            own = process_tree.stat(os.getpid())
-            os.write(writing, b"%d %d" % (os.getpid(), own.start if own is not None else 0))
-            os.close(writing)
-            self.sock.close()
-            if not os.read(told, 1):
-                return
-            os.close(told)
-            monitor = os.environ[process_tree.MARKER].partition(":")[0]
-            os.environ[process_tree.MARKER] = f"{monitor}:{key}"
-            gc.freeze()
-            sock = socket.socket(fileno=fd)
-            sock.setblocking(True)
-            Worker(sock, self.root, str(number), *self.limits).serve()
-        finally:
+    def _become_worker(self, number: int, key: int, fd: int, writing: int, told: int) -> Worker:
+        """Runs in the new worker: tells the fork server its id, and waits until the agent knows it."""
+        os.setsid()
+        # The session exists before anybody knows the process, and its start time is known however soon it dies.
+        own = process_tree.stat(os.getpid())
+        os.write(writing, b"%d %d" % (os.getpid(), own.start if own is not None else 0))
+        os.close(writing)
+        self.sock.close()
+        if not os.read(told, 1):
             os._exit(0)
+        os.close(told)
+        monitor = os.environ[process_tree.MARKER].partition(":")[0]
+        os.environ[process_tree.MARKER] = f"{monitor}:{key}"
+        gc.freeze()
+        sock = socket.socket(fileno=fd)
+        sock.setblocking(True)
+        return Worker(sock, self.root, str(number), *self.limits)
 
 
 def main() -> None:
@@ -107,8 +108,9 @@ def main() -> None:
     sock = socket.socket(fileno=3)
     sock.setblocking(True)
     os.set_inheritable(3, False)
-    ForkServer(sock, root, (int(output_bytes), int(result_bytes))).serve()
-    os._exit(0)
+    worker = ForkServer(sock, root, (int(output_bytes), int(result_bytes))).serve()
+    if worker is not None:
+        worker.serve()
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Lets a worker that keeps its state exit as a Python program does, within a time limit, and tells how that went."""
+"""Lets a worker exit as a Python program does, within a time limit, and tells how that went."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from depalma.agent.monitor import messages as msg
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.workers.exit_records import ExitRecords
 from depalma.agent.workers.worker_handle import WorkerHandle
-from depalma.model.kept_state import EXIT_AT_AGENT_STOP_S
-from depalma.model.protocol import EndPrivateWorkers
+from depalma.model.kept_state import EXIT_AT_AGENT_STOP_S, exit_limit_s, keeps_state
+from depalma.model.protocol import EndPrivateWorkers, PrivateWorkersEnded
 
 log = logging.getLogger(__name__)
 
-#: The worker of a map may still save in the background, and nothing waits for its resources.
+#: A worker may still save in the background, and nothing waits for its resources.
 _UNHURRIED_S = 60.0
 _MOST_PROBLEMS = 3
 _SLOW_PARTS = "its threads, exit handlers or child processes"
@@ -36,8 +36,19 @@ class OrderlyExits:
         handle.is_exiting = True
         self._set_timer(handle)
 
-    async def problems(self, ask: EndPrivateWorkers, handles: list[WorkerHandle]) -> tuple[str, ...]:
-        """Waits for these workers of a private state. Returns the problems of their exits, and of earlier ones."""
+    def ended(self, handle: WorkerHandle, death: str) -> None:
+        """Records the end of a worker. `death` is empty if its exit code is 0.
+
+        If it has died in a call or for one, that call tells. Only workers that keep a state are named once more.
+        """
+        is_told = (handle.sent or handle.stopped) and not handle.is_exiting
+        is_costly = handle.plan is not None and keeps_state(handle.plan.spec)
+        if handle.ready and not handle.exit_problem and (is_costly or not is_told):
+            handle.exit_problem = death
+        self.records.ended(handle)
+
+    async def wait(self, ask: EndPrivateWorkers, handles: list[WorkerHandle]) -> PrivateWorkersEnded:
+        """Waits for these workers of one owner. Returns the problems of their exits, and of earlier ones."""
         for handle in handles if ask.kill_late else ():
             handle.is_hurried = True
             if handle.is_exiting:
@@ -45,14 +56,15 @@ class OrderlyExits:
         grace_s = max(map(_grace_s, handles), default=0.0)
         await _wait_until_gone(handles, None if ask.kill_late else grace_s)
 
-        found = set(self.records.problems(ask.user, ask.name))
+        found = self.records.problems(ask.user, ask.name)
         for handle in handles:
             if handle.exit_problem:  # On a full disk it has no record.
-                found.add(handle.exit_problem)
+                found[handle.exit_problem] = handle.was_killed_in_exit
             elif handle.ready and not handle.is_gone.is_set():
                 limit = f"are killed after {_limit_s(handle):g} s at the latest"
-                found.add(f"{_SLOW_PARTS} still run after {grace_s:g} s (grace_s), and {limit}")
-        return tuple(sorted(found)[:_MOST_PROBLEMS])
+                found[f"{_SLOW_PARTS} still run after {grace_s:g} s (grace_s), and {limit}"] = False
+        kills_first = sorted(found, key=lambda problem: (not found[problem], problem))
+        return PrivateWorkersEnded(ask.request, tuple(kills_first[:_MOST_PROBLEMS]), any(found.values()))
 
     def _set_timer(self, handle: WorkerHandle) -> None:
         limit_s = _limit_s(handle)
@@ -75,6 +87,7 @@ async def wait_at_agent_stop(handles: list[WorkerHandle]) -> None:
 
 def _note_kill(handle: WorkerHandle, cause: str) -> None:
     handle.exit_problem = f"it was killed, since {cause}"
+    handle.was_killed_in_exit = True
     log.warning("a worker of %s has not exited in order: %s", handle.worker_key.user, handle.exit_problem)
 
 
@@ -87,12 +100,11 @@ async def _wait_until_gone(handles: list[WorkerHandle], timeout_s: float | None)
 
 
 def _grace_s(handle: WorkerHandle) -> float:
-    return 0.0 if handle.plan is None else handle.plan.spec.grace_s
+    return 0.0 if handle.plan is None else exit_limit_s(handle.plan.spec)
 
 
 def _limit_s(handle: WorkerHandle) -> float:
     """Returns the grace time, or more if no shutdown waits for the worker, and no task for its resources."""
-    key = handle.worker_key
-    if key.kept is None and key.is_private and not handle.is_hurried:
+    if handle.worker_key.kept is None and not handle.is_hurried:
         return max(_grace_s(handle), _UNHURRIED_S)
     return _grace_s(handle)

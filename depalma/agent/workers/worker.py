@@ -13,6 +13,7 @@ It imports little, because each worker pays for that; cloudpickle only when a va
 
 from __future__ import annotations
 
+import _thread
 import atexit
 import faulthandler
 import marshal
@@ -169,9 +170,29 @@ class Worker:
             failure = Outcome(error=f"the environment or the code of the task cannot be set up: {error!r}")
             self._answer(task, failure, None, started_at)
             return False
-        if job.limits:
+        if job.preload and (refusal := self._preload(job)):
+            self._answer(task, refusal, None, started_at)
+            return False
+        if job.isolation:
             return self._run_isolated(task, job, started_at)
         return self._run_here(task, started_at)
+
+    def _preload(self, job: WorkerJob) -> Outcome | None:
+        """Imports the modules that a job names, unless they are there. Returns the task's failure if that fails."""
+        try:
+            for name in job.preload:
+                if name not in sys.modules:
+                    __import__(name)
+                    if job.isolation and _thread._count():
+                        raise RuntimeError(f"preload: {name} starts a thread, which a fork would lack; leave it out")
+        except BaseException as problem:
+            return self._failure(problem)
+        return None
+
+    def _failure(self, problem: BaseException) -> Outcome:
+        """Returns the outcome of a task that has raised an exception."""
+        error = describe(problem)
+        return outcomes.pack_exception(self.root, problem, error, self.result_limit_bytes)._replace(error=error)
 
     def _run_here(self, task: WorkerTask, started_at: float) -> bool:
         """Runs a task in this process and answers. Returns whether another task may follow."""
@@ -200,7 +221,7 @@ class Worker:
             self._output.close()  # Its descriptors would count against the task's limit of open files.
             return self._work(task)
 
-        outcome = isolated.run(work, job.limits, self.scratch, self._output.spools)
+        outcome = isolated.run(work, job.isolation, self.scratch, self._output.spools)
         self._answer(task, outcome, isolated.usage, started_at)
         if isolated.is_told_to_end:
             return False
@@ -272,9 +293,7 @@ class Worker:
         except BaseException as problem:  # SystemExit too: it ends the task, not the worker
             if os.getpid() != self.pid:
                 os._exit(1)
-            error = describe(problem)
-            failure = outcomes.pack_exception(self.root, problem, error, self.result_limit_bytes)
-            return failure._replace(error=error, system_exit=outcomes.exit_code_of(problem))
+            return self._failure(problem)._replace(system_exit=outcomes.exit_code_of(problem))
         finally:
             script.end_task()
             reporting = sys.modules.get("depalma.client.reporting")

@@ -16,11 +16,11 @@ from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
 from depalma.agent.host.host_facts import printable
 from depalma.agent.launch.plan import LaunchPlan
-from depalma.agent.monitor.task_limits import TaskLimits
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.output_pipes import SUFFIXES
 from depalma.agent.workers.output_reader import OutputReader
-from depalma.model import AttemptRef, JobSpec, Payload, Report
+from depalma.model import AttemptRef, Payload, Report
+from depalma.model.kept_state import exit_limit_s
 from depalma.model.output_tail import OutputTail
 from depalma.model.working_directory import DirectoryReport
 
@@ -50,7 +50,8 @@ class WorkerHandle:
         self.ready = False
         self.stopped = False  #: it was told to end, maybe before it began
         self.is_exiting = False  #: it was told to exit in order
-        self.is_hurried = False  #: the shutdown of an executor waits for that
+        self.is_hurried = False  #: a `shutdown` or `close` waits for that
+        self.was_killed_in_exit = False
         self.is_gone = asyncio.Event()
         self.exit_problem = ""  #: why it has not ended with exit code 0
         self.suspended: set[str] = set()  #: the reasons, maybe from before the monitor knew it
@@ -73,11 +74,11 @@ class WorkerHandle:
         """Returns the arguments of a `WorkerJob`; if the first is large, a file in `directory` stands for it."""
         spec = plan.spec
         inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
-        limits = tuple(limits_of(spec)) if self.worker_key.isolated else ()
+        limits = (tuple(self.worker_key.limits), exit_limit_s(spec)) if self.worker_key.isolated else ()
         settings = plan.variables.resolve(), plan.cwd, limits, spec.log_levels or {}, spec.unset_env
         shared = (plan.job.key, spec.function, inline, function_path, *settings)
         has_one_task = spec.count == 1 and not spec.open
-        rest = self.worker_key.user_code, bool(plan.user), has_one_task, spec.outputs
+        rest = self.worker_key.user_code, bool(plan.user), has_one_task, spec.outputs, spec.preload
         data = marshal.dumps(shared)
         if len(data) <= ARGUMENT_LIMIT_BYTES:
             return shared, rest
@@ -246,15 +247,3 @@ def _naming_preparation(outcome: Outcome, attempt: LocalAttempt) -> Outcome:
     if not (attempt.preparation and outcome.error):
         return outcome
     return outcome._replace(error=f"{outcome.error}, while {attempt.preparation} was running")
-
-
-def limits_of(spec: JobSpec) -> TaskLimits:
-    """Returns the limits of each task of a job, except its time limit, which the core applies."""
-    return TaskLimits(
-        spec.memory_bytes,
-        spec.cpu_time_s,
-        spec.max_processes,
-        spec.max_files,
-        spec.max_output_bytes,
-        spec.scratch_bytes,
-    )

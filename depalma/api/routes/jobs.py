@@ -22,9 +22,9 @@ from depalma.api.schemas import (
     JobCreated,
     JobsCancelled,
     JobsToCancel,
-    Lines,
     TasksAdded,
     TasksToAdd,
+    WorkersEnded,
     WorkersToEnd,
 )
 from depalma.api.submission import check_spec, prepare_command, prepare_items, prepare_spec
@@ -227,7 +227,7 @@ async def close(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
-    """Ends the worker processes that only this job's executor or map uses, and waits until they have exited.
+    """Ends the idle workers of the executor, map or client that this job belongs to, and waits until they have exited.
 
     Replies with a line for each host on which they may not have exited cleanly.
     """
@@ -235,9 +235,8 @@ async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
     await api.services.barrier()
     job = find_job(api, request.match_info["job"])
     check_job(api.caller, Permission.CONTROL, job)
-    hosts = wanted.hosts if job.spec.private_workers else ()
-    problems = await api.services.sessions.queries.end_private_workers(job.spec, hosts, kill_late=wanted.kill_late)
-    return api.reply(request, Lines(problems))
+    lines, has_killed = await api.services.sessions.queries.end_workers(job, wanted.hosts, kill_late=wanted.kill_late)
+    return api.reply(request, WorkersEnded(lines, has_killed))
 
 
 async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
@@ -292,7 +291,7 @@ ROUTES = (
     Route("POST", "/v1/jobs/{job}/close", Permission.CONTROL, close, Mode.WRITE,
           "Close an open job: it gets no more tasks", returns=Empty),
     Route("POST", "/v1/jobs/{job}/end-workers", Permission.CONTROL, end_workers, Mode.WRITE,
-          "Wait until the workers of an executor have exited", body=_END_WORKERS, returns=Lines),
+          "Wait until the workers of an executor or a client have exited", body=_END_WORKERS, returns=WorkersEnded),
     Route("GET", "/v1/jobs/{job}/explain", Permission.VIEW, or_archived(why, why_archived), Mode.READ,
           "Explain the state of a job", query=READ_QUERY, returns=Explanation),
 )  # fmt: skip

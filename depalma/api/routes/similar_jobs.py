@@ -273,7 +273,7 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     spec = replace(earlier, **_NOT_COPIED)
     if moves:
         spec = replace(spec, submit_directory=None)
-    if spec.private_workers:
+    if spec.private_workers or spec.client:  # The copy may belong to another program.
         spec = replace(spec, private_workers=os.urandom(8).hex())
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=())

@@ -854,6 +854,9 @@ class JobSpecJson(TypedDict, total=False):
     columns: ColumnsJson | None
     attachments: AttachedJson | None
     unset_env: list[str]
+    client: str
+    preload: list[str]
+    calls_per_worker: int
 
 
 class JobUsageJson(TypedDict, total=False):
@@ -1787,3 +1790,8 @@ class WhyWaitingJson(TypedDict, total=False):
     never_starts: bool
     in_the_way: list[JobViewJson]
     warnings: list[str]
+
+
+class WorkersEndedJson(TypedDict, total=False):
+    lines: list[str]
+    has_killed: bool

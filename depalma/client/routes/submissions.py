@@ -19,11 +19,11 @@ if TYPE_CHECKING:
         DirectoryChoiceJson,
         GraphCreatedJson,
         JobCreatedJson,
-        LinesJson,
         MailStatusJson,
         SlurmSettingsJson,
         TasksAddedJson,
         TrialViewJson,
+        WorkersEndedJson,
     )
 
 #: `ANSWER_S` of model/submit_directory.py, which is slow to import.
@@ -77,11 +77,11 @@ def close(job: int) -> ApiCall[None]:
     yield from send("POST", f"/v1/jobs/{job}/close")
 
 
-def end_workers(job: int, hosts: Sequence[str], wait_s: float, *, kill_late: bool) -> ApiCall[list[str]]:
-    """Waits until a job's own workers on these hosts have exited. Returns a line for each problem with that."""
+def end_workers(job: int, hosts: Sequence[str], wait_s: float, *, kill_late: bool) -> ApiCall[WorkersEndedJson]:
+    """Waits until the idle workers of a job's executor, map or client have exited on these hosts."""
     body = {"hosts": hosts, "kill_late": kill_late}
-    answer: LinesJson = yield from send("POST", f"/v1/jobs/{job}/end-workers", body, extra_time_s=wait_s)
-    return answer["lines"]
+    answer: WorkersEndedJson = yield from send("POST", f"/v1/jobs/{job}/end-workers", body, extra_time_s=wait_s)
+    return answer
 
 
 def results_request(body: bytes, *, stream: bool) -> Request:

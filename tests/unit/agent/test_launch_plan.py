@@ -159,7 +159,7 @@ def test_two_workers_of_a_job_with_many_variables_do_not_share_a_checkpoint_dire
     handles = {slot: WorkerHandle(0, WorkerKey(0), "") for slot in ("w1", "w2")}
     files = {}
     for slot, handle in handles.items():
-        files[slot], _ = handle.job_message(plan_of(spec, CheckpointFeature(), slot=slot), "", tmp_path, set())
+        files[slot], _ = handle.job_message(plan_of(spec, CheckpointFeature(), slot=slot), "", tmp_path)
     for slot, handle in handles.items():
         variables = marshal.loads(Path(files[slot]).read_bytes())[4]
         handle.close()

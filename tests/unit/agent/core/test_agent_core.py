@@ -33,7 +33,7 @@ from depalma.model.jobs import Alternative
 from depalma.model.protocol import Assign, Assignment, CodeLog, Forget, JobTemplate, Kill, ReportsCommitted
 
 COMMAND = JobSpec(kind="command", argv=("true",), grace_s=3.0)
-FUNCTION = JobSpec(kind="function", function="m:f", grace_s=4.0)
+FUNCTION = JobSpec(kind="function", function="m:f", grace_s=4.0, client="c")
 FACTS = HostFacts(slots=2, cpus=2, memory_bytes=1, gpus=0, version="0", python="3.11", address="h")
 
 
@@ -228,7 +228,7 @@ def test_the_first_task_of_a_job_goes_alone(rig_of: Any) -> None:
     actions = rig.assign((1, 0, 1), (1, 1, 1), spec=FUNCTION)
 
     worker = rig.one(actions, StartWorker).worker
-    assert actions.index(StartWorker(worker, worker_key(FUNCTION, 0), rig.core.jobs[1])) < list(
+    assert actions.index(StartWorker(worker, worker_key(FUNCTION, 1, 0), rig.core.jobs[1])) < list(
         map(type, actions)
     ).index(SendTasks)
     assert rig.sent(actions) == {worker: [(1, 0, 1)]}
@@ -247,10 +247,21 @@ def test_short_tasks_are_handed_ahead_in_order(rig_of: Any, took_s: float, ahead
     assert rig.sent(actions) == {worker: [(1, index, 1) for index in range(ahead, ahead + 10)]}
 
 
+def test_a_job_that_names_no_client_or_another_gets_its_own_worker(rig_of: Any) -> None:
+    rig = rig_of(slots=1)
+    workers = [ready_worker(rig)]
+    for job, client in enumerate(["other", "", ""], 2):
+        (worker,) = rig.sent(rig.assign((job, 0, 1), spec=JobSpec(kind="function", function="m:f", client=client)))
+        rig.end((job, 0, 1))
+        workers.append(worker)
+
+    assert len(set(workers)) == 4
+
+
 def test_single_calls_go_ahead_after_a_short_one_but_not_behind_one_that_has_stalled(rig_of: Any) -> None:
     rig = rig_of(slots=1)
     worker = ready_worker(rig)
-    call = JobSpec(kind="function", name="f", function_pickle=Payload(inline=b"f"))
+    call = JobSpec(kind="function", name="f", function_pickle=Payload(inline=b"f"), client="c")
     calls = [(job, 0, 1) for job in range(2, 6)]
 
     assert rig.sent(rig.assign(*calls, spec=call)) == {worker: calls[:1]}
