@@ -27,6 +27,7 @@ from depalma.agent.core.events import (
     WorkersOutdated,
 )
 from depalma.agent.core.needs import CodeNeed
+from depalma.agent.core.slot_executors import CLIENT_IDLE_S
 from depalma.agent.core.worker_key import worker_key
 from depalma.model import HostFacts, JobSpec, Payload
 from depalma.model.jobs import Alternative
@@ -256,6 +257,17 @@ def test_a_job_that_names_no_client_or_another_gets_its_own_worker(rig_of: Any) 
         workers.append(worker)
 
     assert len(set(workers)) == 4
+
+
+@pytest.mark.parametrize(("private", "ends"), [("", True), ("an executor's", False)])
+def test_only_the_worker_of_a_client_ends_by_idling(rig_of: Any, private: str, ends: bool) -> None:
+    rig = rig_of(slots=1, connect=False)
+    rig.connect(lease_s=10 * CLIENT_IDLE_S)
+    rig.assign((1, 0, 1), spec=JobSpec(kind="function", function="m:f", client="c", private_workers=private))
+    rig.end((1, 0, 1))
+
+    rig.none(rig(Tick(), after_s=CLIENT_IDLE_S - 1), StopWorker)
+    assert any(type(action) is StopWorker for action in rig(Tick(), after_s=1)) == ends
 
 
 def test_single_calls_go_ahead_after_a_short_one_but_not_behind_one_that_has_stalled(rig_of: Any) -> None:
