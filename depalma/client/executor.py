@@ -40,7 +40,6 @@ from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import PreparedJob
 from depalma.client.surroundings import Surroundings
 from depalma.shipping.pickling import Packed
-from depalma.shipping.shared_arrays import all_tensors_are_shared
 
 T = TypeVar("T")
 #: After Ctrl-C, how long to wait for a master that takes the cancellation.
@@ -63,7 +62,6 @@ class _Callee(NamedTuple):
     job: PreparedJob
     value: object  #: stands for the function in each call; None if it is the job's own function
     pickled: bytes = b""  #: empty if it is pickled with each call
-    with_initializer: object = None  #: the function itself, if it runs after an initializer
 
 
 class Executor(StandardExecutor):
@@ -78,7 +76,6 @@ class Executor(StandardExecutor):
 
     _initializer_type = functions.Initializer
     _has_own_workers = True  #: otherwise, and without an initializer, its calls run in those of the client
-    _original_shares_tensors = True  #: the pool in whose place this one is used
 
     def __init__(
         self,
@@ -280,14 +277,7 @@ class Executor(StandardExecutor):
 
     def _add(self, future: TaskFuture, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Pickles one call, attaches the user code that it needs, and queues it for the open job."""
-        token = all_tensors_are_shared.set(self._original_shares_tensors)
-        try:
-            call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
-        finally:
-            all_tensors_are_shared.reset(token)
-        if callee.with_initializer is not None and isinstance(call, Packed) and call.has_bytecode:
-            # Functions among the arguments are sure to share the initializer's globals only within one pickle.
-            call = functions.pack_call(callee.with_initializer, args, kwargs)
+        call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
         if isinstance(call, Packed) and call.futures:
             sources.check_cluster(call.futures, self._core.endpoints)
         call = self._code.add_to(call, callee.job.function)
@@ -336,7 +326,7 @@ class Executor(StandardExecutor):
             may_be_of_job = isinstance(fn, types.FunctionType) and bool(job.function)
             fn = self._initializer.before(fn)
             if may_be_of_job and (pickled := functions.dumps(fn)) == job.function:
-                return _Callee(job, None, pickled, fn)
+                return _Callee(job, None, pickled)
         if isinstance(fn, str):
             is_of_job = bool(fn) and fn == job.spec.function
             return _Callee(job, None if is_of_job else Reference(fn))

@@ -193,25 +193,27 @@ class _Unopened(Snapshot):
         return bytes
 
 
-class Initializer(_Unopened):
+class Initializer(Snapshot):
     """An executor's initializer with its arguments, pickled once. Errors: TypeError, those of pickling."""
 
     def __init__(self, function: Callable[..., object], arguments: Iterable[Any]) -> None:
         if not callable(function):
             raise TypeError(f"initializer must be a callable; {function!r} given")
-        self._anchor = initializer.anchor_of(function)
         arguments = tuple(arguments)
         try:
-            self.data = pickling.dumps((self._anchor, function, arguments))
+            self.data = pickling.dumps((function, arguments))
         except Exception as error:
             _explain(error, {"initializer": function, "initargs": arguments})
             raise
 
+    def _opener(self) -> Callable[[bytes], Any]:
+        return initializer.run_once
+
     def before(self, function: Function) -> Callable[..., Any]:
         """Returns what a task calls to run the function after this initializer."""
         called = Reference(function) if isinstance(function, str) else function
-        setup: Any = self  # arrives as bytes
-        return partial(initializer.call_after, setup, self._anchor, called)
+        setup: Any = self  # It runs when it is unpickled.
+        return partial(initializer.call, setup, called)
 
 
 class BatchInitializer(Initializer):
@@ -219,5 +221,5 @@ class BatchInitializer(Initializer):
 
     def before(self, function: Function) -> Callable[..., Any]:
         """Returns what a task calls to load and run a batch after this initializer."""
-        pickles: Any = self, _Unopened(dumps(function))
+        pickles: Any = _Unopened(self.data), _Unopened(dumps(function))
         return partial(initializer.call_apart, *pickles)

@@ -37,7 +37,6 @@ _last_initializer = ""
 
 class _BatchExecutor(Executor):
     _initializer_type = BatchInitializer
-    _original_shares_tensors = False
 
 
 class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]

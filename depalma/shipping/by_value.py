@@ -18,8 +18,9 @@ from typing import Any, NamedTuple
 
 import cloudpickle
 
-from depalma.shipping import class_parts, code_scan, import_scan, standard_objects
+from depalma.shipping import class_parts, code_scan, import_scan, script, standard_objects
 from depalma.shipping.rebuilding import Applied, step
+from depalma.shipping.script import SCRIPT, Slot
 from depalma.shipping.standard_objects import Reduction
 
 #: Each `object()` is looked for in all modules, which takes milliseconds. More than so many are data.
@@ -27,6 +28,8 @@ _MOST_BARE_SENTINELS = 200
 #: Every pickle with steps names several of cloudpickle's functions, and asking it about each would take as long as
 #: pickling a small function.
 _CLOUDPICKLE = cloudpickle.Pickler.__module__
+#: Stands in `Pickler.slots` for a global that some code names, and that does not exist.
+MISSING = object()
 
 
 class Extras(NamedTuple):
@@ -50,12 +53,13 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.modules: set[str] = set()
         self.has_bytecode = False
         self.has_classes = False
+        self.slots: dict[Slot, object] = {}  #: the globals and class attributes that the pickle has
         self.extras = Extras()  #: those that are sent
         self.wanted_extras = Extras()
         #: May give the reduction of any object that is no function, class or module.
         self.reduce_first: Callable[[object], Reduction | None] = lambda _: None
         self._script = vars(sys.modules["__main__"])
-        self._script_globals: Applied | None = None
+        self._globals: dict[str, Applied] = {}  #: by their owner
         self._cells: dict[int, CellType] = {}  #: by the `id` of the cell that they stand for
         self._empty_classes: dict[int, _EmptyClass] = {}  #: by the `id` of the class; each is pickled only once
         self._begun_classes: set[int] = set()  #: the `id` of those whose creation has been reduced
@@ -107,8 +111,11 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return standard_objects.reduce_type_of_ctypes(value) or self._reduce_class(value, reduced)
 
     def _is_named(self, value: object, name: str) -> bool:
-        """Returns whether the value is the script's global of this name."""
-        return self._script.get(name) is value
+        """Returns whether the value is the script's global of this name, and if so notes that the pickle has it."""
+        if self._script.get(name) is not value:
+            return False
+        self.slots[SCRIPT, name] = value
+        return True
 
     def _reduce_code(self, code: CodeType) -> Reduction:
         """Returns cloudpickle's reduction of a code object with the file name restored, which cloudpickle drops since
@@ -137,22 +144,20 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             # cloudpickle gives each function new cells, so that two would no longer share a `nonlocal` variable.
             pairs = zip(function.__closure__ or (), closure, strict=True)
             closure = tuple(self._cells.setdefault(id(cell), empty) for cell, empty in pairs)
-        if function.__globals__ is self._script:
-            namespace = self._shared_globals(namespace)
+        if (owner := owner_of(function.__globals__)) is not None:
+            namespace = self._shared_globals(owner, namespace)
+            named = dict.fromkeys(code_scan.facts_of(code).named_globals, MISSING) | fields["__globals__"]
+            self.slots |= {(owner, name): value for name, value in named.items()}
         fill = step("fill_function", fill, code_scan.source_of(code, code.co_filename))
-        if code_scan.facts_of(code).lists_subclasses:
-            fill = step("fill_lister", fill)
         if self._is_named(function, function.__qualname__):
             make, fill = step("make_named", make, function.__qualname__), step("fill_named", fill)
         return make, (code, namespace, name, defaults, closure), state, None, None, fill
 
-    def _shared_globals(self, attributes: dict[str, Any]) -> Applied:
-        """Returns the one object that stands for the script's globals in this pickle, so that all functions of the
-        script share them.
-        """
-        if self._script_globals is None:
-            self._script_globals = Applied(step("globals", dict), attributes)
-        return self._script_globals
+    def _shared_globals(self, owner: str, attributes: dict[str, Any]) -> Applied:
+        """Returns the one object that stands for an owner's globals in this pickle, which its functions share."""
+        if owner not in self._globals:
+            self._globals[owner] = Applied(step("namespace", dict, owner), attributes)
+        return self._globals[owner]
 
     def _hidden_globals(self, function: FunctionType) -> dict[str, Any]:
         """Returns the globals that a function needs besides those that cloudpickle finds."""
@@ -161,7 +166,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             self.wanted_extras = self.wanted_extras._replace(subclasses=True)
         if facts.reads_annotations and function.__globals__ is self._script:
             self.wanted_extras = self.wanted_extras._replace(annotation_globals=True)
-        names = list(facts.hidden_globals)
+        names = [*facts.hidden_globals, *_globals_among_defaults(function)]
         if self.extras.annotation_globals:
             names += code_scan.names_in_annotations(function.__annotations__.values())
         return {name: function.__globals__[name] for name in names if name in function.__globals__}
@@ -179,7 +184,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             names = code_scan.names_in_annotations(getattr(cls, "__annotations__", {}).values())
             used = {name: self._script[name] for name in names if name in self._script}
             companions.append(Applied(step("globals", dict), used))
-        return class_parts.reduce_class(cls, reduced, self._reduce_empty_class(cls, reduced), companions)
+            self.slots |= {(SCRIPT, name): value for name, value in used.items()}
+        return class_parts.reduce_class(cls, reduced, self._reduce_empty_class(cls, reduced), companions, self.slots)
 
     def _reduce_empty_class(self, cls: type, reduced: Reduction) -> Reduction:
         """Returns the reduction that creates a class.
@@ -274,6 +280,28 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if self._is_named(value, name):
             make, fill = step("make_named", make, name), step("fill_named", fill)
         return make, arguments, attributes, None, None, fill
+
+
+def owner_of(namespace: dict[str, Any]) -> str | None:
+    """Returns the name under which a worker has one set of these globals; None if each pickle has its own.
+
+    Libraries that generate code make globals for each function, and a worker must not keep all of these.
+    """
+    name = namespace.get("__name__")
+    if namespace is vars(sys.modules["__main__"]) or name == "__mp_main__":
+        return SCRIPT
+    if known := script.owner_of(namespace):
+        return known
+    if name == "__main__":  # A profiler or a debugger runs the script in globals of its own.
+        return f"__main__ at {id(namespace)}"
+    return name if type(name) is str and getattr(sys.modules.get(name), "__dict__", None) is namespace else None
+
+
+def _globals_among_defaults(function: FunctionType) -> list[str]:
+    """Returns the globals that are default arguments of a function, so that a worker can use its own for them too."""
+    defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
+    wanted = {id(value) for value in defaults if script.has_identity(value)}
+    return [name for name, value in list(function.__globals__.items()) if id(value) in wanted] if wanted else []
 
 
 def _subclasses_beside(cls: type) -> list[type]:

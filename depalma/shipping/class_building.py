@@ -143,27 +143,30 @@ def begin_members(cls: Any, beginnings: list[Beginning]) -> None:
             container.__init__(member, *contents)
 
 
-def set_attributes(cls: type, attributes: dict[str, Any]) -> None:
-    """Sets attributes of a class, bypassing the `__setattr__` of a metaclass that the script defines."""
+def set_attributes(cls: type, attributes: dict[str, Any], *, in_place: bool = False) -> None:
+    """Sets attributes of a class, bypassing the `__setattr__` of a metaclass that the script defines.
+
+    `in_place` is for a class that is complete, whose attributes have their order.
+    """
     metaclass = _imported_metaclass(type(cls))
     for name, value in attributes.items():
         # A name that was set early moves to the end, so that `vars(cls)` has the order of the class statement.
-        if metaclass is type and name in vars(cls) and not name.startswith("__"):
+        if not in_place and metaclass is type and name in vars(cls) and not name.startswith("__"):
             type.__delattr__(cls, name)
         metaclass.__setattr__(cls, name, value)
 
 
-def fill(cls: Any, body: Body) -> None:
+def fill(cls: Any, body: Body, *, in_place: bool = False) -> None:
     """Sets the attributes of a class that `make` has created, and restores its registrations with abstract base
     classes.
     """
-    if isinstance(cls, enum.EnumType):
+    if isinstance(cls, enum.EnumType) and "_value2member_map_" in body.attributes:
         # Flags compare by identity, so the combinations that were made while the class was loaded have to stay.
         by_value = vars(cls)["_value2member_map_"].items()
         declared = set(map(id, vars(cls)["_member_map_"].values()))
         combinations = {value: member for value, member in by_value if id(member) not in declared}
         body.attributes["_value2member_map_"].update(combinations)
-    set_attributes(cls, body.attributes)
+    set_attributes(cls, body.attributes, in_place=in_place)
     for name, attributes in body.member_attributes.items():
         if name in cls.__members__:  # The sender's `_missing_` may have added members since this copy was made.
             vars(cls.__members__[name]).update(attributes)

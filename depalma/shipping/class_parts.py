@@ -16,7 +16,8 @@ from typing import Any
 
 from depalma.shipping import code_scan, installed
 from depalma.shipping.class_building import Beginning, Body, Member, Outline
-from depalma.shipping.rebuilding import Applied, step
+from depalma.shipping.rebuilding import Applied, member_slot, step
+from depalma.shipping.script import Slot
 from depalma.shipping.standard_objects import Reduction
 
 #: The interpreter, `abc`, `copyreg` and `class_building` make these anew for the copy.
@@ -45,10 +46,13 @@ def reduce_empty_class(cls: type, reduced: Reduction, *, is_named: bool, after: 
     return step("make_class", make, class_id, is_named, tuple(_outline(cls, _attributes(cls))), *after), arguments
 
 
-def reduce_class(cls: type, reduced: Reduction, empty: Reduction, companions: list[object]) -> Reduction:
+def reduce_class(
+    cls: type, reduced: Reduction, empty: Reduction, companions: list[object], slots: dict[Slot, object]
+) -> Reduction:
     """Returns cloudpickle's reduction of a class, with the steps of `rebuilding.py` in place of its own.
 
     `empty` is from `reduce_empty_class`. `companions` are sent along, though the class has no reference to them.
+    What the class holds is added to `slots`.
     """
     if _has_native_fields(cls):
         raise pickle.PicklingError(f"the fields of the class {cls.__qualname__} are known only to its metaclass")
@@ -66,6 +70,8 @@ def reduce_class(cls: type, reduced: Reduction, empty: Reduction, companions: li
         virtual_bases=[base for base in _REGISTRIES if issubclass(cls, base) and base not in cls.__mro__],
         reducer=copyreg.dispatch_table.get(cls),
     )
+    slots |= {(class_id, name): value for name, value in attributes.items()}
+    slots |= {member_slot(class_id, name): value for name, value in body.member_attributes.items()}
     fill = step("fill_class", fill, class_id, _early_steps(cls, attributes, companions), tuple(body))
     return *empty, state, None, None, fill
 

@@ -13,10 +13,13 @@ from typing import ForwardRef, Literal, NamedTuple, get_args, get_origin
 from depalma.shipping import installed
 from depalma.shipping.rebuilding import Source
 
+_GLOBAL_OPERATIONS = ("LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL")
+
 
 class CodeFacts(NamedTuple):
     """What a function does, with the functions and classes that are defined inside it."""
 
+    named_globals: tuple[str, ...]  #: those that it reads, assigns or deletes, which includes the built-ins
     hidden_globals: tuple[str, ...]  #: names that the body of a class reads, or that may be looked up in `globals()`
     lists_subclasses: bool
     reads_annotations: bool
@@ -31,19 +34,6 @@ def nested_code(code: CodeType) -> Iterator[CodeType]:
 
 
 @lru_cache(maxsize=1024)
-def globals_assigned(code: CodeType) -> frozenset[str]:
-    """Returns the names of the globals that the code may assign."""
-    return frozenset(each.argval for each in dis.get_instructions(code) if each.opname == "STORE_GLOBAL")
-
-
-@lru_cache(maxsize=1024)
-def globals_read(code: CodeType) -> frozenset[str]:
-    """Returns the names of the globals that the code reads, also through `globals()` or in the body of a class."""
-    plain = {instruction.argval for instruction in dis.get_instructions(code) if instruction.opname == "LOAD_GLOBAL"}
-    return frozenset(plain.union(facts_of(code).hidden_globals))
-
-
-@lru_cache(maxsize=1024)
 def facts_of(code: CodeType) -> CodeFacts:
     """Scans a function's bytecode for globals that cloudpickle would miss, and for uses of subclasses and
     annotations."""
@@ -55,9 +45,11 @@ def facts_of(code: CodeType) -> CodeFacts:
         for instruction in dis.get_instructions(part)
         if instruction.opname in ("LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS")
     ]
+    named = (each.argval for part in parts for each in dis.get_instructions(part) if each.opname in _GLOBAL_OPERATIONS)
     if "globals" in names:
         hidden += [constant for part in parts for constant in part.co_consts if isinstance(constant, str)]
     return CodeFacts(
+        named_globals=tuple(dict.fromkeys(named)),
         hidden_globals=tuple(name for name in hidden if not name.startswith("__")),
         lists_subclasses="__subclasses__" in names,
         reads_annotations=not names.isdisjoint({"get_type_hints", "get_annotations"}),

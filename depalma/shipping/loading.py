@@ -15,8 +15,6 @@ _entered: tuple[str, ...] = ()
 _shipped: set[str] = set()
 #: Where the bundles of this worker are unpacked.
 directories: list[str] = []
-#: While a function is loaded: collects the mapped arrays that it may write to.
-writable: list[memoryview] | None = None
 
 
 def enter(root: str, user_code: tuple[str, ...], *, of_user: bool) -> None:
@@ -48,8 +46,6 @@ def assemble(pieces: list[Piece], buffers: list[str | bytes], read_only: bool) -
     from depalma.shipping import mapped_files
 
     views = [mapped(one) if isinstance(one, str) else memoryview(one) for one in buffers]
-    if writable is not None and not read_only:
-        writable.extend(view for view in views if not view.readonly)
     ranges = [piece if isinstance(piece, bytes) else (_path(piece[0]), piece[1], piece[2]) for piece in pieces]
     return mapped_files.unpickle(ranges, [view.toreadonly() for view in views] if read_only else views)
 

@@ -1,4 +1,4 @@
-"""The module `__main__` of a worker, and of the processes that a task starts: it shows the task's script.
+"""The module `__main__` of a worker, and of the processes that a task starts: it shows the worker's script.
 
 `pickle`, `multiprocessing` and `typing.get_type_hints` find the functions and classes of a script there, by name.
 """
@@ -11,7 +11,7 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-from depalma.shipping import loading, script, source_results
+from depalma.shipping import loading, preparation, script, source_results
 from depalma.shipping.rebuilding import Applied
 
 #: The program that the process was started with still runs, so its module has to stay alive.
@@ -25,11 +25,11 @@ def install() -> None:
 
 
 class _ScriptModule(ModuleType):
-    """A module whose attributes are the globals of the running task's script."""
+    """A module whose attributes are the worker's globals of the script."""
 
     @property
     def __dict__(self) -> dict[str, Any]:  # type: ignore[override]
-        return script.current_or_new().globals
+        return script.main
 
     @property
     def __spec__(self) -> ModuleSpec:  # type: ignore[override]
@@ -37,28 +37,20 @@ class _ScriptModule(ModuleType):
         return ModuleSpec(_NameForChildren("__main__"), None)
 
     def __getattr__(self, name: str) -> Any:
-        if script.lasting_attributes and name in script.lasting_attributes and name != "__file__":
-            return script.lasting_attributes[name]
-        current = script.current()
         # The file is not on this host. Libraries are prepared for a main module without one, as a notebook has.
         if name != "__file__":
-            tables = [current.globals, current.other_names] if current else [script.globals_of_finalizer()]
-            for names in tables:
+            for names in (script.main, script.foreign_names):
                 if name in names:
                     return names[name]
         raise AttributeError(f"module '__main__' has no attribute {name!r}")
 
     def __setattr__(self, name: str, value: object) -> None:
-        _assigned_attributes()[name] = value
+        script.main[name] = value
 
     def __delattr__(self, name: str) -> None:
-        if name not in _assigned_attributes():
+        if name not in script.main:
             raise AttributeError(name)
-        del _assigned_attributes()[name]
-
-
-def _assigned_attributes() -> dict[str, Any]:
-    return script.current_or_new().globals if script.lasting_attributes is None else script.lasting_attributes
+        del script.main[name]
 
 
 class _NameForChildren(str):
@@ -71,12 +63,12 @@ class _NameForChildren(str):
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Unpickles as the plain name `__main__`, after loading the task's script into the child process."""
-        current = script.current()
-        if current is None or not current.pickles:
+        pickles = script.pickles_for_children()
+        if not pickles:
             return str, ("__main__",)
         # The child needs the search path first, to find Depalma and the user's modules.
         set_path = Applied(setattr, Applied(__import__, "sys"), "path", sys.path)
-        load_script = Applied(_load_in_child, loading.root_directory(), current.pickles, source_results.pickled_table)
+        load_script = Applied(_load_in_child, loading.root_directory(), pickles, source_results.pickled_table)
         return operator.getitem, ([set_path, load_script, "__main__"], -1)
 
 
@@ -84,11 +76,12 @@ def _load_in_child(root: str, pickles: dict[bytes, script.Role], results: bytes)
     """Loads the task's script in a child process of `multiprocessing`, so that the child finds its functions in
     `__main__`.
     """
-    if script.current() is not None:
+    if script.is_in_worker():
         return  # the task itself has copied the name
     install()
     loading.enter(root, (), of_user=False)
     source_results.begin_task(results)
-    script.begin_task(lambda: None, keeps_state=False)
+    script.begin_task(lambda: None)
+    preparation.is_initialized = True  # The pickle of a call would run the initializer.
     for data, role in pickles.items():
         script.load(data, role)

@@ -7,8 +7,6 @@ import io
 import mmap
 import os
 import pickle
-import resource
-import sys
 import weakref
 from collections import deque
 from collections.abc import Iterable
@@ -20,9 +18,6 @@ _libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_
 _libc.mmap.restype = ctypes.c_void_p
 _libc.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 _MAP_FAILED = ctypes.c_void_p(-1).value
-#: Values of the highest byte of an entry in /proc/PID/pagemap: the page is the file's, or neither present nor swapped.
-_UNWRITTEN = bytes(flags for flags in range(256) if flags & 0x20 or not flags & 0xC0)
-_HIGHEST_BYTE = 7 if sys.byteorder == "little" else 0
 
 
 def private_view(path: str) -> memoryview:
@@ -35,39 +30,6 @@ def private_view(path: str) -> memoryview:
     memory = (ctypes.c_ubyte * size_bytes).from_address(address)
     weakref.finalize(memory, _libc.munmap, address, size_bytes).atexit = False
     return memoryview(memory).cast("B")
-
-
-class WriteWatch:
-    """Tells whether private views were written to, without reading them: the kernel has copied those pages."""
-
-    def __init__(self, views: list[memoryview]) -> None:
-        self._views = views
-        self._faults = -1
-
-    def was_written(self) -> bool:
-        """Returns whether any of the views was written to, or may have been.
-
-        Without a page fault since the last check, nothing has to be read.
-        """
-        usage = resource.getrusage(resource.RUSAGE_SELF)
-        before, self._faults = self._faults, usage.ru_minflt + usage.ru_majflt
-        if before == self._faults != 0:  # the first write to a page is a fault
-            return False
-        try:
-            with open("/proc/self/pagemap", "rb", buffering=0) as pages:
-                written = any(_has_copied_pages(pages.fileno(), view) for view in self._views)
-        except OSError:
-            written = True
-        if written:
-            self._faults = -1
-        return written
-
-
-def _has_copied_pages(pagemap: int, view: memoryview) -> bool:
-    """Returns whether /proc/self/pagemap shows a page of a copy-on-write view that no longer belongs to the file."""
-    first = ctypes.addressof(ctypes.c_ubyte.from_buffer(view)) // mmap.PAGESIZE
-    entries = os.pread(pagemap, 8 * -(-len(view) // mmap.PAGESIZE), 8 * first)
-    return bool(entries[_HIGHEST_BYTE::8].translate(None, _UNWRITTEN))
 
 
 def unpickle(pieces: Iterable[bytes | tuple[str, int, int]], buffers: list[memoryview]) -> Any:

@@ -139,7 +139,7 @@ def _dumps_by_value(value: object, stored: bool, extras: Extras | None, *, has_s
 
     It starts over if the first pass finds that extras, or the sizes of sets with futures, have to be sent too.
     """
-    from depalma.shipping import by_value  # importing cloudpickle takes time, and many programs do without it
+    from depalma.shipping import by_value, versions  # importing cloudpickle takes time, and many programs do without it
 
     dump = _Dump(stored)
     pickler = by_value.Pickler(dump, PROTOCOL, buffer_callback=dump.stays_inside)
@@ -155,7 +155,24 @@ def _dumps_by_value(value: object, stored: bool, extras: Extras | None, *, has_s
     dump.has_bytecode |= pickler.has_bytecode
     dump.has_definitions |= pickler.has_bytecode or pickler.has_classes
     dump.extras = pickler.extras
-    return dump.result()
+    data = dump.result()
+    return _prefixed(versions.prefix_for(bytes(data), pickler.slots, _reduce_to_bytes), data) if pickler.slots else data
+
+
+def _reduce_to_bytes(value: Any) -> tuple[Any, ...] | None:
+    """For the version of a global: returns the reduction of a future or a `Nested` to the pickle that stands for it."""
+    if issubclass(type(value), FutureArgument):
+        value = value._as_argument()
+    return (bytes, (bytes(value.data),)) if issubclass(type(value), Nested) else None
+
+
+def _prefixed(prefix: bytes, data: bytes) -> Packed:
+    """Returns a pickle with further opcodes before it."""
+    packed = Packed(prefix + data)
+    vars(packed).update(vars(as_packed(data)))
+    if packed.parts is not None:
+        packed.parts = [prefix, *packed.parts[0]], packed.parts[1]
+    return packed
 
 
 def as_packed(data: bytes) -> Packed:
@@ -183,11 +200,18 @@ def _assembly(pieces: list[Piece], buffers: list[Blob | Packed], *, read_only: b
 
 
 def _by_value_wanted() -> bool:
-    """Returns whether the user asked cloudpickle to send whole modules (`cloudpickle.register_pickle_by_value`)."""
-    if "cloudpickle" not in sys.modules:
+    """Returns whether the user asked cloudpickle to send whole modules (`cloudpickle.register_pickle_by_value`).
+
+    In a child of `spawn` the script is such a module, since it has a name that cloudpickle takes for importable.
+    """
+    main = sys.modules["__main__"]
+    is_spawned = main.__name__ == "__mp_main__"
+    if "cloudpickle" not in sys.modules and not is_spawned:
         return False
     import cloudpickle  # waits, if another thread is still importing it
 
+    if is_spawned:
+        cloudpickle.register_pickle_by_value(main)
     return bool(cloudpickle.list_registry_pickle_by_value())
 
 
@@ -229,9 +253,8 @@ class _Dump:
         return packed
 
     def reduce_object(self, value: Any) -> tuple[Any, ...] | None:
-        """Checks an array, and returns the reduction of a future or a `Nested`; None for any other value."""
-        shared_arrays.warn_if_shared(value)
-        return self.reduce_nested(value)
+        """Returns the reduction of a shared array, a future or a `Nested`; None for any other value."""
+        return shared_arrays.reduce_shared(value) or self.reduce_nested(value)
 
     def reduce_nested(self, value: Any, *, with_step: bool = True) -> tuple[Any, ...] | None:
         """Returns the reduction of a value that was pickled before, or of a future; None for any other."""
@@ -347,10 +370,9 @@ class _PlainPickler(pickle.Pickler):
             if isinstance(value, FutureArgument) or value._step == "stored_value":
                 raise pickle.PicklingError("the value may have definitions, which need the function to be loaded first")
             return self.found.reduce_nested(value, with_step=False)
-        shared_arrays.warn_if_shared(value)
         module = getattr(value, "__module__", None)
         if type(module) is str:
             if module == "__main__":
                 raise pickle.PicklingError("no worker has the script")
             self.found.modules.add(module)
-        return NotImplemented
+        return shared_arrays.reduce_shared(value) or NotImplemented

@@ -2,14 +2,32 @@
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+from depalma.shipping import coroutines
 
 #: Set by the worker, which has to know when a preparation of this name begins, and how it ends.
 watch: Callable[[str], AbstractContextManager[object]] = nullcontext
-#: Set by the worker, which adds a text to the warnings of the running task.
-warn: Callable[[str], object] = warnings.warn
+#: A worker serves one executor, so it has at most one initializer.
+is_initialized = False
+_directory = ""  #: where the initializer has gone
+
+
+def initialize(initializer: Callable[..., object], arguments: Iterable[Any]) -> None:
+    """Runs an initializer, and notes the working directory that it leaves. Errors: what it raises."""
+    global is_initialized, _directory
+    before = os.getcwd()
+    run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
+    is_initialized, _directory = True, os.getcwd() if os.getcwd() != before else ""
+
+
+def enter_directory() -> None:
+    """Goes to the working directory that the initializer has left, if it has changed that."""
+    if _directory:
+        os.chdir(_directory)
 
 
 def run(name: str, prepare: Callable[[], object]) -> None:

@@ -8,28 +8,30 @@ cloudpickle rebuilds a definition in two steps: it *makes* an empty one, which o
 *fills* it. `by_value.py` wraps these in `step(...)`. A process that has this module runs the function of that name
 below. Any other runs cloudpickle's own step, here called `default`.
 
-In a task, definitions join its `script.Script`. Anywhere else, as in a result, those that the process has already stand
-for their copies and are left unchanged.
+In a task, definitions join the worker's script by the rule of `script.py`. Anywhere else, as in a result, those that
+the process has already stand for their copies and are left unchanged.
 
 Stored jobs and results depend on the name of this module, on `choose`, and on the names and parameters in `_STEPS`.
 """
 
 from __future__ import annotations
 
-import enum
+import copyreg
+import linecache
+import marshal
 import os
 import pickle
 import sys
 import typing
 import warnings
 import weakref
-from collections.abc import Callable, Iterable, MutableMapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from types import FunctionType
 from typing import Any
 
 from depalma.shipping import class_building, loaded_functions, merging_keys, script, script_classes
-from depalma.shipping.script import LastingClass, Load, running_load
+from depalma.shipping.script import SCRIPT, Load, Slot, running_load
 
 Default = Callable[..., Any]
 #: The name of a file, the number of the first line, and the text from there on.
@@ -75,24 +77,34 @@ def choose(request: tuple[Any, ...], default: Default) -> Default:
 
 
 _CHOOSE = if_loaded(choose)
-_unfilled_outside_tasks = weakref.WeakValueDictionary[int, object]()
+#: The definitions that were made and are not filled yet, by `id`.
+_unfilled = weakref.WeakValueDictionary[int, object]()
+#: In a worker, by the id of a class: the names of the attributes with which the caller has last sent it.
+_sent_attributes: dict[str, set[str]] = {}
+_sources: dict[str, list[str]] = {}  #: in a worker, by file name; `...` stands for a line that was not sent
+#: cloudpickle gives these to the globals of each function.
+_MODULE_ATTRIBUTES = ("__name__", "__package__", "__path__", "__file__")
 
 
-def _unfilled() -> MutableMapping[int, object]:
-    """Returns the definitions that were made and not filled yet, by `id`. No others may be changed."""
-    load = running_load.get()
-    return _unfilled_outside_tasks if load is None else load.unfilled
+def member_slot(class_id: str, name: str) -> Slot:
+    """Returns the slot of all attributes of an enum's member."""
+    return class_id, f"{name}.__dict__"
 
 
 # ---------------------------------------------------------------- pickles within a call
+
+
+def _versions(default: Default, table: bytes) -> None:
+    """Notes the versions of the globals and class attributes that follow."""
+    if (load := running_load.get()) is not None:
+        load.add_versions(script.Versions(*marshal.loads(table)))
 
 
 def _job_function(default: Default) -> object:
     """Loads the function of the task's job, so that the definitions in a call's arguments can join those of the
     function.
     """
-    load = running_load.get()
-    return default() if load is None else load.task.job_function()
+    return default() if running_load.get() is None else script.job_function()
 
 
 def _shared_function(default: Default, data: bytes) -> object:
@@ -122,15 +134,33 @@ def _check_sizes(default: Default, value_and_sizes: tuple[object, merging_keys.S
 # ---------------------------------------------------------------- functions, and other objects that have a name
 
 
-def _globals(default: Default, attributes: dict[str, Any]) -> object:
-    """Returns the globals for the functions of the script. `attributes` are `__name__` and its like."""
+def _namespace(default: Default, owner: str, attributes: dict[str, Any]) -> object:
+    """Returns the globals for the functions of an owner. `attributes` are `__name__` and its like."""
     load = running_load.get()
-    if load is None or load.role != "call":
+    if load is None or not load.joins_script:
         return attributes
-    shared = load.script_to_extend().globals
-    for name, value in attributes.items():
-        shared.setdefault(name, value)
-    return shared
+    namespace = script.namespace_of(owner)
+    namespace.update(attributes)
+    return namespace
+
+
+def _globals(default: Default, values: dict[str, Any]) -> object:
+    """Brings globals of the script that no function names, and returns the script's globals."""
+    attributes = {name: values.pop(name) for name in _MODULE_ATTRIBUTES if name in values}
+    namespace: Any = _namespace(default, SCRIPT, attributes)
+    if (load := running_load.get()) is not None:
+        _bring_globals(load, namespace, values)
+    return namespace
+
+
+def _bring_globals(load: Load, namespace: dict[str, Any], values: dict[str, Any]) -> None:
+    """Assigns those of a pickle's globals that the worker lacks, or that the caller has changed."""
+    owner = script.owner_of(namespace)
+    for name, value in values.items():
+        if owner is None or load.takes((owner, name), is_held=name in namespace):
+            namespace[name] = value
+        elif name in namespace:
+            load.leave_unused((owner, name), namespace[name], value, partial(namespace.__setitem__, name))
 
 
 def _make_named(default: Default, name: str, *arguments: object) -> object:
@@ -140,32 +170,32 @@ def _make_named(default: Default, name: str, *arguments: object) -> object:
     """
     made = default(*arguments)
     load = running_load.get()
-    if load is None or load.role == "call":
-        names = vars(sys.modules["__main__"]) if load is None else load.script_to_extend().globals
-        known = names.get(name)
+    if load is None or (not _define(load, name, made) and load.joins_script):
+        known = (vars(sys.modules["__main__"]) if load is None else script.main).get(name)
         if type(known) is type(made) and getattr(known, "__code__", None) == getattr(made, "__code__", None):
             return known
-    if load is not None:
-        _define(load, name, made)
     if type(made).__weakrefoffset__:  # the others are made whole
-        _unfilled()[id(made)] = made
+        _unfilled[id(made)] = made
     return made
 
 
-def _define(load: Load, name: str, value: object) -> None:
-    """Adds a name to the task's script unless it exists, and notes the pickle, which child processes need to load
-    too."""
-    current = load.script_to_extend()
-    names = current.globals if load.role == "call" else current.other_names
-    if name not in names:
-        names[name] = value
-        current.pickles[load.data] = load.role
+def _define(load: Load, name: str, value: object) -> bool:
+    """Offers a function or class to the worker's script under its name. Returns whether it was assigned."""
+    load.has_definitions = True
+    if not load.joins_script:
+        script.foreign_names[name] = value
+    elif load.takes((SCRIPT, name), is_held=name in script.main):
+        script.main[name] = value
+        return True
+    return False
 
 
-def _fill_named(default: Default, target: object, state: object) -> None:
-    """Fills an object that `_make_named` has just made. One that existed before is left unchanged."""
-    if _unfilled().pop(id(target), None) is not None:
+def _fill_named(default: Default, target: object, state: Any) -> None:
+    """Fills an object that `_make_named` has just made. A function that existed before only brings its globals."""
+    if _unfilled.pop(id(target), None) is not None:
         default(target, state)
+    elif isinstance(target, FunctionType) and (load := running_load.get()) is not None:
+        _bring_globals(load, target.__globals__, state[1]["__globals__"])
 
 
 def _set_attributes(default: Default, target: object, attributes: dict[str, Any]) -> None:
@@ -175,64 +205,37 @@ def _set_attributes(default: Default, target: object, attributes: dict[str, Any]
 
 
 def _fill_function(default: Default, source: Source | None, function: FunctionType, state: tuple[Any, Any]) -> None:
-    """Fills a function as cloudpickle does.
-
-    In a task, it also registers the source lines, and keeps the globals that the script has already.
-    """
+    """Fills a function as cloudpickle does. In a task, it assigns only the globals that are due."""
     load = running_load.get()
     if load is not None:
         if source is not None:
-            _add_source(load, function, *source)
-        if load.role == "initializer":
-            script.initializers_code.append(function.__code__)
+            _add_source(function, *source)
         _, fields = state
-        _drop_duplicates(load, function.__globals__, fields)
+        _bring_globals(load, function.__globals__, fields["__globals__"])
+        fields["__globals__"] = {}
+        if fields["__defaults__"] or fields["__kwdefaults__"]:
+            load.last_steps.append(partial(_use_originals_as_defaults, load, function))
     default(function, state)
 
 
-def _fill_lister(default: Default, function: FunctionType, state: object) -> None:
-    """Fills a function that lists subclasses, and tells the worker of it (agent/workers/old_subclasses.py)."""
-    if (load := running_load.get()) is not None:
-        load.script_to_extend().lists_subclasses = True
-    default(function, state)
+def _use_originals_as_defaults(load: Load, function: FunctionType) -> None:
+    """In `def get(default=MISSING): if default is MISSING: ...` the two must stay the same object."""
+    if function.__defaults__:
+        function.__defaults__ = tuple(map(load.original, function.__defaults__))
+    if function.__kwdefaults__:
+        function.__kwdefaults__ = {name: load.original(value) for name, value in function.__kwdefaults__.items()}
 
 
-def _drop_duplicates(load: Load, present: dict[str, Any], fields: dict[str, Any]) -> None:
-    """Changes the fields of a function so that it uses the globals that are present, and not its copies of them."""
-    sent = fields["__globals__"]
-    for name in [name for name in sent if name in present]:
-        duplicate = sent.pop(name)
-        if duplicate is not present[name] and _has_identity(duplicate):
-            load.duplicates[id(duplicate)] = duplicate, present[name]
-    # In `def get(default=MISSING): if default is MISSING: ...` the two must stay the same object.
-    if load.duplicates and fields["__defaults__"]:
-        fields["__defaults__"] = tuple(_original(load, value) for value in fields["__defaults__"])
-    if load.duplicates and fields["__kwdefaults__"]:
-        fields["__kwdefaults__"] = {name: _original(load, value) for name, value in fields["__kwdefaults__"].items()}
-
-
-def _has_identity(value: object) -> bool:
-    """Returns whether two references to the value are meant as one object. Equal numbers share one by chance."""
-    kind = type(value)
-    return kind in (object, list, dict, set) or (kind.__module__ == "__main__" and not issubclass(kind, enum.Enum))
-
-
-def _original(load: Load, value: object) -> object:
-    """Returns the script's own object if `value` is this pickle's duplicate of it, and otherwise `value`."""
-    _, original = load.duplicates.get(id(value), (None, value))
-    return original
-
-
-def _add_source(load: Load, function: FunctionType, file: str, first_line: int, text: str) -> None:
-    """Adds a function's source lines to the task's script, so that tracebacks can show them although the host lacks the
-    file.
-    """
+def _add_source(function: FunctionType, file: str, first_line: int, text: str) -> None:
+    """Gives `linecache` a function's source lines, so that tracebacks show them although the host lacks the file."""
     if function.__globals__.get("__name__") != "__main__" and os.path.exists(file):
         return  # the host may import this module, and then needs all of its lines
-    lines = load.script_to_extend().sources.setdefault(file, [])
+    lines = _sources.setdefault(file, [])
+    # An entry without a time of modification is never compared with the disk. IPython shows its cells this way.
+    linecache.cache[file] = (0, None, lines, file)
     sent = [f"{line}\n" for line in text.removesuffix("\n").split("\n")]
     start = first_line - 1
-    lines.extend(["\n"] * (start - len(lines)))
+    lines.extend(["...\n"] * (start - len(lines)))
     lines[start : start + len(sent)] = sent
 
 
@@ -240,44 +243,16 @@ def _add_source(load: Load, function: FunctionType, file: str, first_line: int, 
 
 
 def _make_class(default: Default, class_id: str, is_named: bool, outline: tuple[Any, ...], *_: object) -> type:
-    """Returns the class with cloudpickle's id `class_id`: the one that the process or task has already, or else a new
-    empty one.
-    """
-    load = running_load.get()
-    if load is None:
-        cls = script_classes.tracked(class_id)
-        if cls is None:
-            cls = class_building.make(class_building.Outline(*outline))
-            _unfilled()[id(cls)] = cls
-            script_classes.track(class_id, cls)
-        return cls
-    cls = _class_of_task(load, class_id, class_building.Outline(*outline))
-    if load.role == "initializer":
-        script.initializers_classes.add(class_id)
-    if is_named:
-        _define(load, cls.__qualname__, cls)
-    return cls
-
-
-def _class_of_task(load: Load, class_id: str, outline: class_building.Outline) -> type:
-    """Returns the task's one copy of a class, creating it if necessary, and decides whether this pickle may fill it.
-
-    A worker that keeps its state reuses the class of earlier tasks.
-    """
-    current = load.script_to_extend()
-    if class_id in current.classes:
-        cls = current.classes[class_id]
-        # While an initializer runs, the methods that it calls have to see the globals that it sets.
-        if load.role == "initializer" or (load.role == "call" and class_id in current.provisional):
-            current.provisional.discard(class_id)
-            load.unfilled[id(cls)] = cls
-        return cls
-    kept = script.lasting_classes.get(class_id)
-    cls = class_building.make(outline) if kept is None else kept.cls
-    current.classes[class_id] = load.unfilled[id(cls)] = cls
-    script_classes.track(class_id, cls)
-    if load.role == "stored":
-        current.provisional.add(class_id)
+    """Returns the class with cloudpickle's id `class_id`: the one that the process has already, or a new empty one."""
+    cls = script_classes.tracked(class_id)
+    if cls is None:
+        cls = class_building.make(class_building.Outline(*outline))
+        _unfilled[id(cls)] = cls
+        script_classes.track(class_id, cls)
+    if (load := running_load.get()) is not None:
+        script_classes.latest[cls.__module__, cls.__qualname__] = cls
+        if is_named:
+            _define(load, cls.__qualname__, cls)
     return cls
 
 
@@ -295,7 +270,7 @@ def _check_order(default: Default, subclasses: list[type], cls: type) -> None:
 
 def _add_members(default: Default, members: list[tuple[Any, ...]], cls: Any) -> None:
     """Gives an enum that was just made its members, before any attribute that refers to them is unpickled."""
-    if id(cls) in _unfilled() and not cls.__members__:
+    if id(cls) in _unfilled and not cls.__members__:
         class_building.add_members(cls, [class_building.Member(*member) for member in members])
 
 
@@ -304,7 +279,7 @@ def _begin_members(default: Default, beginnings: list[tuple[Any, ...]], order: d
 
     `order` has the method by which a flag lists its members. It needs their attributes, so the default must not set it.
     """
-    if id(cls) in _unfilled() and not cls.__members__:
+    if id(cls) in _unfilled and not cls.__members__:
         default(cls)
         class_building.begin_members(cls, [class_building.Beginning(*beginning) for beginning in beginnings])
         class_building.set_attributes(cls, order)
@@ -312,7 +287,7 @@ def _begin_members(default: Default, beginnings: list[tuple[Any, ...]], order: d
 
 def _set_early(default: Default, attributes: dict[str, Any], cls: type) -> None:
     """Sets attributes before the class is filled, because instances within its other attributes need them."""
-    if id(cls) in _unfilled():
+    if id(cls) in _unfilled:
         missing = {name: value for name, value in attributes.items() if name not in vars(cls)}
         class_building.set_attributes(cls, missing)
 
@@ -320,56 +295,60 @@ def _set_early(default: Default, attributes: dict[str, Any], cls: type) -> None:
 def _fill_class(
     default: Default, class_id: str, _done: Iterable[object], fields: tuple[Any, ...], cls: type, _state: object
 ) -> None:
-    """Sets the attributes of a class that this pickle is to fill.
+    """Sets the attributes of a new class, and in a worker those of a known class that the caller has changed.
 
-    Other classes, such as the caller's own, are left unchanged.
+    A result leaves the caller's own classes unchanged.
     """
-    if id(cls) not in _unfilled():
-        return
     body = class_building.Body(*fields)
-    load = running_load.get()
-    if load is None:
+    is_new = id(cls) in _unfilled
+    if (load := running_load.get()) is not None:
+        _fill_class_of_worker(load, class_id, cls, body, is_new=is_new)
+    elif is_new:
         class_building.fill(cls, body)
-    else:
-        body.attributes.update({name: _original(load, value) for name, value in body.attributes.items()})
-        _fill_class_of_task(load, class_id, cls, body)
-    _unfilled().pop(id(cls), None)
+    _unfilled.pop(id(cls), None)
 
 
-def _fill_class_of_task(load: Load, class_id: str, cls: type, body: class_building.Body) -> None:
-    """Fills a class of the task's script.
+def _fill_class_of_worker(load: Load, class_id: str, cls: type, body: class_building.Body, *, is_new: bool) -> None:
+    """Applies the rule for globals to the attributes of a class."""
 
-    In a worker that keeps its state, attributes that earlier tasks have assigned keep their values.
-    """
-    current = load.script_to_extend()
-    assigned_by_tasks = {}
-    if class_id in script.lasting_classes:
-        sent = script.lasting_classes[class_id].sent
-        assigned_by_tasks = {name: value for name, value in vars(cls).items() if sent.get(name, value) is not value}
-    # The members of an enum are never replaced but filled anew, which would undo what the initializer has done to them.
-    changed_members = assigned_by_tasks.keys() & body.member_attributes.keys()
-    for name in changed_members:
-        del body.member_attributes[name]
-    class_building.fill(cls, body)
+    def assign(name: str, value: object) -> None:
+        class_building.set_attributes(cls, {name: value}, in_place=True)
+
+    def use_originals() -> None:
+        for name, value in attributes.items():
+            if (original := load.original(value)) is not value:
+                assign(name, original)
+
+    held, attributes = vars(cls), {}
+    for name, value in body.attributes.items():
+        if load.takes((class_id, name), is_held=name in held and not is_new) or is_new:
+            attributes[name] = value
+        elif name in held:
+            load.leave_unused((class_id, name), held[name], value, partial(assign, name))
+    members = body.member_attributes.items()
+    changed = {name: value for name, value in members if load.takes(member_slot(class_id, name), is_held=not is_new)}
+    class_building.fill(cls, body._replace(attributes=attributes, member_attributes=changed), in_place=not is_new)
+    load.last_steps.append(use_originals)
     if body.reducer is not None:
-        current.reducers[cls] = body.reducer
-    if load.task.keeps_state:
-        sent = {**vars(cls), **dict.fromkeys(changed_members, script.CHANGED_HERE)}
-        script.lasting_classes[class_id] = LastingClass(cls, sent, current)
-        class_building.set_attributes(cls, assigned_by_tasks)
+        copyreg.dispatch_table[cls] = body.reducer
+    if load.role != "stored":
+        for deleted in (_sent_attributes.get(class_id, set()) - body.attributes.keys()) & held.keys():
+            type.__delattr__(cls, deleted)
+        _sent_attributes[class_id] = set(body.attributes)
 
 
 _STEPS: dict[str, Callable[..., Any]] = {
+    "versions": _versions,
     "job_function": _job_function,
     "shared_function": _shared_function,
     "check_sizes": _check_sizes,
     "stored_value": _stored_value,
+    "namespace": _namespace,
     "globals": _globals,
     "make_named": _make_named,
     "fill_named": _fill_named,
     "set_attributes": _set_attributes,
     "fill_function": _fill_function,
-    "fill_lister": _fill_lister,
     "make_class": _make_class,
     "check_order": _check_order,
     "add_members": _add_members,

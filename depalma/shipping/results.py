@@ -140,18 +140,21 @@ def _dump(value: object) -> _Parts:
         pickle.dump(value, by_name, 5)
     except Exception:
         by_name.clear()
-    if by_name and (script.current() is None or not by_name.mention(b"__main__")):
+    if by_name and (not script.is_in_worker() or not by_name.mention(b"__main__")):
         return by_name
-    from depalma.shipping import by_value
+    from depalma.shipping import by_value, versions
 
     # Classes of the script go by value, so that another program can read the result too.
     parts = _Parts()
+    pickler = by_value.Pickler(parts, 5)
     try:
-        by_value.Pickler(parts, 5).dump(value)
+        pickler.dump(value)
     except Exception:
         if not by_name:
             raise
         return by_name  # the task has put something like a connection into the class or the globals of its methods
+    if pickler.slots:  # The result may become the argument of another task.
+        parts.insert(0, versions.as_prefix(script.versions_for_result(pickler.slots)))
     return parts
 
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-_names: list[tuple[type, set[str]]] = []
+#: In a worker: the latest class of each name. cloudpickle's tables are weak, but what calls put into a class must stay.
+latest: dict[tuple[str, str], type] = {}
 
 
 def _tables() -> Any:
@@ -35,25 +36,7 @@ def is_tracked(cls: type) -> bool:
     return cls in _tables()._DYNAMIC_CLASS_TRACKER_BY_CLASS
 
 
-def note() -> None:
-    """In a worker: notes which attributes the script's classes have after loading, for `put_back`."""
-    if known := getattr(sys.modules.get("cloudpickle.cloudpickle"), "_DYNAMIC_CLASS_TRACKER_BY_ID", None):
-        classes = (each for each in known.values() if isinstance(each, type) and each.__module__ == "__main__")
-        _names[:] = [(each, set(vars(each))) for each in classes]
-
-
-def forget_notes() -> None:
-    """Lets go of the classes that `note` has seen."""
-    _names.clear()
-
-
-def put_back() -> None:
-    """In a worker: removes the attributes that a task has added to the script's classes since `note`.
-
-    A class of a client before 0.4 is made once a process. Loading it again sets its attributes anew, but removes none.
-    """
-    while _names:
-        kind, names = _names.pop()
-        for name in vars(kind).keys() - names:
-            if not name.endswith("__"):  # not what the interpreter and libraries note there
-                type.__delattr__(kind, name)
+def id_of(cls: type) -> str | None:
+    """Returns the id of a class that was sent or received by value."""
+    class_id: str | None = _tables()._DYNAMIC_CLASS_TRACKER_BY_CLASS.get(cls)
+    return class_id

@@ -35,7 +35,4 @@ def value_of(key: int) -> Any:
         raise RuntimeError("this call has a future among its arguments, but its job does not name that future's task")
     if isinstance(result, bytes):
         return results.load_value(result)
-    view = loading.mapped(result)
-    if loading.writable is not None:
-        loading.writable.append(view)
-    return results.load_value(view)
+    return results.load_value(loading.mapped(result))

@@ -93,7 +93,7 @@ def reduce_definition(value: Any) -> Reduction | None:
     Pickle would refer to these by a name that the other side cannot import.
     """
     kind = type(value)
-    if kind not in _DEFINITIONS or _is_importable(value):
+    if kind not in _DEFINITIONS or is_importable(value):
         return None
     if kind is _CACHED_FUNCTION:
         decorator = Applied(functools.partial(functools.lru_cache, **value.cache_parameters()))
@@ -115,7 +115,7 @@ def name_of(definition: Any) -> str:
     return str(getattr(definition, "__qualname__", None) or getattr(definition, "__name__", ""))
 
 
-def _is_importable(definition: Any) -> bool:
+def is_importable(definition: Any) -> bool:
     """Returns whether another process finds this very object by its module and name, so pickle can refer to it."""
     module = getattr(definition, "__module__", "__main__")
     try:

@@ -6,13 +6,11 @@ import atexit
 import logging
 import os
 import random
-import re
 import sqlite3
 import string
 import subprocess
 import sys
 import time
-from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -66,29 +64,8 @@ def test_an_initializer_runs_once_in_each_worker_of_its_executor(client: Client)
     assert client.submit(main["use"], 0).result(60)[1:4] == (1, None, [])
 
 
-@pytest.mark.parametrize(
-    ("body", "lost"),
-    [
-        ("rows.append(row)", "rows"),
-        ("Log.rows.append(row)", "Log.rows"),
-        ("default.append(row)", "add"),
-        ("own.append(row)", None),
-        ("Log.rows.append(row); Log.rows = []", None),
-        ("return rows, Log.rows", None),
-        ("Mode.A | Mode.B", None),
-    ],
-)
-def test_the_caller_is_warned_of_a_lost_change_in_place(client, caplog, body, lost):
-    lines = ["rows = []", "class Log: rows = []", "def set_up(): global own; own = []"]
-    lines += ["import enum", "class Mode(enum.Flag): A = 1; B = 2"]
-    main = script("\n".join([*lines, f"def add(row, default=[]): {body}", "def run(row): add(row)"]))
-    with client.executor(max_workers=1, initializer=main["set_up"]) as executor:
-        list(executor.map(partial(main["run"]), range(3)))
-    assert re.findall(r"has changed (\S+) in place", caplog.text) == ([lost] if lost else [])
-
-
 @pytest.mark.parametrize("base", ["object", "WithHook"])
-def test_an_initializers_change_of_a_class_from_a_registry_is_kept_or_named(client, caplog, base):
+def test_an_initializers_change_of_a_class_from_a_registry_is_kept(client, base):
     main = script(f"""
 import string
 class WithHook:
@@ -102,37 +79,14 @@ def load_all(*_):
 """)
     with client.executor(max_workers=1, initializer=main["load_all"], initargs=(main["Plugin"],)) as executor:
         assert list(executor.map(main["Plugin"](), range(3))) == [2, 2, 2]
-    assert "in place" not in caplog.text
-    with client.executor(max_workers=1, initializer=main["load_all"]) as executor:
-        list(executor.map(main["Plugin"](), range(3)))
-    assert "has changed Plugin.words in place" in caplog.text
 
 
-def test_setting_up_logging_does_not_freeze_class_data_that_holds_a_logger(client, caplog):
+def test_setting_up_logging_does_not_freeze_class_data_that_holds_a_logger(client):
     main = script("class Sweep: model = None\ndef rate(): return Sweep.model[0]")
     with client.executor(max_workers=1, initializer=logging.basicConfig) as executor:
         for rate in range(3):
             main["Sweep"].model = rate, logging.getLogger("model")
             assert executor.submit(main["rate"]).result(60) == rate
-    assert "in place" not in caplog.text
-
-
-@pytest.mark.parametrize("is_harmful", [False, True])
-def test_a_library_object_that_the_check_for_changes_has_stripped_is_named(client, tmp_path, is_harmful):
-    library = tmp_path / "site-packages"
-    library.mkdir()
-    (library / "stemming.py").write_text(f"""
-class Stemmer:
-    def __init__(self): self.ending = "s"
-    def __getstate__(self):
-        state = vars(self) if {is_harmful} else vars(self).copy()
-        state["ending"] = None
-        return state
-""")
-    (tmp_path / "words.py").write_text("import stemming\nown = stemming.Stemmer()\ndef ending(_): return own.ending")
-    job = client.map("words:ending", [0], env={"PYTHONPATH": f"{library}:{tmp_path}"})
-    (task,) = job.wait(60).tasks()
-    assert ("stemming.Stemmer" in " ".join(task.warnings)) is is_harmful
 
 
 def test_calls_fail_with_what_their_initializer_raises(client: Client) -> None:
@@ -147,16 +101,6 @@ def test_max_tasks_per_child_is_kept(client: Client) -> None:
         assert len(set(executor.map(lambda _: os.getpid(), range(5)))) == 5
 
 
-def test_no_call_sees_what_another_wrote_into_a_large_closure(client: Client) -> None:
-    large = np.zeros(300_000)
-
-    def writes(_: int) -> float:
-        large[200_000] += 1
-        return float(large[200_000])
-
-    assert list(client.map(writes, range(6)).results()) == [1] * 6
-
-
 def test_a_large_closure_that_is_only_read_stays_loaded(client: Client) -> None:
     class Stamp:
         def __reduce__(self) -> Any:
@@ -165,13 +109,6 @@ def test_a_large_closure_that_is_only_read_stays_loaded(client: Client) -> None:
     large, loaded_at = np.zeros(300_000), Stamp()
     found = set(client.map(lambda _: (os.getpid(), loaded_at, large.sum()), range(8)).results())
     assert len(found) == len({pid for pid, _, _ in found})
-
-
-def test_no_call_sees_what_another_added_to_a_class_of_the_script(client: Client) -> None:
-    counter = script("class C:\n def count(self, _):\n  C.n = getattr(C, 'n', 0) + 1\n  return C.n")["C"]()
-    with client.executor() as executor:
-        for function in (lambda _: counter.count(0), counter.count, lambda _: counter.count(1)):
-            assert list(executor.map(function, range(4))) == [1] * 4
 
 
 def test_an_executor_sees_a_cell_that_was_run_again(client: Client) -> None:
@@ -305,48 +242,6 @@ def test_an_output_that_setup_keeps_open_gets_a_warning(client: Client) -> None:
 
     job = client.map(Writer(), range(2), outputs=["*.txt"], max_running=1, on_host=client.hosts()[0].name).wait(60)
     assert "keeps log.txt open" in job.tasks()[0].warnings[0]
-
-
-@pytest.mark.parametrize(
-    ("method", "call", "is_warned"),
-    [
-        ("return level", "global level; level += 1; model.use()", True),
-        ("global level; level += 1", "model.use(); return level", True),
-        ("return sum(level for _ in 'a')", "global level; level += 1; model.use()", True),
-        ("return globals()['level']", "global level; level += 1; model.use()", True),
-        ("return self.level", "global level; level += 1", False),
-        ("return 1", "global level; level += 1; model.use()", False),
-        ("return level", "return model.use(), level", False),
-    ],
-)
-def test_a_global_that_is_seen_one_call_late_gets_a_warning(client: Client, method, call, is_warned) -> None:
-    lines = ["level = 0", f"class Model:\n def use(self): {method}", f"def run(): {call}"]
-    load = "def load(): global model; model = Model(); import warnings; warnings.simplefilter('error')"
-    main = script("\n".join([*lines, load]))
-    with client.executor(initializer=main["load"]) as executor:
-        future = executor.submit(main["run"])
-        future.result(60)
-    assert ("only from the next call on" in client.job(future.job_id).logs(stream="stderr")) == is_warned
-
-
-@pytest.mark.parametrize(
-    ("helper", "assignment", "is_warned"),
-    [
-        ("return level", "level = number", True),
-        ("global level; level += 1", "pass", True),
-        ("return level", "pass", False),
-        ("return 1", "level = number", False),
-    ],
-)
-def test_a_function_that_a_call_has_kept_is_warned_of(client: Client, helper, assignment, is_warned) -> None:
-    run = f"def run(number): global fast, level; {assignment}; fast = fast or [partial(lambda: helper())]; fast[0]()"
-    lines = ["from functools import partial", "level = fast = 0", "def load(): pass", f"def helper(): {helper}", run]
-    main = script("\n".join(lines))
-    with client.executor(max_workers=1, initializer=main["load"]) as executor:
-        futures = [executor.submit(main["partial"](main["run"], number)) for number in (1, 2, 3)]
-    assert [future.result() for future in futures] == [None] * 3
-    warnings = [text for task in client.job(futures[0].job_id).tasks() for text in task.warnings]
-    assert any("its own copy of the global level" in text for text in warnings) == is_warned
 
 
 def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:
@@ -569,57 +464,6 @@ def test_a_worker_that_has_kept_a_younger_subclass_warns_of_the_order(client: Cl
         executor.submit(main["one"]).result(60)
         with pytest.raises(RuntimeWarning, match="another order"):
             executor.submit(main["every"]).result(60)
-
-
-@pytest.mark.parametrize("lister", ["script", "module"])
-def test_a_class_of_a_module_lists_no_subclasses_of_earlier_scripts(client, tmp_path, monkeypatch, lister) -> None:
-    listing = "def amounts(): return [cls.amount for cls in Step.__subclasses__()]\n"
-    (tmp_path / f"steps_of_{lister}.py").write_text("class Step: pass\n" + listing * (lister == "module"))
-    (tmp_path / "table").write_text("read")
-    monkeypatch.syspath_prepend(tmp_path)
-    for amount in range(6):
-        main = script(
-            f"from steps_of_{lister} import *\nclass Add(Step): amount = {amount}\n{listing * (lister == 'script')}"
-            "def work(step):\n with open('table') as table: return amounts(), table.read()"
-        )
-        job = client.map(main["work"], [main["Add"]()] * 3, inputs=[tmp_path / "table"])
-        assert list(job.results()) == [([amount], "read")] * 3
-
-
-def test_subclasses_in_arguments_are_loaded_once_and_cost_no_worker(client, tmp_path, monkeypatch) -> None:
-    (tmp_path / "steps_in_arguments.py").write_text("class Step: pass\n")
-    monkeypatch.syspath_prepend(tmp_path)
-    main = script(
-        "import os\nfrom steps_in_arguments import Step\nclass Add(Step):\n def __getstate__(self): return 1\n"
-        " def __setstate__(self, _): os.mkdir('made')\n"
-        "def work(step): return os.getpid(), len(Step.__subclasses__())"
-    )
-    job = client.map(main["work"], [main["Add"]()] * 40, inputs=[tmp_path / "steps_in_arguments.py"], outputs=["*.py"])
-    workers, counts = map(set, zip(*job.results(), strict=True))
-    assert counts == {1}
-    assert len(workers) <= 20
-
-
-def test_a_subclass_that_a_cache_holds_does_not_reach_the_next_job(client, tmp_path, monkeypatch) -> None:
-    (tmp_path / "cached_steps.py").write_text("class Step: pass\n")
-    monkeypatch.syspath_prepend(tmp_path)
-    for amount in range(6):
-        main = script(
-            f"import typing\nfrom cached_steps import Step\nclass Add(Step): amount = {amount}\n"
-            "def work():\n typing.List[Add]\n return [cls.amount for cls in Step.__subclasses__()]"
-        )
-        assert client.submit(main["work"]).result(60) == [amount]
-
-
-def test_the_caller_is_warned_of_a_held_subclass_that_a_call_can_see(client, tmp_path, monkeypatch, caplog) -> None:
-    (tmp_path / "held_steps.py").write_text("class Step: pass\n")
-    monkeypatch.syspath_prepend(tmp_path)
-    main = script(
-        "import typing\nfrom held_steps import Step\nclass Add(Step): pass\n"
-        "def work(step):\n typing.List[type(step)]\n return len(Step.__subclasses__())"
-    )
-    assert max(client.map(main["work"], [main["Add"]()] * 40, echo=False).results()) > 1
-    assert caplog.text.count("also lists an earlier call's Add") == 1
 
 
 def test_hundreds_of_subclasses_may_name_the_last(client: Client) -> None:

@@ -111,11 +111,14 @@ def test_a_function_stays_loaded_while_its_arguments_bring_classes(run: Run) -> 
         loaded_at, counted = Stamp(), []
         def work(item):
             return loaded_at, item.count()
-        print(len(set(client.map(work, [Item()] * 4).results())))
+        def show(results):
+            stamps, counts = zip(*results)
+            print(len(set(stamps)), max(counts) - min(counts))
+        show(client.map(work, [Item()] * 4).results())
         for function in (work, lambda item: work(item)):  # that of the executor's job, and another
-            print(len({executor.submit(function, Item()).result() for _ in range(4)}))
+            show(executor.submit(function, Item()).result() for _ in range(4))
     """)
-    assert printed == "1\n" * 3
+    assert printed == "1 3\n" * 3
 
 
 def test_calls_see_what_an_initializer_assigns_to_a_class(run: Run) -> None:

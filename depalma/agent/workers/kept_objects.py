@@ -10,28 +10,29 @@ from __future__ import annotations
 import gc
 from contextlib import suppress
 from io import BufferedRandom, BufferedWriter, FileIO, IOBase, TextIOWrapper
+from os import PathLike
+from types import BuiltinFunctionType, FunctionType, ModuleType
 
-from depalma.shipping import initializer, loaded_functions, script
+from depalma.shipping import loaded_functions, script, script_classes
 
 #: What all files inherit from. A check against `IOBase` itself, an abstract class, is too slow for a large heap.
 _FILE_TYPES = IOBase.__bases__
+_DEFINITIONS_AND_CONSTANTS = (ModuleType, FunctionType, BuiltinFunctionType, type, str, int, float, PathLike)
 
 
 def drop_kept_state() -> None:
-    """Frees the loaded functions and classes and the initializer's globals, without losing what they have written."""
+    """Frees the loaded functions and the script's globals and classes, without losing what they have written."""
     files = _all_files()
     loaded_functions.forget_all()
-    initializer.lost_changes.forget_all()
-    script.lasting_classes.clear()
+    script_classes.latest.clear()
     gc.collect()
-    initializer.forget_globals()
+    for namespace in script.namespaces():  # What a `__del__` may well use goes last.
+        for name in reversed(list(namespace)):
+            if name != "__builtins__" and not issubclass(type(namespace.get(name)), _DEFINITIONS_AND_CONSTANTS):
+                namespace.pop(name, None)
     gc.collect()
-    _release(files)
-
-
-def collect_garbage() -> None:
-    """Frees the objects that only cycles keep alive, without losing what they have written."""
-    files = _all_files()
+    for namespace in script.namespaces():
+        namespace.clear()
     gc.collect()
     _release(files)
 

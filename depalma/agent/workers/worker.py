@@ -282,9 +282,8 @@ class Worker:
             found = f"{sys.executable} is Python {results.PYTHON}"
             error = f"HostMismatch: made by Python {job.caller_python}, but {found}"
             return Outcome(error=error, error_code="host_mismatch")
-        script.begin_task(job.function, keeps_state=True)
+        script.begin_task(job.function)
         preparation.watch = partial(self._preparing, task)
-        preparation.warn = partial(self._warn, task, kind="warning")
         try:
             value = self._call(task)
             if clients := sys.modules.get("depalma.client.lifetime"):
@@ -295,7 +294,6 @@ class Worker:
                 os._exit(1)
             return self._failure(problem)._replace(system_exit=outcomes.exit_code_of(problem))
         finally:
-            script.end_task()
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:
                 reporting.end_task()

@@ -64,5 +64,5 @@ class WorkerJob:
         if not (self.pickled or self.path):
             raise RuntimeError("neither the job nor the task's argument names a function")
         if self.has_one_task:
-            return loaded_functions.load(self.pickled or self.path)
+            return loaded_functions.load(self.pickled or self.path)[0]
         return loaded_functions.function_of(self.pickled or self.path, self.key)

@@ -394,8 +394,9 @@ def check_decorated_functions():
 
 
 def check_shared_closure():
+    before = read_count()
     add_one()
-    return read_count()
+    return read_count() - before
 
 
 def check_names_and_order_of_attributes():
@@ -484,7 +485,7 @@ def check_init_subclass():
     class Later(Square, corners=5):
         title = "later"
 
-    return Shape.registry
+    return Shape.registry.pop(), Shape.registry
 
 
 def check_subclasses():
@@ -651,8 +652,9 @@ def check_global_generator():
 
 
 def check_arguments_share_the_globals_of_the_function(visitor):
+    before = calls
     default, is_empty = visitor.visit()
-    return calls, default is EMPTY, is_empty
+    return calls - before, default is EMPTY, is_empty
 
 
 def check_arguments_are_the_definitions_of_the_function(given):
