@@ -1,4 +1,4 @@
-"""In a worker: has imports find an unpacked bundle, before what is installed."""
+"""In a worker: has imports find an unpacked bundle, before the code log and what is installed."""
 
 from __future__ import annotations
 
@@ -11,32 +11,26 @@ from types import CodeType
 from depalma.shipping import bundle
 
 
-def install(directory: str, *, before_code_log: bool) -> list[str]:
+def install(directory: str) -> list[str]:
     """Makes the modules of a bundle importable, and returns their names.
 
-    A module that the code log has too is skipped, unless `before_code_log` is set. That is needed for the tasks of
-    users: otherwise whoever adds `helpers.py` to the code log would have it run as each user who has a module of that
-    name.
+    They come before the code log, or whoever has added a `helpers.py` there would replace everybody's own.
     """
     with open(f"{directory}/{bundle.MODULES}", encoding="utf-8") as file:
-        names = [name for name in file.read().splitlines() if before_code_log or not _in_code_log(name)]
+        names = file.read().splitlines()
     prefixes = tuple(f"{name}." for name in names)
     for name in [name for name in sys.modules if f"{name}.".startswith(prefixes)]:
         del sys.modules[name]  # the host's own, from the fork server
     tops = {name.partition(".")[0] for name in names}
-    homes = {top: _same_on_host(top, directory) or directory for top in tops if not _in_code_log(top)}
-    if before_code_log:
-        homes |= {top: directory for top in tops if PathFinder.find_spec(top, sys.path[:1])}
+    homes = {top: directory if _in_code_log(top) else _same_on_host(top, directory) or directory for top in tops}
     sys.path.insert(1, directory)
-    sys.meta_path.insert(0, _Finder(directory, homes, frozenset(names if before_code_log else ())))
+    sys.meta_path.insert(0, _Finder(directory, homes, frozenset(names)))
     return names
 
 
-def _in_code_log(name: str) -> bool:
-    """Returns whether the code log, which is the first entry of a worker's `sys.path`, has a module of this name."""
-    *packages, last = name.split(".")
-    spec = PathFinder.find_spec(last, [os.path.join(sys.path[0], *packages)])
-    return spec is not None and spec.origin is not None
+def _in_code_log(top: str) -> bool:
+    """Returns whether the code log, which is the first entry of a worker's `sys.path`, has this top-level name."""
+    return PathFinder.find_spec(top, sys.path[:1]) is not None
 
 
 def _same_on_host(name: str, directory: str) -> str:

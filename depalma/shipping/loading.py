@@ -17,7 +17,7 @@ _shipped: set[str] = set()
 directories: list[str] = []
 
 
-def enter(root: str, user_code: tuple[str, ...], *, of_user: bool) -> None:
+def enter(root: str, user_code: tuple[str, ...]) -> None:
     """Prepares a worker in the agent's directory `root` for tasks with these bundles. Errors: OSError, ValueError."""
     global _root, _entered
     _root = root
@@ -26,7 +26,7 @@ def enter(root: str, user_code: tuple[str, ...], *, of_user: bool) -> None:
 
         directories[:] = [bundle_directories.unpacked(_path(digest), f"{root}/scratch/shipped") for digest in user_code]
         for directory in reversed(directories):
-            names = bundle_imports.install(directory, before_code_log=of_user)
+            names = bundle_imports.install(directory)
             _shipped.update(name.partition(".")[0] for name in names)
         _entered = user_code
 

@@ -79,7 +79,7 @@ def _load_in_child(root: str, pickles: dict[bytes, script.Role], results: bytes)
     if script.is_in_worker():
         return  # the task itself has copied the name
     install()
-    loading.enter(root, (), of_user=False)
+    loading.enter(root, ())
     source_results.begin_task(results)
     script.begin_task(lambda: None)
     preparation.is_initialized = True  # The pickle of a call would run the initializer.

@@ -360,7 +360,7 @@ class Worker:
         if self._entered is None:  # All jobs of a worker have the same PYTHONPATH.
             project = self._project.start if self._project else ""
             job.python_path.add_absolute_entries(project=project, last=attempt_packages.site_of(self.scratch))
-        loading.enter(self.root, job.user_code, of_user=job.of_user)
+        loading.enter(self.root, job.user_code)
         self._entered, self._task_variables = job, {}
         if self._dropped is not None:
             self._dropped.begin_job()

@@ -78,7 +78,7 @@ class WorkerHandle:
         settings = plan.variables.resolve(), plan.cwd, limits, spec.log_levels or {}, spec.unset_env
         shared = (plan.job.key, spec.function, inline, function_path, *settings)
         has_one_task = spec.count == 1 and not spec.open
-        rest = self.worker_key.user_code, bool(plan.user), has_one_task, spec.outputs, spec.preload
+        rest = self.worker_key.user_code, has_one_task, spec.outputs, spec.preload
         data = marshal.dumps(shared)
         if len(data) <= ARGUMENT_LIMIT_BYTES:
             return shared, rest

@@ -23,7 +23,7 @@ class WorkerJob:
     def __init__(self, shared: tuple[Any, ...], rest: tuple[Any, ...]) -> None:
         self.key, self.reference, self.pickled, self.path = shared[:4]
         self.environment, self.cwd, self.isolation, self.log_levels, self._unset = shared[4:]
-        self.user_code, self.of_user, self.has_one_task, self.outputs, self.preload = rest
+        self.user_code, self.has_one_task, self.outputs, self.preload = rest
         self.checkpoint: str = self.environment.get(CHECKPOINT_VARIABLE, "")
         python_path = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), python_path
