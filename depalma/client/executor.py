@@ -285,7 +285,7 @@ class Executor(StandardExecutor):
         self._job.add(Call(future, call, callee.job))
 
     def _prepare(self, fn: Function) -> PreparedJob:
-        """Returns the executor's job without tasks, made at the first call.
+        """Returns the executor's job without tasks, made at the first call, with the project's files as they are now.
 
         If that call is of a plain function, the function is stored with the job, so that later calls of it need not
         carry it.
@@ -302,6 +302,8 @@ class Executor(StandardExecutor):
                 if not isinstance(fn, types.FunctionType) or sources.futures_in([prepared.function]):
                     prepared = replace(prepared, function=b"")
                 self._prepared = prepared
+            elif self._prepared.attached is not None:
+                self._prepared = self._prepared.attached.with_current_files(self._prepared, self._core.run)
             return self._prepared
 
     def _for_own_workers(self, prepared: PreparedJob) -> PreparedJob:
@@ -321,7 +323,7 @@ class Executor(StandardExecutor):
         If it equals the function that is stored with the job, its `value` is None, and calls leave it out. `may_change`
         says that user code runs before the last of the calls is pickled, so a callable object is pickled at once.
         """
-        job = self._prepared or self._prepare(fn)
+        job = self._prepare(fn)
         if self._initializer is not None:
             may_be_of_job = isinstance(fn, types.FunctionType) and bool(job.function)
             fn = self._initializer.before(fn)

@@ -29,6 +29,7 @@ from depalma.client.uploads import Confirmed
 from depalma.client.worker_exits import PrivateWorkers
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model import MAX_TASKS
+from depalma.model.jobs import Dependency
 from depalma.model.sources import SAME_SUBMISSION
 from depalma.model.submit_directory import DirectoryChoice
 from depalma.model.wire import TaskResult
@@ -69,6 +70,7 @@ class ExecutorJob:
         self._sender: threading.Thread | None = None
         self._all_sent = threading.Event()
         self._tasks: _Tasks | None = None  #: of the job that is open
+        self._former: _Tasks | None = None  #: of the latest job that was closed
         self._cancelled = False
         self._directory: DirectoryChoice | None = None  #: made for the first job, and kept for those that follow
         self._own_workers: list[PrivateWorkers] = []  #: which may not have exited yet
@@ -230,6 +232,8 @@ class ExecutorJob:
         if spec.submit_directory is not None:
             self._directory = self._directory or core.run(surroundings.choose_directory(spec))
             spec = surroundings.in_chosen_directory(spec, self._directory)
+        if spec.max_running and self._former is not None and self._former.is_busy:  # The limit holds for each job.
+            spec = replace(spec, after=(*spec.after, Dependency(self._former.job, "any")))
         prepared = replace(empty, spec=replace(spec, count=len(batch)), arguments=[call.data for call in batch])
         session = core.stream.prepare()
         submitted = core.run(submitting.submit(prepared, session, together=together))
@@ -251,6 +255,7 @@ class ExecutorJob:
         tasks, self._tasks = self._tasks, None
         if tasks is None or self._cancelled:
             return
+        self._former = tasks
         try:
             self._core.run(submitting.close_job(tasks.job))
         except DepalmaError as error:  # results still come, and the cluster closes an idle job by itself
@@ -290,6 +295,11 @@ class _Tasks:
         self._waiting: dict[int, TaskFuture] = {}
         self._unmatched: dict[int, TaskResult] = {}  #: results that arrived before the response that tells their index
         self._error: Exception | None = None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether some of the calls have no result yet."""
+        return bool(self._waiting)
 
     def sent(self, first: int, batch: Sequence[Call]) -> None:
         """Notes that the calls have become the tasks from index `first` on, and completes those whose results have

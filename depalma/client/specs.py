@@ -183,6 +183,9 @@ class AttachedProject(Protocol):
     def store(self, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
         """Uploads project, image and data unless the cache has them, and returns the job that names them. It blocks."""
 
+    def with_current_files(self, job: PreparedJob, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
+        """Returns the job with the project's files as they are now; the same object if they have not changed."""
+
 
 class PreparedJob(Struct, frozen=True):
     """A job before it is sent. The bytes beside the spec may be too large for it, and are uploaded then."""

@@ -142,7 +142,7 @@ def test_a_script_with_modules_and_an_editable_package(run: Run) -> None:
 
 
 def test_which_of_several_modules_of_one_name_is_used(run: Run, client: Client, on_hosts: Path, tmp_path: Path) -> None:
-    """The code log before user code, user code before the host's, but in the host's place if it is the same."""
+    """User code comes before the code log and the host's, but is in the host's place if it is the same."""
     shared = "import os\ndef f(): return os.path.dirname(__file__)"
     write(on_hosts, {"tools.py": "def f(): return 'host'", "shared.py": shared})
     write(tmp_path, {"log/added.py": "def f(): return 'log'"})
@@ -152,8 +152,67 @@ def test_which_of_several_modules_of_one_name_is_used(run: Run, client: Client, 
 
     for user in ("ann", "bob"):
         assert client.submit("tools:f").result(60) == "host"
+        assert client.submit("added:f").result(60) == "log"
         own = f"def f(): return {user!r}"
-        assert run(script, {"added.py": own, "tools.py": own, "shared.py": shared}) == f"log {user} {on_hosts}\n"
+        assert run(script, {"added.py": own, "tools.py": own, "shared.py": shared}) == f"{user} {user} {on_hosts}\n"
+
+
+SWEEP = """
+import os, sys, time
+from pathlib import Path
+import depalma
+def read(name="settings/rate"): return Path(name).read_text()
+client = depalma.Client(project=".", python=sys.executable)
+"""
+
+
+def test_a_call_of_an_executor_gets_the_project_as_it_is_at_its_submit(run: Run) -> None:
+    script = """
+with client.executor() as executor:
+    futures = []
+    for rate in "121":
+        Path("settings/rate").write_text(rate)
+        futures.append(executor.submit(read))
+    for name in ("new", "settings/new"):
+        Path(name).write_text(name)
+        futures.append(executor.submit(read, name))
+    os.remove("new")
+    print(*[future.result() for future in futures], *executor.map(os.path.exists, ["new"]))
+"""
+    assert run(SWEEP + script, {"settings/rate": "0"}) == "1 2 1 new settings/new False\n"
+
+
+def test_an_executor_keeps_its_job_while_nothing_changes_that_calls_could_read(run: Run) -> None:
+    script = """
+printed = os.fdopen(os.dup(1), "w")
+os.dup2(os.open("output.txt", os.O_WRONLY | os.O_CREAT), 1)
+jobs = set()
+with client.executor() as executor:
+    for number in range(3):
+        print("calling", flush=True)
+        Path(f"settings/{number}.pyc").touch()
+        executor.submit(read).result()
+        jobs.add(executor.job_id)
+print(len(jobs), file=printed, flush=True)
+"""
+    assert run(SWEEP + script, {"settings/rate": "0"}) == "1\n"
+
+
+def test_max_workers_holds_across_the_snapshots_of_a_project(run: Run) -> None:
+    script = """
+gate = Path.cwd() / "gate.pyc"
+def wait():
+    while not gate.exists(): time.sleep(0.01)
+with client.executor(max_workers=1) as executor:
+    executor.submit(wait)
+    Path("settings/rate").write_text("1")
+    later = executor.submit(lambda: gate.exists() and read())
+    executor.flush()
+    client.submit(int).result()  # The other slot is free.
+    gate.touch()
+    print(later.result())
+"""
+    assert run(SWEEP + script, {"settings/rate": "0"}) == "1\n"
 
 
 def where() -> str:

@@ -45,6 +45,8 @@ _REFRESH_S = 30.0
 _PAUSE_S = 0.25
 _SHARE = 0.01
 _ADVANCE_S = 0.02
+#: Executors with different projects may take turns.
+_REMEMBERED = 4
 
 
 def _tell_terminal(text: str) -> None:
@@ -170,12 +172,17 @@ class ClientProjects:
             return prepared
         sent, sent_at = self._sent.get(request, (None, 0.0))
         if sent is None or not (in_loop and 0 <= time.time() - sent_at < _REFRESH_S and self._seems_current(sent)):
-            from depalma.client.project.sending import Cluster, SentProject
-
-            sent = SentProject(request, Cluster(self._cluster, run, self._tell, self._warn))
-            self._sent = {request: (sent, time.time())}
+            sent = self._send(request, run)
         self._called_s = time.monotonic()
         return _with_project(prepared, sent.project)
+
+    def _send(self, request: ProjectRequest, run: Callable[[ApiCall[Any]], Any]) -> SentProject:
+        """Uploads a project as it is now, and remembers it beside the few that were sent last."""
+        from depalma.client.project.sending import Cluster, SentProject
+
+        sent = SentProject(request, Cluster(self._cluster, run, self._tell, self._warn))
+        self._sent = dict(list(self._sent.items())[-_REMEMBERED:]) | {request: (sent, time.time())}
+        return sent
 
     def _image_for(self, request: ProjectRequest, run: Callable[[ApiCall[Any]], Any], *, in_loop: bool) -> Image:
         """Returns the pinned image of a request. In a loop, the last answer is reused for `_REFRESH_S`."""
@@ -222,6 +229,21 @@ class _Attached(NamedTuple):
     def store(self, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
         """Uploads the job's project, image and data unless they are cached, and returns the job that names them."""
         return self.projects._store(self.prepared, self.request, run, in_loop=True)
+
+    def with_current_files(self, job: PreparedJob, run: Callable[[ApiCall[Any]], Any]) -> PreparedJob:
+        """Returns the job with the project's files as they are now; the same object if they have not changed."""
+        request, projects, old = self.request, self.projects, job.spec.project
+        if request is None or not request.root or old is None:
+            return job
+        options = self.prepared.project_options
+        if projects._task_image and "image" not in options and project_in_image(request, projects._options | options):
+            return job  # It keeps the project of the task in which this program runs.
+        sent, _ = projects._sent.get(request, (None, 0.0))
+        if sent is None or not sent.has_same_files():
+            sent = projects._send(request, run)
+        if sent.project.source == old.source:
+            return job
+        return replace(job, spec=replace(job.spec, project=_with_project(self.prepared, sent.project).spec.project))
 
 
 def _local_version(image: str) -> int:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import posixpath
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -34,6 +35,7 @@ from depalma.model.projects import OWN_PACKAGES
 #: How long the client assumes that the hosts still reach the same package servers.
 _RECHECK_S = 300.0
 _CHECK_S = 20.0  #: how long hosts may take to find that out
+_Stamp = tuple[int, int, int]
 
 
 class Cluster(NamedTuple):
@@ -54,6 +56,8 @@ class SentProject:
         self._cluster = cluster
         self._resolution: Resolution | None = None
         self._snapshots: dict[Path, ProjectSnapshot] = {}
+        #: By path: the files and directories, when they were last found to be as they were sent.
+        self._unchanged: dict[str, _Stamp] = {}
         self.project = Project(name=_printable(os.path.basename(request.root)), interpreter=request.interpreter)
         try:
             self._send()
@@ -69,12 +73,24 @@ class SentProject:
 
         This does not ask the cluster. Errors: ConfigError.
         """
-        if self._resolution is not None and not self._resolution.is_current():
-            return False
+        return (self._resolution is None or self._resolution.is_current()) and self.has_same_files()
+
+    def has_same_files(self) -> bool:
+        """Returns whether the project's files are unchanged since it was sent. Errors: ConfigError.
+
+        Applying the ignore rules is slow. A new file changes its directory, so mostly the known paths tell enough.
+        """
         try:
-            return all(_stamps(ProjectSnapshot(root)) == _stamps(known) for root, known in self._snapshots.items())
+            if self._unchanged and all(_stamp(os.lstat(path)) == stamp for path, stamp in self._unchanged.items()):
+                return True
+            roots = {f"{root}/.": _stamp(os.stat(root)) for root in self._snapshots}
+            now = _watched(map(ProjectSnapshot, self._snapshots))
         except OSError:
             return False
+        if _contents(now) != _contents(_watched(self._snapshots.values())):
+            return False
+        self._unchanged = roots | {found.path: _stamp(found.status) for found in now}
+        return True
 
     def _send(self) -> None:
         """Lists the project's files, resolves its packages unless the cache has them, and uploads both."""
@@ -275,9 +291,25 @@ def _moved(files: list[Found], place: str) -> list[Found]:
     return [found._replace(name=f"{place}/{found.name}") for found in files]
 
 
-def _stamps(snapshot: ProjectSnapshot) -> list[tuple[str, int, int, int]]:
-    """Returns the name, size and times of each file, which reveal edits without reading the contents."""
-    return [(one.name, one.status.st_size, one.status.st_mtime_ns, one.status.st_ctime_ns) for one in snapshot.files]
+def _watched(snapshots: Iterable[ProjectSnapshot]) -> list[Found]:
+    """Returns the entries of snapshots, without the program's own output, which each of its prints would change."""
+    outputs = set()
+    for descriptor in (1, 2):
+        with suppress(OSError):  # It is closed.
+            status = os.fstat(descriptor)
+            outputs.add((status.st_dev, status.st_ino))
+    outputs = {(device, inode) for device, inode in outputs if inode}  # Windows may give no numbers.
+    return [one for each in snapshots for one in each.files if (one.status.st_dev, one.status.st_ino) not in outputs]
+
+
+def _contents(entries: list[Found]) -> list[tuple[str, _Stamp | None]]:
+    """Returns what stands for the contents of a snapshot. The times of a directory change with ignored files too."""
+    return [(one.name, None if one.is_directory else _stamp(one.status)) for one in entries]
+
+
+def _stamp(status: os.stat_result) -> _Stamp:
+    """Returns the size and times of a file, which reveal edits without reading the contents."""
+    return status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
 def _printable(text: str) -> str:
