@@ -14,6 +14,7 @@ import logging
 import marshal
 import os
 import pickle
+import sys
 from collections.abc import Callable
 from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FunctionType, MappingProxyType, ModuleType
@@ -32,6 +33,8 @@ _DIGEST_BYTES = 16
 _SCALARS = frozenset({type(None), bool, int, float})
 #: A worker has one of each of these, whichever pickle names it.
 _NOT_COPIED = (ModuleType, FunctionType, BuiltinFunctionType, MappingProxyType, enum.Enum, logging.Logger)
+#: A pickler of this size has met some 20,000 objects, and searching them takes ten times as long as pickling them.
+_MOST_MEMO_BYTES = 1 << 20
 _RECENT = 16
 #: By the pickle. An executor pickles its function at each `submit`, and mostly gets the same bytes.
 _recent_prefixes: dict[bytes, bytes] = {}
@@ -70,19 +73,32 @@ def _versions_of(values: dict[Slot, object], reduce_first: ReduceFirst) -> Versi
     by_slot: dict[Slot, bytes] = {}
     hashers: dict[Slot, _Hasher] = {}  # They keep temporary objects alive, so that no `id` is used twice.
     for slot, value in values.items():
-        if value is by_value.MISSING:
-            by_slot[slot] = script.ABSENT
-        elif type(value) in _SCALARS or (type(value) is str and len(value) < _DIGEST_BYTES):
-            by_slot[slot] = pickle.dumps(value, 3)
-        else:
+        if (version := _quick_version(slot[1], value)) is None:
             hasher = hashers[slot] = _Hasher()
             hasher.reduce_first = reduce_first
-            by_slot[slot] = hasher.version_of(value)
+            version = hasher.version_of(value)
+        by_slot[slot] = version
     return Versions(script.file_name(), by_slot, _sharing(hashers) if len(hashers) > 1 else [], is_of_caller=True)
+
+
+def _quick_version(name: str, value: object) -> bytes | None:
+    """Returns the version of a value that needs no pickler of its own; None for any other."""
+    if value is by_value.MISSING:
+        return script.ABSENT
+    if type(value) in _SCALARS or (type(value) is str and len(value) < _DIGEST_BYTES):
+        return pickle.dumps(value, 3)
+    if type(value) is FunctionType and (owner := by_value.owner_of(value.__globals__)) is not None:
+        parts = value.__defaults__, value.__kwdefaults__, value.__closure__, vars(value)
+        if not any(parts):
+            return b"%x %a" % (_digest_of_code(value.__code__), owner)
+    # Each call with a dataclass brings a dozen special attributes, which programs replace but do not change in place.
+    return b"at %x" % id(value) if name.startswith("__") and name.endswith("__") else None
 
 
 def _sharing(hashers: dict[Slot, _Hasher]) -> list[list[Slot]]:
     """Returns the groups of slots that are connected by objects which their values have in common."""
+    if any(sys.getsizeof(hasher) > _MOST_MEMO_BYTES for hasher in hashers.values()):
+        return [list(hashers)]  # Too large a group only costs a worker some comparisons.
     groups: dict[Slot, list[Slot]] = {slot: [slot] for slot in hashers}
     first_holders: dict[int, Slot] = {}
     for slot, hasher in hashers.items():
@@ -149,4 +165,4 @@ class _Hasher(by_value.Pickler):
         if owner is None:
             return super().reducer_override(function)
         parts = function.__defaults__, function.__kwdefaults__, function.__closure__, vars(function) or None
-        return tuple, (), (owner, _digest_of_code(function.__code__), function.__doc__, *parts)
+        return tuple, (), (owner, _digest_of_code(function.__code__), *parts)
