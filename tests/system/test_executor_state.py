@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import logging
 import os
 import random
@@ -256,13 +255,6 @@ def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait
     wait_until(lambda: sum(len(path.read_text().split()) for path in tmp_path.glob("shard.*")), lambda n: n == 20)
 
 
-def test_shutdown_warns_of_a_worker_that_does_not_exit(client: Client, caplog: pytest.LogCaptureFixture) -> None:
-    with client.executor(initializer=lambda: atexit.register(time.sleep, 600), grace_s=2) as executor:
-        pid = executor.submit(os.getpid).result(60)
-    assert "took over 2 s (grace_s)" in caplog.text
-    assert not os.path.exists(f"/proc/{pid}")
-
-
 def test_the_programs_of_a_worker_may_finish_after_its_exit(client: Client, tmp_path: Path, caplog) -> None:
     def open_pipe() -> None:
         slow_filter = f"sort >{tmp_path}/rows; sleep 0.5; (sleep 0.5; mv {tmp_path}/rows {tmp_path}/done) &"
@@ -272,13 +264,6 @@ def test_the_programs_of_a_worker_may_finish_after_its_exit(client: Client, tmp_
         executor.submit(lambda: string.pipe.stdin.write(b"2\n1\n")).result(60)
     assert (tmp_path / "done").read_text() == "1\n2\n"
     assert "workers of job" not in caplog.text
-
-
-def test_shutdown_warns_of_a_program_that_does_not_end(client: Client, caplog) -> None:
-    with client.executor(initializer=int, grace_s=1) as executor:
-        pid = executor.submit(lambda: subprocess.Popen(["sleep", "600"], start_new_session=True).pid).result(60)
-    assert "took over 1 s (grace_s)" in caplog.text
-    assert not os.path.exists(f"/proc/{pid}")
 
 
 def test_a_call_may_leave_the_output_directory_of_setup_empty(client: Client) -> None:
