@@ -82,6 +82,14 @@ def one_call(cluster: Any, client: Any) -> float:
     return median(milliseconds(lambda: client.submit(nothing, 0).result()) for _ in range(20))
 
 
+def new_client(cluster: Any, client: Any) -> float:
+    def work() -> None:
+        with cluster.client() as own:
+            own.submit(nothing, 0).result()
+
+    return median(milliseconds(work) for _ in range(5))
+
+
 def ctl(words: str, cluster: Any, client: Any) -> float:
     env = {**os.environ, "DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
     argv = [sys.executable, "-m", "depalma.ctl", *words.split()]
@@ -142,6 +150,7 @@ FIGURES: dict[str, tuple[Callable[[Any, Any], float], str]] = {
     "submits": (submits, "tasks/s"),
     "commands": (commands, "tasks/s"),
     "one_call": (one_call, "ms"),
+    "new_client": (new_client, "ms"),
     "functions_cpu": (partial(cost, functions), "ms"),
     "executor_cpu": (partial(cost, executor), "ms"),
     "submits_cpu": (partial(cost, submits), "ms"),

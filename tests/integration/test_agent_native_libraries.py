@@ -42,9 +42,9 @@ async def test_a_module_that_computes_at_import_works_in_the_second_task(slot: S
     assert await slot.run(computes, computes, isolate=True, env=env, user=library) == [300, 300]
 
 
-async def test_numpy_stays_warm_because_its_threads_are_prepared_for_forks(slot: Slot) -> None:
+async def test_numpy_can_be_preloaded_because_its_threads_are_prepared_for_forks(slot: Slot) -> None:
     computes = "it = 'numpy' in sys.modules; import numpy; numpy.ones((300, 300)) @ numpy.ones((300, 300))"
-    assert await slot.run(computes, computes, isolate=True, env=TWO_THREADS) == [False, True]
+    assert await slot.run(computes, computes, isolate=True, preload=("numpy",), env=TWO_THREADS) == [True, True]
 
 
 async def test_polars_starts_as_many_threads_as_the_task_has_cpus(slot: Slot) -> None:

@@ -167,6 +167,13 @@ def test_a_map_keeps_its_worker_when_its_client_is_closed(cluster, client, tmp_p
     assert len(set(client.job(job.id).results())) == 1
 
 
+def test_a_map_imports_from_its_own_inputs(client, tmp_path):
+    for version in range(2):
+        (tmp_path / "sent.py").write_text(f"VERSION = {version}")
+        options = {"inputs": [tmp_path / "sent.py"], "env": {"PYTHONPATH": "."}}
+        assert list(client.map(lambda name: __import__(name).VERSION, ["sent"], **options).results()) == [version]
+
+
 def test_a_worker_ends_after_max_tasks_per_child(client):
     with client.executor(1, max_tasks_per_child=2) as executor:
         pids = list(executor.map(lambda _: os.getpid(), range(5)))

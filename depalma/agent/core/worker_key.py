@@ -50,6 +50,7 @@ class WorkerKey(NamedTuple):
     cwd: str = ""
     limits: TaskLimits = NOTHING  #: of the worker, or of each task if it is isolated
     preload: tuple[str, ...] = ()
+    importable_files: bytes = b""  #: names the job's files, if a relative entry of PYTHONPATH may lead to them
 
     @property
     def of_fork_server(self) -> WorkerKey:
@@ -89,7 +90,14 @@ def worker_key(spec: JobSpec, job: int, code_index: int, user: str = "") -> Work
         cwd=spec.cwd,
         limits=limits_of(spec),
         preload=spec.preload,
+        importable_files=_importable_files(spec),
     )
+
+
+def _importable_files(spec: JobSpec) -> bytes:
+    entries = spec.env.get("PYTHONPATH", "").split(":")
+    is_relative = any(entry and not entry.startswith("/") for entry in entries)
+    return msgspec.msgpack.encode((spec.inputs, spec.data, spec.after)) if is_relative else b""
 
 
 @lru_cache(maxsize=8)

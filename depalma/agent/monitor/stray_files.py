@@ -17,9 +17,8 @@ from depalma.agent.monitor.image_changes import entries_of, first_names
 
 #: CLOCK_REALTIME_COARSE, by which Linux stamps files. It is a few milliseconds behind `time.time`.
 CLOCK_OF_FILES = 5
-#: The slots of workers, the neighbours of any slot, such as `3.root`, and the directories of workers/preloading.py and
-#: shipping/loading.py.
-_OURS = re.compile(r"w\d+|w?\d+\.(packages|project|root)(\.[0-9a-f]+)?|imports|shipped")
+#: The slots of workers, the neighbours of any slot, such as `3.root`, and the directory of shipping/loading.py.
+_OURS = re.compile(r"w\d+|w?\d+\.(packages|project|root)(\.[0-9a-f]+)?|shipped")
 #: A longer search would hold up the monitor at the end of each command.
 _MOST_ENTRIES = 200
 

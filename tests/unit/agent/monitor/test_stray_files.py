@@ -11,7 +11,7 @@ from depalma.agent.workers.project_copy import COPY_SUFFIX
 def test_the_agents_own_directories_are_no_strays(tmp_path):
     strays = StrayFiles(str(tmp_path))
     suffixes = "", ROOT_SUFFIX, f"{ROOT_SUFFIX}.0a1b", attempt_packages.SUFFIX, COPY_SUFFIX
-    for name in ("imports", *(slot + suffix for slot in ("12", "w3") for suffix in suffixes)):
+    for name in ("shipped", *(slot + suffix for slot in ("12", "w3") for suffix in suffixes)):
         (tmp_path / name).mkdir()
     assert strays.warning() == ""
     (tmp_path / "12.csv").touch()
