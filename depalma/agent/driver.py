@@ -22,9 +22,10 @@ from depalma.agent.blobs.blob_link import BlobLink
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.checkpoints.committer import Committer
 from depalma.agent.checkpoints.feature import CheckpointFeature
+from depalma.agent.checkpoints.intervals import Intervals
 from depalma.agent.checkpoints.needed_versions import NeededVersions
-from depalma.agent.checkpoints.script_crashes import ScriptCrashes
 from depalma.agent.checkpoints.task_requests import TaskRequests
+from depalma.agent.checkpoints.version_store import VersionStore
 from depalma.agent.code.code_directory import CodeDirectory
 from depalma.agent.code.environments import Environments
 from depalma.agent.code.feature import CodeFeature
@@ -106,6 +107,7 @@ from depalma.model.protocol import (
     AskLeases,
     AskMember,
     AskProcesses,
+    AskRankFiles,
     Assign,
     CheckpointAnswer,
     EndPrivateWorkers,
@@ -129,6 +131,7 @@ EXIT_FAULT, EXIT_REFUSED, EXIT_CUT_OFF, EXIT_HANDED_OVER = 1, 3, 4, 6
 _UPKEEP_S = 0.95  # a calm agent ticks once a second
 _MONITOR_SILENT_PINGS = 10  # one a second
 _HAND_OVER_S = 6.0
+_STORE_AT_STOP_S = 7.0  # for tasks with a checkpoint to save, and for the upload
 _LOCK_WAIT_S = 15.0
 _MONITOR_START_S = 10.0
 _TELL_IDLE_S = 1.0
@@ -318,17 +321,18 @@ class Agent:
         self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
         self._idle_tasks = IdleTasks(core, self._progress, self._meter, self.deliver)
         self._task_access = TaskAccessServer(sampler, core, self._finder.ordered, self._trust)
-        crashes = self._crashes = ScriptCrashes(core, runner, sampler)
-        self._committer = Committer(core, runner, self._staging, self._blobs, crashes, session.send)
-        self._needed_versions = NeededVersions(core, self._blobs.cache.notes, self._committer.stored_archives)
+        self._versions = VersionStore(core, self._blobs, session.send, runner.emit)
+        self._committer = Committer(core, runner, sampler, self._staging, self._versions, self._progress)
+        checkpoints = self._versions, self._committer, Intervals(core, self._committer)
+        self._needed_versions = NeededVersions(core, self._blobs.cache.notes, self._versions.stored_archives)
         self._blobs.cache.needed_checkpoints = self._needed_versions.digests
         self._rendezvous = Rendezvous(core, lambda: (self._host.host, session.address), session.send, self.deliver)
-        self._task_requests = TaskRequests(core, self._committer, crashes, self._task_access, self.deliver)
+        self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
         self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
         meters = self._progress, self._gpus, self._hanging, runner.scratch_meter
         notes = AttemptNotes(runner, self._staging), ImageWarnings(self._root, self.deliver)
         self._outdated_monitor = OutdatedMonitor(core, runner, self._host_commands, self._replace_monitor)
-        sampler.listeners = self._outdated_monitor, self._idle_tasks, self._committer, crashes, *notes, *meters
+        sampler.listeners = self._outdated_monitor, self._idle_tasks, *checkpoints, *notes, *meters
 
     def _make_features(self) -> None:
         """Lists the features that take part in the start of attempts.
@@ -383,7 +387,6 @@ class Agent:
             self._code_reconciler.watch(),
             self._environments.watch(),
             self._owner_watch.watch(),
-            self._crashes.follow_saves(),
             keep_awake(lambda: bool(self._core.attempts)),
             self._health.watch(self._reserve, self._make_room),
             *(self._sampler.watch(listener, self._spawn) for listener in self._sampler.listeners),
@@ -455,9 +458,13 @@ class Agent:
             await asyncio.sleep(0.02)
 
     async def _exit_when_reported(self) -> None:
-        """Waits up to a second for the leader to confirm the stop and all reports, hands blobs over, and exits."""
+        """Waits briefly for the last checkpoints and for the leader to confirm all reports, and hands blobs over."""
         core = self._core
         farewell = self._session.send_heartbeat() if core.connected else 0
+        for _ in range(int(_STORE_AT_STOP_S / 0.02)):
+            if not (core.connected and any(attempt.job.spec.checkpoint for attempt in core.attempts.values())):
+                break
+            await asyncio.sleep(0.02)
         for _ in range(50):
             if not (core.connected and (core.is_unanswered(farewell) or core.pending or core.provisional)):
                 break
@@ -621,8 +628,8 @@ class Agent:
     def _action_table(self) -> dict[type, Callable[[Any], object]]:
         return {
             ev.Launch: lambda a: self._runner.launch(a.executor, a.slot, self._output_retention.noted(a.attempts)),
-            ev.StopCommand: self._stop_command,
-            ev.Signal: self._signal,
+            ev.StopCommand: lambda a: self._runner.stop_command(a.attempt, a.grace_s),
+            ev.Signal: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.SignalTask(key, a.name)),
             ev.PrintWarning: self._print_warning,
             ev.LetSave: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.LetSave(key, None)),
             ev.StartWorker: lambda a: self._runner.start_worker(
@@ -651,14 +658,6 @@ class Agent:
             ev.KillAll: self._cut_off,
             ev.Leave: self._leave,
         }
-
-    def _stop_command(self, action: ev.StopCommand) -> None:
-        self._runner.stop_command(action.attempt, action.grace_s)
-        self._crashes.note_signal(action.attempt)
-
-    def _signal(self, action: ev.Signal) -> None:
-        self._runner.tell_monitor(action.attempt, lambda key: msg.SignalTask(key, action.name))
-        self._crashes.note_signal(action.attempt)
 
     def _print_warning(self, action: ev.PrintWarning) -> None:
         log.warning("task %d.%d.%d: %s", *action.attempt, action.text)
@@ -709,12 +708,13 @@ class Agent:
     async def _upload(self, action: ev.Upload) -> None:
         """Uploads the results of an ended attempt, after committing the checkpoint that it has left, if any."""
         try:
-            await self._committer.check_other_rank(action.attempt)
-            await self._committer.report_late_failure(action.attempt)
             problem = await self._committer.at_exit(action.attempt) if action.checkpoint else ""
             await self._task_data.upload(action, problem)
         finally:
             self._uploads.pop(action.attempt, None)
+
+    async def _answer_rank_files(self, question: AskRankFiles) -> None:
+        self._session.send(await self._committer.for_rank_0(question))
 
     def _reset_code(self) -> None:
         self._code_reconciler.reset_now()
@@ -806,6 +806,8 @@ class Agent:
             self._spawn(self._shared_directories.answer(frame))
         elif isinstance(frame, EndPrivateWorkers):
             self._spawn(self._leader_queries.end_private_workers(frame))
+        elif isinstance(frame, AskRankFiles):
+            self._spawn(self._answer_rank_files(frame))
         elif isinstance(frame, Question):
             self._leader_queries.ask(frame)
         elif isinstance(frame, ToExecSession):
@@ -819,7 +821,7 @@ class Agent:
         elif isinstance(frame, GangIdle):
             self._idle_tasks.take_answer(frame)
         elif isinstance(frame, CheckpointAnswer):
-            self._committer.take_answer(frame)
+            self._versions.take_answer(frame)
         elif isinstance(frame, Assign):
             self._stale_output.discard_for(frame)
             self.deliver(frame)

@@ -9,7 +9,7 @@ import os
 import secrets
 import signal
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -30,6 +30,7 @@ from depalma.agent.core.events import (
 )
 from depalma.agent.core.outcomes import bare_report
 from depalma.agent.core.warning_text import as_warning
+from depalma.agent.core.warnings import is_warned_by_sigterm
 from depalma.agent.core.worker_key import WorkerKey, limits_of
 from depalma.agent.directory.agent_directory import OutputFiles, cut, empty_directory, read_slice
 from depalma.agent.host.host_facts import printable
@@ -65,6 +66,7 @@ from depalma.model.jobs import JOB_SLOT
 from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, PrivateWorkersEnded
 from depalma.model.typed_commands import needs_slot
 from depalma.model.working_directory import DirectoryReport
+from depalma.upgrades.previous_monitor import for_previous_monitor
 
 log = logging.getLogger(__name__)
 
@@ -279,7 +281,15 @@ class Runner:
     def stop_command(self, ref: AttemptRef, grace_s: float) -> None:
         """Sends SIGTERM to a command and all that it started, and SIGKILL after the grace time."""
         if ref in self.commands:
-            self.link.send(msg.Kill(self.commands[ref].key, grace_s))
+            self._kill(self.commands[ref].key, grace_s, [self.commands[ref].attempt])
+
+    def _kill(self, key: int, grace_s: float, attempts: Iterable[LocalAttempt]) -> None:
+        """Has the monitor end a process. Its SIGTERM goes only to handlers if that is the warning of these attempts."""
+        if not any(map(is_warned_by_sigterm, attempts)):
+            self.link.send(msg.Kill(key, grace_s))
+            return
+        message = msg.WarnAndKill(key, grace_s)
+        self.link.send(message if self.has_current_monitor else for_previous_monitor(message))
 
     def _command_ended(self, ref: AttemptRef, end: ProcessExit) -> Report:
         """Collects the files of an ended command, and turns its exit into a report."""
@@ -306,7 +316,7 @@ class Runner:
             note = printable(f"processes that it left running were killed: {', '.join(end.left_running[:5])}")
             error = f"{note}; {error}" if error else note
             directory = replace(directory or DirectoryReport(), has_killed_processes=True)
-        command.attempt.deciding_exits = end.deciding_exits
+        command.attempt.was_terminated = end.was_terminated
         if not end.error_code:  # A time limit also has to end output that hangs after the exit.
             command.attempt.exited_ago_s = time.time() - end.ended_at
         report = replace(bare_report(command.attempt, outcome, error), exit_code=exit_code, signal=number, fault=fault)
@@ -455,7 +465,7 @@ class Runner:
         if handle.ready and not handle.sent and handle.plan is not None:
             self._exits.begin(handle)
         else:
-            self.link.send(msg.Kill(handle.key, grace_s))
+            self._kill(handle.key, grace_s, handle.sent.values())
 
     async def let_idle_workers_exit(self) -> None:
         """Gives the idle workers a moment to exit in order, before the agent stops."""

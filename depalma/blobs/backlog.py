@@ -68,10 +68,11 @@ def claims_on(blobs: BlobService, digests: set[str]) -> Generator[None, None, Cl
         claims.uploaders.update(dict.fromkeys(uploaded, job.spec.user))
         turns = dict.fromkeys(uploaded, Turn.OTHER)
         for kept in job.resumption.checkpoints.values() if job.resumption else ():
-            if kept.other is not None:
-                turns[kept.other.digest] = Turn.OLDER_CHECKPOINT
+            for version in kept.versions:
+                if version is not kept.current:
+                    turns.update(dict.fromkeys(version.digests, Turn.OLDER_CHECKPOINT))
             if kept.current is not None and not job.is_final:
-                turns[kept.current.digest] = Turn.NEWEST_CHECKPOINT
+                turns.update(dict.fromkeys(kept.current.digests, Turn.NEWEST_CHECKPOINT))
         for digest in of_job:
             claims.note_turn(digest, turns.get(digest, Turn.OF_ENDED_JOB if job.is_final else Turn.OTHER))
             yield

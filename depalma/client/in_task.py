@@ -67,7 +67,6 @@ class _Warning:
         self._request = {"type": "warning", "attempt": attempt}
         self._has_come = False
         self._next_question_s = 0.0
-        self._last_asker = 0  #: a process id, since forks inherit this object
 
     def has_come(self) -> bool:
         """Returns whether the attempt was warned to stop.
@@ -76,10 +75,8 @@ class _Warning:
         """
         if not self._has_come and time.monotonic() >= self._next_question_s:
             pause_s = _ASK_EVERY_S
-            request = {**self._request, "is_repeated": self._last_asker == os.getpid()}
-            self._last_asker = os.getpid()
             try:
-                self._has_come = _ask(request, _ANSWER_S)["should_stop"]
+                self._has_come = _ask(self._request, _ANSWER_S)["should_stop"]
             except TimeoutError:
                 pause_s = _AFTER_SILENCE_S
             except (OSError, ValueError):

@@ -29,7 +29,7 @@ from depalma.errors import Rejected
 from depalma.files import merging
 from depalma.model import Payload
 from depalma.model.arrays import MAX_LISTED_INDICES
-from depalma.model.task_parts import Part, parts_of, place_of, resumed_warning, slurm_index, task_directories
+from depalma.model.task_parts import Part, parts_of, place_of, slurm_index, task_directories
 from depalma.model.working_directory import FILES_REMOVED
 
 if TYPE_CHECKING:
@@ -59,8 +59,6 @@ def fetch(
         if directory is None:
             target.rmdir()
         raise Rejected(f"task {task} has no output files ({view['state']})", code="no_outputs")
-    if lacks_earlier_files(view, attempt):
-        warnings.warn(resumed_warning([task]), stacklevel=1)
     return target
 
 
@@ -165,11 +163,6 @@ def save(
     elif task["state"] != "succeeded":
         warn(f"task {task['id']} has not succeeded ({task['state']}): its files may be incomplete")
     return True
-
-
-def lacks_earlier_files(task: TaskViewJson, attempt: int | None) -> bool:
-    """Returns whether what `save` gives calls for `resumed_warning`. Who names an `attempt` knows of the others."""
-    return attempt is None and task["may_have_resumed"]
 
 
 def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]:

@@ -19,10 +19,10 @@ from depalma.client.transfer_bar import TransferBar
 from depalma.errors import ArchiveError, Rejected
 from depalma.files import merging, names, task_files
 from depalma.model import Payload, TaskView
+from depalma.model.checkpoints import CheckpointView, VersionView
 from depalma.model.jobs import DataVersion
 from depalma.model.manifests import chunk_hash, is_chunked
 from depalma.model.path_claims import inputs_problem
-from depalma.model.task_parts import resumed_warning
 
 _IN_MEMORY_BYTES = 16 * 1024 * 1024
 
@@ -102,21 +102,33 @@ def fetch_outputs(task: str, directory: str | os.PathLike[str] | None, *, force:
             advice = "" if loss is host_files.Loss.ALL else f"; `job.outputs(index={view.index})` fetches them"
             hint = f" in the cluster; it left files on {view.host}{loss}{advice}"
         raise Rejected(f"task {task} has no output files{hint}", code="no_outputs")
-    fetched = yield from fetch_archive(view.outputs, directory, force=force)
-    if view.may_have_resumed:
-        warnings.warn(resumed_warning([task]), stacklevel=1)
-    return fetched
+    return (yield from fetch_archive(view.outputs, directory, force=force))
 
 
-def fetch_checkpoint(task: str, directory: str | os.PathLike[str] | None, *, force: bool = False) -> ApiCall[Path]:
-    """Fetches the newest checkpoint of a task. Errors: those of `fetch_archive`; Rejected (no_checkpoint)."""
+def fetch_checkpoint(
+    task: str, directory: str | os.PathLike[str] | None, *, force: bool = False, version: int | None = None
+) -> ApiCall[Path]:
+    """Fetches a task's newest checkpoint directory, or a whole version, which also has the outputs of that time.
+
+    Errors: those of `fetch_archive`; Rejected (no_checkpoint).
+    """
     view = yield from _view_of(task)
     if view.checkpoint is None:
         raise Rejected(f"task {task} has no committed checkpoint", code="no_checkpoint")
     for warning in view.checkpoint.warnings:
         warnings.warn(f"task {task}: {warning}", stacklevel=2)
-    archive = Payload(digest=view.checkpoint.digest, size_bytes=view.checkpoint.size_bytes)
-    return (yield from fetch_archive(archive, directory, force=force))
+    chosen = view.checkpoint if version is None else version_in(view.checkpoint, version, task)
+    archive = Payload(digest=chosen.digest, size_bytes=chosen.size_bytes)
+    return (yield from fetch_archive(archive, directory, force=force, is_whole_version=version is not None))
+
+
+def version_in(checkpoint: CheckpointView, number: int, task: str) -> VersionView:
+    """Returns one of the kept versions of a task's checkpoint. Errors: Rejected (no_checkpoint)."""
+    for version in checkpoint.versions:
+        if version.version == number:
+            return version
+    kept = ", ".join(str(version.version) for version in checkpoint.versions)
+    raise Rejected(f"task {task} has no version {number}; these are kept: {kept}", code="no_checkpoint")
 
 
 def _view_of(task: str) -> ApiCall[TaskView]:
@@ -130,6 +142,7 @@ def fetch_archive(
     *,
     force: bool = False,
     partial: Path | None = None,
+    is_whole_version: bool = False,
 ) -> ApiCall[Path]:
     """Unpacks a stored archive into a new or empty directory, by default a temporary one, and returns that.
 
@@ -142,7 +155,7 @@ def fetch_archive(
         fetched = merging.hidden_place_for(target, "fetched")
         shutil.rmtree(fetched, ignore_errors=True)  # A program that was killed may have left it.
         try:
-            yield from fetch_archive(archive, fetched, progress)
+            yield from fetch_archive(archive, fetched, progress, is_whole_version=is_whole_version)
             merging.replace_files(fetched, target.resolve())
         finally:
             shutil.rmtree(fetched, ignore_errors=True)
@@ -154,13 +167,13 @@ def fetch_archive(
     if not is_chunked(archive.digest):
         data = bytearray()
         yield from blobs.download(archive, data.extend)
-        task_files.unpack(bytes(data), target)
+        task_files.unpack(bytes(data), target, is_whole_version=is_whole_version)
         return target
     target.parent.mkdir(parents=True, exist_ok=True)
     partial = partial or target.parent / f".{target.name[:60]}.partial"
     with TransferBar("fetching files", progress) as bar:
         yield from _download_rest(archive.digest, partial, bar)
-    task_files.unpack(partial, target)
+    task_files.unpack(partial, target, is_whole_version=is_whole_version)
     partial.unlink()
     return target
 

@@ -7,6 +7,7 @@ Symbolic links are sent only if they stay among the files, so that nothing from 
 from __future__ import annotations
 
 import os
+import shutil
 import tarfile
 import time
 import zlib
@@ -22,6 +23,7 @@ from depalma.files.globs import matches
 from depalma.files.gzip_blocks import BLOCK_BYTES, GzipBlocks
 from depalma.files.sparse import FileData
 from depalma.files.walker import Found
+from depalma.model.checkpoints import OUTPUTS_DIRECTORY
 from depalma.model.names import normalised
 from depalma.model.path_claims import OWN_DIRECTORY
 
@@ -109,7 +111,8 @@ class _Packer:
             return status
 
         try:
-            status = walker.read_file(found.path, read, compact=self._compact, within=self._within)
+            may_grow = name.startswith(f"{OUTPUTS_DIRECTORY}/")  # A log of a running task never stands still.
+            status = walker.read_file(found.path, read, compact=self._compact, within=self._within, may_grow=may_grow)
         except walker.Unreadable:
             take_back()
             raise
@@ -386,9 +389,10 @@ class Outputs:
 # ---------------------------------------------------------------- unpacking
 
 
-def unpack(source: bytes | Path, target: Path) -> None:
+def unpack(source: bytes | Path, target: Path, *, is_whole_version: bool = False) -> None:
     """Unpacks an archive of a task's files atomically as the directory `target`, which must be missing or empty.
 
+    The archive of a checkpoint also has the task's outputs, which stay only with `is_whole_version`.
     Errors: ArchiveError; FileExistsError if the directory is not empty.
     """
     if target.is_dir():
@@ -397,3 +401,5 @@ def unpack(source: bytes | Path, target: Path) -> None:
         except OSError as error:
             raise FileExistsError(f"{target}: it is there, and not empty") from error
     archive.unpack(source, target, LIMITS)
+    if not is_whole_version:
+        shutil.rmtree(target / OUTPUTS_DIRECTORY, ignore_errors=True)

@@ -134,11 +134,17 @@ def shared_inode(status: os.stat_result) -> tuple[int, ...] | None:
 
 
 def read_file(
-    path: str, read: Callable[[os.stat_result, FileData], _Result], *, compact: bool, within: str = ""
+    path: str,
+    read: Callable[[os.stat_result, FileData], _Result],
+    *,
+    compact: bool,
+    within: str = "",
+    may_grow: bool = False,
 ) -> _Result:
     """Returns what `read` makes of a file, and calls it again if the file has changed meanwhile.
 
     `within`: the real path of a directory that the file must lie in, whatever links were put on its path.
+    With `may_grow`, a file that has become longer counts as it was when it was opened.
     Errors: Unreadable, OSError.
     """
     for _ in range(_TRIES):
@@ -158,7 +164,8 @@ def read_file(
                 result = read(status, data)
             except Changed:
                 continue
-            if _stamp(os.fstat(fd)) == _stamp(status):
+            after = os.fstat(fd)
+            if _stamp(after) == _stamp(status) or (may_grow and after.st_size > status.st_size):
                 return result
     raise Changed
 

@@ -14,6 +14,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.kept_workers import idle_workers_of
 from depalma.model import AttemptRef, LoadHistory, ProcessView
+from depalma.model.checkpoints import Checkpoint, RankFiles
 from depalma.model.job_paths import SubmitDirectory
 from depalma.model.kept_state import END_SPARE_S, worker_owner
 from depalma.model.output_lines import Search
@@ -26,6 +27,7 @@ from depalma.model.protocol import (
     AskLoadHistory,
     AskOutput,
     AskProcesses,
+    AskRankFiles,
     CurvesAnswer,
     DirectoryAnswer,
     EndPrivateWorkers,
@@ -35,6 +37,7 @@ from depalma.model.protocol import (
     PrivateWorkersEnded,
     Processes,
     Question,
+    RankFilesAnswer,
 )
 from depalma.model.submit_directory import ANSWER_S
 from depalma.state.jobs import Job
@@ -142,6 +145,24 @@ class AgentQueries:
         """Asks a host for the progress curves of attempts, in the order of `refs`; none if it does not answer."""
         answer = await self._ask_host(host, lambda number: AskCurves(number, refs), timeout_s)
         return answer.curves if isinstance(answer, CurvesAnswer) else ()
+
+    async def rank_files(
+        self, host: str, ref: AttemptRef, rank: int, checkpoint: Checkpoint, timeout_s: float
+    ) -> RankFilesAnswer | None:
+        """Asks a host for the files of a rank that go with a checkpoint of rank 0; None without an answer."""
+        if host in self._by_host and self._by_host[host].is_outdated:  # That release keeps only the files of rank 0.
+            return RankFilesAnswer(0, RankFiles(rank))
+        end, poll_pauses = time.monotonic() + timeout_s, pauses(*_POLL_S)
+        while (known := self._context.state.hosts.get(host)) and ref in known.attempts:
+            answer = await self._ask_host(
+                host, lambda number: AskRankFiles(number, ref, checkpoint), end - time.monotonic()
+            )
+            if not isinstance(answer, RankFilesAnswer):
+                break
+            if answer.is_running:
+                return answer
+            await asyncio.sleep(next(poll_pauses))
+        return None
 
     async def output(
         self,

@@ -396,7 +396,7 @@ class AgentSessions:
             case protocol.WorkersEnded(workers) if session.retired_workers.issuperset(workers):
                 self._spawn(self._propose(session, ReleaseWorkers(session.host, workers, self._context.wall())))
             case CheckpointStored():
-                self._spawn(commit_checkpoint(self._context, session, frame))
+                self._spawn(commit_checkpoint(self._context, self.queries, session, frame))
             case protocol.RendezvousOffer():
                 self._spawn(self._gang_members.take_offer(session, frame))
             case CodeAcknowledged():

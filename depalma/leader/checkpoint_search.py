@@ -22,6 +22,7 @@ from depalma.errors import Rejected
 from depalma.event_loop import in_slices, sleep_aligned
 from depalma.leader.context import LeaderContext
 from depalma.model.blob_protocol import UploadCommit
+from depalma.model.checkpoints import COMMIT
 from depalma.model.digests import is_chunked
 from depalma.model.lost_data import where_it_may_be
 from depalma.model.restores import HOLD_S, CommitNote
@@ -182,9 +183,14 @@ class CheckpointSearch:
             versions, to_beat = [version for version in versions if version[0] in notes], 0
         chosen: list[WholeVersion] = []
         for version in versions:
-            if len(chosen) == KEPT_VERSIONS or (not chosen and version[0].version <= to_beat):
+            if not chosen and version[0].version <= to_beat:
                 break
-            if all([await self._obtain(note.digest) for note in version]):
+            # The newest two are kept, and the last commit.
+            is_commit = [each[0].origin in ("", COMMIT) for each in (*chosen, version)]
+            if len(chosen) >= KEPT_VERSIONS - 1 and (any(is_commit[:-1]) or not is_commit[-1]):
+                continue
+            digests = [note.digest for note in version] + [files.digest for files in version[0].ranks]
+            if all([await self._obtain(digest) for digest in digests]):
                 chosen.append(version)
         if chosen:
             await self._context.execute(AdoptCheckpoints(job.id, index, known, tuple(chosen), self._context.wall()))
@@ -196,7 +202,8 @@ class CheckpointSearch:
         That is so if an attempt could not get its archive, no machine has it, and no host is absent. An archive that is
         found is made readable on the way.
         """
-        current = [job.resumption.digest_for(each) for each in committing_members(job, index) if job.resumption]
+        resumption, members = job.resumption, committing_members(job, index)
+        current = [digest for member in members for digest in resumption.digests_for(member)] if resumption else []
         obtained = [await self._obtain(digest) for digest in current if ((job.id, index), digest) in self._missed]
         return not all(obtained) and not self.absent_hosts()
 

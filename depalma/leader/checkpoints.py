@@ -5,37 +5,50 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from msgspec.structs import replace
+
 from depalma.blobs.commit_notes import note_on_hosts
 from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.consensus import NotLeader, OutcomeUnknown
-from depalma.errors import Rejected
+from depalma.errors import CheckpointFailed, Rejected
 from depalma.event_loop import in_slices
+from depalma.leader.agent_queries import AgentQueries
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
+from depalma.model.checkpoints import Checkpoint
 from depalma.model.digests import is_chunked
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored
 from depalma.model.restores import CommitNote
 from depalma.state.commands import CommitCheckpoint
-from depalma.state.queries.noted_versions import is_inherited, note_of, whole_versions
+from depalma.state.handlers.rank_files import ranks_to_ask
+from depalma.state.queries.noted_versions import is_inherited, note_of, notes_of_ranks, whole_versions
+from depalma.state.queue.gangs import checkpoint_owner
 from depalma.state.steps import Steps
 
 log = logging.getLogger(__name__)
 
 _RESUMED_EVERY_S = 3.0
+#: The agent of rank 0 repeats its frame after this time, and the other ranks are then asked again.
+_ASK_RANKS_S = 1.0
 
 
-async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame: CheckpointStored) -> None:
+async def commit_checkpoint(
+    context: LeaderContext, queries: AgentQueries, session: AgentSession, frame: CheckpointStored
+) -> None:
     """Commits a checkpoint that an agent has uploaded, and tells the agent whether it was accepted.
 
     If the outcome is unknown there is no answer, and the agent asks again.
     """
     problem, upload_again = "", False
     try:
+        checkpoint = await _with_other_ranks(context, queries, frame)
+        if checkpoint is None:
+            return
         # An outage may lie between the upload and this frame, and blobs that nothing refers to are deleted.
-        await context.blobs.ensure_majority(frame.checkpoint.digest)
-        command = CommitCheckpoint(
-            session.host, frame.attempt, frame.fence, frame.checkpoint, context.wall(), frame.warnings
-        )
+        for files in checkpoint.archives:
+            if files.digest:
+                await context.blobs.ensure_majority(files.digest)
+        command = CommitCheckpoint(session.host, frame.attempt, frame.fence, checkpoint, context.wall(), frame.warnings)
         await context.execute(command)
         await _note_version(context, command)
         # The answer waits for this, so that the next version does not find a superseded one in its way.
@@ -45,9 +58,38 @@ async def commit_checkpoint(context: LeaderContext, session: AgentSession, frame
     except (NotLeader, OutcomeUnknown) as error:
         log.info("a checkpoint of host %s is not recorded: %s", session.host, error)
         return
-    except Rejected as refusal:
+    except (Rejected, CheckpointFailed) as refusal:
         problem = str(refusal)
     session.send(CheckpointAnswer(frame.attempt, frame.checkpoint.taken_ns, problem, upload_again))
+
+
+async def _with_other_ranks(
+    context: LeaderContext, queries: AgentQueries, frame: CheckpointStored
+) -> Checkpoint | None:
+    """Adds to a checkpoint of rank 0 the files of the ranks that send none themselves. Errors: CheckpointFailed.
+
+    Returns None while an answer is missing. Rank 0 waits meanwhile, and so do its peers if they need it to go on.
+    """
+    job_id, first, _ = frame.attempt
+    job, checkpoint = context.state.jobs.get(job_id), replace(frame.checkpoint, ranks=())
+    if job is None or checkpoint_owner(job, first) != first:
+        return checkpoint
+    ranks = ranks_to_ask(job, first, checkpoint, frame.fence)
+    attempts = [(rank, job.running[first + rank]) for rank in ranks]
+    answers = await asyncio.gather(
+        *(
+            queries.rank_files(attempt.host, (job_id, first + rank, attempt.number), rank, checkpoint, _ASK_RANKS_S)
+            for rank, attempt in attempts
+        )
+    )
+    for rank, answer in zip(ranks, answers, strict=True):
+        if answer is not None and answer.problem:
+            raise CheckpointFailed(f"in rank {rank}, {answer.problem}")
+    # A rank that has ended meanwhile is accounted for by the state.
+    awaited = ranks_to_ask(job, first, checkpoint, frame.fence)
+    if any(answer is None and rank in awaited for rank, answer in zip(ranks, answers, strict=True)):
+        return None
+    return replace(checkpoint, ranks=tuple(answer.files for answer in answers if answer and answer.files))
 
 
 async def _note_version(context: LeaderContext, command: CommitCheckpoint) -> None:
@@ -59,10 +101,11 @@ async def _note_version(context: LeaderContext, command: CommitCheckpoint) -> No
     if job is None:
         return
     newest = next(iter(whole_versions(job, index, ())), ())
-    if any(note.task == index and note.digest == command.checkpoint.digest for note in newest):
-        hosts = {note: job.running[note.task].host if note.task in job.running else command.host for note in newest}
-        own = (note for note in newest if not is_inherited(job, note))
-        await asyncio.gather(*(note_on_hosts(context.blobs, note, hosts[note]) for note in own))
+    notes = [one for note in newest if not is_inherited(job, note) for one in (note, *notes_of_ranks(job, note))]
+    # The last of several ranks may complete a version without having files of its own.
+    if job.spec.hosts or any(note.task == index and note.digest == command.checkpoint.digest for note in notes):
+        hosts = {note: job.running[note.task].host if note.task in job.running else command.host for note in notes}
+        await asyncio.gather(*(note_on_hosts(context.blobs, note, hosts[note]) for note in notes))
 
 
 async def note_resumed_versions(context: LeaderContext) -> None:

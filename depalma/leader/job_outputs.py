@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.blob_protocol import LeftBy
 from depalma.model.protocol import JobOutput
-from depalma.model.task_parts import Part, parts_of, place_of, resumed_warning, task_directories
+from depalma.model.task_parts import Part, parts_of, place_of, task_directories
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queries.views import may_have_resumed
 from depalma.state.queue.awaited_ends import end_of
+from depalma.state.queue.gangs import checkpoint_owner
 
 #: The outputs of so many tasks can be listed without a pause, and fit into one frame.
 MAX_SOURCE_TASKS = 10_000
@@ -40,7 +40,6 @@ class JobFiles(Struct):
     hosts: set[str] = set()  #: where the tasks ran
     #: The hosts that have more than empty directories. Nothing fails for the lack of what the others have.
     needed_hosts: set[str] = set()
-    resumed: list[str] = []  #: the ids of the tasks that may have gone on from a checkpoint
 
     def __bool__(self) -> bool:
         return bool(self.stored or self.needed_hosts)
@@ -90,8 +89,6 @@ def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everythi
         return
     files.hosts.add(outcome.host)
     checkpoint = _newest_checkpoint(job, index)
-    if may_have_resumed(job, index, outcome.attempt):
-        files.resumed.append(f"{job.id}.{index}")
     archives = {Part.CHECKPOINT: checkpoint, Part.OUTPUTS: outcome.outputs}
     for part in parts_of(
         has_checkpoint=checkpoint is not None,
@@ -108,8 +105,9 @@ def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everythi
 
 
 def _newest_checkpoint(job: Job, index: int) -> Payload | None:
-    versions = job.resumption.checkpoints.get(index) if job.resumption and not job.removed else None
-    newest = versions.newest if versions else None
+    owner = checkpoint_owner(job, index)
+    versions = job.resumption.checkpoints.get(owner) if job.resumption and not job.removed else None
+    newest = versions.newest.of_rank(index - owner) if versions and versions.newest else None
     return Payload(digest=newest.digest, size_bytes=newest.size_bytes) if newest else None
 
 
@@ -171,14 +169,13 @@ def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
         yield replace(taken, problem=f"that {'job' if task is None else 'task'} {NO_FILES}")
     # Beside the files that a job was asked to keep, its other files must not make the next job fail.
     has_outputs = any(stored.part is Part.OUTPUTS for stored in files.stored)
-    for position, (part, archive, directory) in enumerate(files.stored):
+    for part, archive, directory in files.stored:
         yield replace(
             taken,
             part=part,
             digest=archive.digest,
             directory=_below(target, directory),
             is_optional=has_outputs and part is Part.CHECKPOINT,
-            warning=resumed_warning(files.resumed) if position == 0 else "",
         )
     # The named outputs of a task that has failed are among its left files.
     are_left_extra = end == "succeeded" if source.spec.outputs else bool(files.stored)

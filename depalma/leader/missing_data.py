@@ -141,4 +141,4 @@ class MissingData:
 
 def _resumes_from(job: Job, index: int, digest: str) -> bool:
     """Returns whether a blob is the checkpoint that a task would resume from."""
-    return job.resumption is not None and job.resumption.digest_for(checkpoint_owner(job, index)) == digest
+    return job.resumption is not None and digest in job.resumption.digests_for(checkpoint_owner(job, index))

@@ -322,10 +322,9 @@ class TaskMessages:
 def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> Assignment:
     """Returns an attempt's assignment with all that the state alone gives: no argument, attachments or results yet."""
     gang = job.gangs[gang_of(job, ref[1])].hosts if job.gangs else ()
-    checkpoint = job.resumption.digest_for(checkpoint_owner(job, ref[1])) if job.resumption else ""
     cards = state.hosts[attempt.host].cards_of(attempt.gpus) if attempt.gpus else ()
     history = job.histories.get(ref[1] - job.first)
-    return Assignment(
+    bare = Assignment(
         *ref,
         attempt.fence,
         gpus=attempt.gpus,
@@ -333,10 +332,20 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         gpu_parts=attempt.gpu_parts,
         gang=gang,
         alternative=attempt.alternative,
-        checkpoint=checkpoint,
         worker=attempt.worker,
         job_outputs=attempt_outputs_for(state, job.spec, ref[1]) if job.spec.after else (),
         returned_attempts=sum(past.state == "returned" for past in history.attempts) if history else 0,
+    )
+    kept = job.resumption.checkpoints.get(checkpoint_owner(job, ref[1])) if job.resumption else None
+    if kept is None or kept.current is None:
+        return bare
+    return replace(
+        bare,
+        checkpoint=kept.current.digest,
+        checkpoint_ranks=kept.current.ranks,
+        checkpoint_origin=kept.current.origin,
+        checkpoint_values=() if job.spec.hosts and checkpoint_owner(job, ref[1]) != ref[1] else kept.current.values,
+        has_committed=kept.has_committed,
     )
 
 

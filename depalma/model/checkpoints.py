@@ -4,8 +4,16 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from depalma.model.progress import LastValues
+
 #: How many commits a member may be ahead of the slowest one of its gang. Their archives have to be kept meanwhile.
 MAX_PENDING = 16
+
+#: How a version has come about: by a commit of the program, at its orderly exit, by `--checkpoint-every`, when it died
+#: of the cluster's signal, or as the checkpoint of another job.
+COMMIT, EXIT, INTERVAL, SIGNAL, INHERITED = ORIGINS = "commit", "exit", "interval", "signal", "inherited"
+#: The directory of a version's archive that holds the task's named outputs. All else is the checkpoint directory.
+OUTPUTS_DIRECTORY = ".depalma-outputs"
 
 
 def with_checkpoint_problem(error: str, problem: str) -> str:
@@ -25,8 +33,6 @@ class WarningRequest(Struct, frozen=True, tag="warning"):
     """A task asks its agent whether it is about to be ended."""
 
     attempt: tuple[int, int, int]
-    #: This process has asked before, perhaps a former agent.
-    is_repeated: bool = False
 
 
 class EndingRequest(Struct, frozen=True, tag="ending"):
@@ -43,6 +49,14 @@ class AgentAnswer(Struct, frozen=True):
     should_stop: bool = False
 
 
+class RankFiles(Struct, frozen=True, array_like=True, gc=False):
+    """What a rank other than 0 has saved itself, in a job over several hosts."""
+
+    rank: int
+    digest: str = ""  #: of an archive like that of rank 0; empty if the rank has no files of its own
+    size_bytes: int = 0
+
+
 class Checkpoint(Struct, frozen=True, array_like=True, gc=False):
     """The contents of a checkpoint directory at one moment, as an archive among the blobs."""
 
@@ -51,6 +65,14 @@ class Checkpoint(Struct, frozen=True, array_like=True, gc=False):
     #: CLOCK_BOOTTIME of its host. An attempt never outlives a boot, so this orders the checkpoints of one attempt.
     taken_ns: int
     at_exit: bool = False  #: taken after the task had exited
+    origin: str = ""  #: one of `ORIGINS`; empty before 0.7
+    values: LastValues = ()  #: what the task had reported last
+    ranks: tuple[RankFiles, ...] = ()  #: the leader adds those for which it has asked
+
+    @property
+    def archives(self) -> tuple[RankFiles, ...]:
+        """Its own archive, and then those of the other ranks."""
+        return RankFiles(0, self.digest, self.size_bytes), *self.ranks
 
 
 class CommitWarning(Struct, frozen=True, array_like=True, gc=False):
@@ -60,15 +82,26 @@ class CommitWarning(Struct, frozen=True, array_like=True, gc=False):
     text: str
 
 
+class VersionView(Struct, frozen=True, kw_only=True):
+    """A version of a task's checkpoint that is kept."""
+
+    version: int
+    origin: str  #: how it came about: commit, exit, interval, signal or inherited
+    committed_at: float
+    size_bytes: int
+    digest: str  #: of its archive, which has the task's named outputs below `.depalma-outputs`
+
+
 class CheckpointView(Struct, frozen=True, kw_only=True):
-    """The newest committed checkpoint of a task."""
+    """The newest version of a task's checkpoint, and all that are kept."""
 
     version: int  #: 1 for the first one of the task
     committed_at: float
     size_bytes: int
     digest: str  #: of its archive: GET /v1/blobs/DIGEST
-    resumes_from: int  #: the version that the next attempt gets: the older one if attempts keep failing from this one
+    resumes_from: int  #: the version that the next attempt gets: an older one, or 0, if the task has gone back
     #: False if the task went on after this commit, and what it had in the end was not committed. None if that is not
     #: known, for a version that was committed before 0.5.
     is_last_state: bool | None = None
     warnings: tuple[str, ...] = ()  #: about its files, and those of the versions that it builds on
+    versions: tuple[VersionView, ...] = ()  #: the newest first

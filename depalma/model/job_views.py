@@ -141,7 +141,7 @@ class ResultFile(Struct, frozen=True):
 class TaskFiles(Struct, frozen=True):
     files: list[ResultFile]
     more: bool
-    warning: str = ""  #: says that a task which has resumed lacks the files of its earlier attempts
+    warning: str = ""  #: always empty, but clients of the previous release read it
 
 
 class OutputWindow(Struct, frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, LoadHistory, ProcessView, Report
 from depalma.model.cards import Card
-from depalma.model.checkpoints import Checkpoint, CommitWarning
+from depalma.model.checkpoints import Checkpoint, CommitWarning, RankFiles
 from depalma.model.code_tree import CodeEntry
 from depalma.model.environments import FailureKind, Platform
 from depalma.model.health import HealthReport
@@ -21,7 +21,7 @@ from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import Alternative
 from depalma.model.lease import SurvivalRule
 from depalma.model.owner_policy import HostPause, OwnerPolicy
-from depalma.model.progress import AttemptCurves, TaskSample
+from depalma.model.progress import AttemptCurves, LastValues, TaskSample
 from depalma.model.rendezvous import Offer, Roster, Step
 from depalma.model.task_parts import Part
 
@@ -200,6 +200,15 @@ class CheckpointStored(Frame, frozen=True, tag="checkpoint"):
     warnings: tuple[CommitWarning, ...] = ()  #: about its files; a repeat may bring new ones
 
 
+class RankFilesAnswer(Frame, frozen=True, tag="rank_files"):
+    """Answers AskRankFiles. The masters have the archive."""
+
+    request: int
+    files: RankFiles | None = None  #: None if they come later, with the rank's own exit
+    problem: str = ""
+    is_running: bool = True  #: False: there is no answer, since the rank is just starting or ending
+
+
 class RendezvousOffer(Frame, frozen=True, tag="rendezvous_offer"):
     """A member of a job over several hosts is ready to start. Sent again until it has started or ended."""
 
@@ -351,6 +360,10 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     #: the files of other jobs that may differ between tasks and attempts; the template has the others
     job_outputs: tuple[JobOutput, ...] = ()
     returned_attempts: int = 0  #: how many earlier attempts are known to have been given back unstarted
+    checkpoint_ranks: tuple[RankFiles, ...] = ()  #: the other archives of that version; `checkpoint` is rank 0's
+    checkpoint_origin: str = ""  #: how that version came about
+    checkpoint_values: LastValues = ()  #: what the task had reported last then
+    has_committed: bool = False  #: in an earlier attempt
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):
@@ -368,7 +381,6 @@ class JobOutput(Struct, frozen=True, array_like=True, gc=False):
     may_be_gone: bool = False  #: the task gets a warning if the files are gone, even if they are not optional
     #: With `left_on`: a hash of the attempts that have left the files, which a retry of that job replaces.
     attempts_hash: str = ""
-    warning: str = ""  #: for the task, about all that it takes from this source; only the first entry has it
 
     @property
     def source(self) -> str:
@@ -544,6 +556,14 @@ class AskCurves(Frame, frozen=True, tag="ask_curves"):
     attempts: tuple[AttemptRef, ...]
 
 
+class AskRankFiles(Frame, frozen=True, tag="ask_rank_files"):
+    """Rank 0 makes a version, and needs the files of this other rank. Sent again until it is answered."""
+
+    request: int
+    attempt: AttemptRef
+    checkpoint: Checkpoint  #: that of rank 0
+
+
 class AskOutput(Frame, frozen=True, tag="ask_output"):
     request: int
     job: int
@@ -676,6 +696,7 @@ Answer = (
     Processes
     | MemberState
     | CurvesAnswer
+    | RankFilesAnswer
     | PackageFiles
     | Reach
     | PinnedImage
@@ -685,7 +706,16 @@ Answer = (
     | Output
     | PrivateWorkersEnded
 )
-Question = AskProcesses | AskCurves | AskLoadHistory | AskInstalled | AskDirectory | AskOutput | EndPrivateWorkers
+Question = (
+    AskRankFiles
+    | AskProcesses
+    | AskCurves
+    | AskLoadHistory
+    | AskInstalled
+    | AskDirectory
+    | AskOutput
+    | EndPrivateWorkers
+)
 ToEnvironments = (
     InstallEnvironment | EnvironmentsWanted | AskPackageFiles | AskReach | InstallImage | AskLayer | AskImage
 )

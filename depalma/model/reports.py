@@ -40,7 +40,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     fault: Fault | None = None  #: what has stopped it, if its program has not
     #: of a gang's member: the positions in its job's `outputs` of the names that it has not written
     unwritten_outputs: tuple[int, ...] = ()
-    has_unkept_checkpoint: bool = False  #: it has written checkpoint files, but only rank 0's are kept
+    has_unkept_checkpoint: bool = False  #: before 0.7: it has written checkpoint files, but is not rank 0
     checkpoint_problem: str = ""  #: why its last state was not committed; `error` says that too
     #: Of a command whose `error` is only its exit code or signal: the exception that it printed last, or an empty text.
     #: None if the error says anything else.

@@ -7,6 +7,9 @@ from math import inf
 
 from msgspec import Struct
 
+from depalma.model.checkpoints import RankFiles
+from depalma.model.progress import LastValues
+
 HOLD_DAYS = 7
 HOLD_S = HOLD_DAYS * 86_400.0
 
@@ -37,6 +40,9 @@ class CommitNote(Struct, frozen=True, gc=False):
     fence: int
     name: str = ""  #: This field and the next one describe a job that the restored state lacks.
     user: str = ""
+    origin: str = ""  #: This field and the next ones are those of the version in the state.
+    values: LastValues = ()
+    ranks: tuple[RankFiles, ...] = ()
 
     @property
     def owner(self) -> tuple[int, int, str]:

@@ -7,7 +7,7 @@ parts have the same path, the newer part has the file. Clients, masters and agen
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from enum import IntEnum
 from functools import lru_cache
 
@@ -36,17 +36,6 @@ def parts_of(*, has_checkpoint: bool, has_outputs: bool, has_left: bool, everyth
 def place_of(part: Part, checkpoint_directory: str) -> str:
     """Returns the directory, relative to the task's scratch directory, to which the names in a part are relative."""
     return checkpoint_directory if part is Part.CHECKPOINT else "."
-
-
-def resumed_warning(tasks: Sequence[str]) -> str:
-    """Returns the warning for whoever takes the files of tasks that may have resumed; empty if there are none."""
-    if not tasks:
-        return ""
-    first, others = tasks[0], len(tasks) - 1
-    fact = f"outside its checkpoint, task {first} has only the files of its last attempt"
-    if others:
-        fact = f"outside their checkpoints, task {first} and {others:,} more have only the files of their last attempts"
-    return f"{fact}: get those of an earlier one with `depalmactl result {first} --attempt N --output DIR`"
 
 
 def task_directories(tasks: range, indices: tuple[int, ...], tags: tuple[str, ...]) -> Callable[[int], str]:

@@ -37,13 +37,24 @@ def argv_of(spec: JobSpec, argument: str | None = None, index: int = 0, slot: st
     # Only a line that evaluates its values names no shell, since they decide which one it needs.
     shell, start = spec.shell or shell_for(" ".join(row)), f"{shlex.join(starter)} " if starter else ""
     if argument is None:
-        return [shell, "-c", start + spec.line]
+        return [shell, "-c", _as_run(spec, shell, start + spec.line)]
     # The values are exported, since a function or a child shell has other arguments than the line.
     line, variables = template_of(spec).line(row, number or index + 1)
     exports = " ".join(f'{name}="${{{place}}}"' for place, name in enumerate(variables, 1))
     preamble = f"export {exports}; shift {len(variables)}; " if variables else ""
     own_arguments = () if must_have_no_arguments(spec.line) else (argument,)
-    return [shell, "-c", preamble + start + line, "sh", *variables.values(), *own_arguments]
+    return [shell, "-c", _as_run(spec, shell, preamble + start + line), "sh", *variables.values(), *own_arguments]
+
+
+def _as_run(spec: JobSpec, shell: str, line: str) -> str:
+    """Makes the line of a job with a checkpoint fail with any of its programs, so that no crash is hidden."""
+    if not spec.checkpoint:
+        return line
+    strict = f"set -e -o pipefail; {line}"
+    if shell == "bash":
+        return strict
+    # The dash of Debian and Ubuntu lacks this option, and an image with BusyBox lacks Bash.
+    return f'(set -o pipefail) 2>/dev/null || exec bash -c {shlex.quote(strict)} "$0" "$@"; {strict}'
 
 
 def template_of(spec: JobSpec) -> Template:

@@ -209,7 +209,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     gpu_busy_s: float | None = None  #: time × utilization of the GPUs of its final attempt; None = not measured
     peak_gpu_memory_bytes: int | None = None  #: on one GPU
     warnings: tuple[str, ...] = ()  #: of its running or final attempt, such as that it is about to be ended as idle
-    may_have_resumed: bool = False  #: from a checkpoint, and then it lacks the other files of its earlier attempts
+    may_have_resumed: bool = False  #: from a checkpoint
     cause: str = ""  #: the exit code, signal, limit or exception that has ended it, in one line
 
 

@@ -11,7 +11,7 @@ from enum import IntEnum
 from depalma.model.accounting import HostUse, JobUse
 from depalma.model.attachments import Attached
 from depalma.model.card_views import GpuHolder
-from depalma.model.checkpoints import CheckpointView
+from depalma.model.checkpoints import CheckpointView, VersionView
 from depalma.model.cluster_views import HostTask, PastJob, PastTask
 from depalma.model.hub import HubPin
 from depalma.model.images import Image, Layer, PlatformImage
@@ -148,7 +148,10 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     TaskFailure: _seen_by(
         readers="task state cause exit_code signal host command argument named_argument stderr stderr_file error_code"
     ),
-    CheckpointView: _seen_by(readers="version committed_at size_bytes digest resumes_from is_last_state warnings"),
+    CheckpointView: _seen_by(
+        readers="version committed_at size_bytes digest resumes_from is_last_state warnings versions"
+    ),
+    VersionView: _seen_by(readers="version origin committed_at size_bytes digest"),
     UnusedCheckpoint: _seen_by(everybody="job task name user version size_bytes is_missing", readers="digest"),
     LeftoverFiles: _seen_by(readers="count size_bytes names"),
     Outage: _seen_by(everybody="task host silent_since moves_at runs_again advice"),

@@ -2,42 +2,89 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from depalma.model.checkpoints import Checkpoint, CheckpointView, CommitWarning
+from depalma.model.checkpoints import (
+    COMMIT,
+    EXIT,
+    INHERITED,
+    Checkpoint,
+    CheckpointView,
+    CommitWarning,
+    RankFiles,
+    VersionView,
+)
+from depalma.model.progress import LastValues
 
-#: After so many attempts in a row have failed from one version, the next ones get the other.
-FAILURES_PER_VERSION = 2
-KEPT_VERSIONS = 2
+#: The newest two, and the last commit.
+KEPT_VERSIONS = 3
+#: A program that fails whatever it resumes from must not be run for ever at no cost.
+MOST_RETURNS = 3
 MOST_WARNINGS = 5  #: at least one for each topic that agents send
 
 
 class Version(Struct, frozen=True, array_like=True, gc=False):
-    """A committed checkpoint from which an attempt can resume."""
+    """A state of a task from which an attempt can resume (docs/adr/0073)."""
 
     number: int
     digest: str
     size_bytes: int
     committed_at: float
     fence: int  #: of the attempt that made it
-    #: The number of the attempt that left it at its exit; 0 if a running attempt committed it; None if not known.
+    #: The number of the attempt that left it at its exit; 0 if it was made while the attempt ran; None if not known.
     left_by: int | None = None
+    recorded_origin: str = ""  #: see `origin`; empty before 0.7
+    values: LastValues = ()  #: what the task had reported last
+    ranks: tuple[RankFiles, ...] = ()  #: of the other ranks that have files, in a job over several hosts
+    follows_start: bool = False  #: it is the first of an attempt that began without a version
+
+    @property
+    def origin(self) -> str:
+        """How it came about. A version of an earlier release may pass for a commit, which is the safe side."""
+        return self.recorded_origin or (EXIT if self.left_by else COMMIT)
+
+    @property
+    def digests(self) -> list[str]:
+        """All its archives."""
+        return [self.digest, *(files.digest for files in self.ranks)]
+
+    def of_rank(self, rank: int) -> Version | None:
+        """Returns the version with the archive of one rank in the place of rank 0's; None if that rank has none."""
+        own = (replace(self, digest=one.digest, size_bytes=one.size_bytes) for one in self.ranks if one.rank == rank)
+        return next(own, None) if rank else self
+
+
+class RankSaves(Struct, array_like=True, gc=False):
+    """What a rank other than 0 has sent by itself during one attempt (handlers/rank_files.py)."""
+
+    last_taken_ns: int = -1
+    commits: int = 0
+    by_turn: dict[int, RankFiles] = {}  #: those for which rank 0 has made no version yet, and that of its exit
 
 
 class TaskCheckpoints(Struct, array_like=True, gc=False):
-    """The two versions that are kept of one task."""
+    """The versions that are kept of one task."""
 
-    current: Version | None = None  #: what the next attempt gets
+    current: Version | None = None  #: what the next attempt gets; the newest, unless the task has gone back
     other: Version | None = None
-    failures: int = 0  #: of attempts that began with `current`
+    failures: int = 0  #: Before 0.7: of attempts that began with `current`.
     #: Of the attempt that has committed last, which the next three fields are about. No earlier attempt may commit.
     fence: int = 0
     last_taken_ns: int = -1
     pending: list[Checkpoint] = []  #: oldest first; they count once the rest of its gang has committed too
     warnings: tuple[CommitWarning, ...] = ()  #: about the files of its last commit
     earlier_warnings: tuple[CommitWarning, ...] = ()  #: about the versions that attempts have gone on from
+    third: Version | None = None
+    returns: dict[int, int] = {}  #: how often the task has gone back to a version, by its number; 0 is the start
+    #: In a job over several hosts, these are about the attempt of `fence` too.
+    ranks: dict[int, RankSaves] = {}
+    commits: int = 0
+    turns: dict[int, int] = {}  #: of the pending checkpoints, by `taken_ns`
+    made: dict[int, int] = {}  #: the number of the version that was made of a turn
+    source: str = ""  #: the task whose checkpoint it has inherited, such as `18.0`
 
     def warnings_before(self, fence: int) -> tuple[CommitWarning, ...]:
         """Returns the warnings about the checkpoints that were committed before the attempt with this fence began.
@@ -60,46 +107,99 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         return tuple(warning for warning in warnings if warning in kept)
 
     @property
+    def versions(self) -> list[Version]:
+        """All that are kept, the newest first."""
+        return sorted(filter(None, (self.current, self.other, self.third)), key=lambda version: -version.number)
+
+    @property
     def newest(self) -> Version | None:
         """The version with the highest number."""
-        return max(filter(None, (self.current, self.other)), key=lambda version: version.number, default=None)
+        return next(iter(self.versions), None)
+
+    @property
+    def has_committed(self) -> bool:
+        """Whether the program has ever committed a version itself."""
+        return any(version.origin == COMMIT for version in self.versions)
+
+    def keep(self, current: Version | None, others: Iterable[Version | None]) -> None:
+        """Says which version the next attempt gets, and which others stay."""
+        rest = [version for version in dict.fromkeys(others) if version not in (None, current)]
+        # A task that has gone back to its start has no commit, and so at most two versions.
+        self.current, self.other, self.third = current, *(*rest, None, None)[:2]
 
     def add(self, checkpoint: Checkpoint, at: float, left_by: int | None = None) -> None:
-        """Makes a checkpoint the current version, with no failures yet. The previous one stays as a fallback."""
-        number = self.newest.number + 1 if self.newest else 1
-        self.other = self.current
-        self.current = Version(number, checkpoint.digest, checkpoint.size_bytes, at, self.fence, left_by)
-        self.failures = 0
+        """Makes a checkpoint the current version. The one that it builds on stays, and so does the last commit.
 
-    def note_failure(self, fence: int) -> None:
-        """Counts a failed attempt against the checkpoint that it began with, unless it committed a new one.
-
-        After `FAILURES_PER_VERSION` failures the checkpoint may be corrupt, so the next attempt gets the other version.
+        Old rule: with a checkpoint that has no origin, only two versions are kept.
         """
-        if self.current is None or self.other is None or self.current.fence == fence:
-            return
-        self.failures += 1
-        if self.failures >= FAILURES_PER_VERSION:
-            # The fault may lie in the program, so the suspected version is kept, and gets its turn again.
-            self.current, self.other, self.failures = self.other, self.current, 0
+        new = Version(
+            self.newest.number + 1 if self.newest else 1,
+            checkpoint.digest,
+            checkpoint.size_bytes,
+            at,
+            self.fence,
+            left_by,
+            checkpoint.origin,
+            checkpoint.values,
+            with_files(checkpoint.ranks),
+            follows_start=bool(checkpoint.origin) and self.current is None,
+        )
+        commits = (version for version in (new, *self.versions) if checkpoint.origin and version.origin == COMMIT)
+        self.keep(new, [self.current, next(commits, None)])
+        kept = {version.number for version in self.versions}
+        self.failures, self.returns = 0, {one: count for one, count in self.returns.items() if one in kept or not one}
 
-    def view(self, last_attempt: int, *, has_committed_all: bool) -> CheckpointView | None:
+    def way_back(self, fence: int) -> int | None:
+        """Returns the number of the version to try after the attempt with this fence has failed; 0 is the start.
+
+        It is None if there is no reason to doubt the current version, or no other to try.
+        """
+        current = self.current
+        if current is None or current.fence == fence or current.origin in (COMMIT, INHERITED):
+            return None
+        older = (version.number for version in self.versions if version.number < current.number)
+        number = next(older, 0 if current.follows_start else None)
+        return number if number is not None and self.returns.get(number, 0) < MOST_RETURNS else None
+
+    def go_back(self, number: int) -> None:
+        """Has the next attempt resume from an older version. The newer one may be good, and can still be fetched."""
+        self.keep(next((version for version in self.versions if version.number == number), None), self.versions)
+        self.returns = self.returns | {number: self.returns.get(number, 0) + 1}
+
+    def view(self, last_attempt: int, *, has_committed_all: bool, rank: int = 0) -> CheckpointView | None:
         """Returns what users see; None before the first version.
 
         `has_committed_all`: the task has ended in a way that leaves no file uncommitted.
         """
-        newest = self.newest
-        if newest is None or self.current is None:
+        versions = list(filter(None, (version.of_rank(rank) for version in self.versions)))
+        if not versions:
             return None
+        newest = versions[0]
         return CheckpointView(
             version=newest.number,
             committed_at=newest.committed_at,
             size_bytes=newest.size_bytes,
             digest=newest.digest,
-            resumes_from=self.current.number,
+            resumes_from=self.current.number if self.current else 0,
             is_last_state=None if newest.left_by is None else has_committed_all or newest.left_by == last_attempt,
             warnings=tuple(warning.text for warning in self.all_warnings),
+            versions=tuple(map(_view_of, versions)),
         )
+
+
+def with_files(ranks: Iterable[RankFiles]) -> tuple[RankFiles, ...]:
+    """Returns those of the ranks that have saved anything, in their order."""
+    return tuple(sorted((files for files in ranks if files.digest), key=lambda files: files.rank))
+
+
+def _view_of(version: Version) -> VersionView:
+    return VersionView(
+        version=version.number,
+        origin=version.origin,
+        committed_at=version.committed_at,
+        size_bytes=version.size_bytes,
+        digest=version.digest,
+    )
 
 
 class Resumption(Struct, array_like=True, gc=False):
@@ -112,13 +212,19 @@ class Resumption(Struct, array_like=True, gc=False):
     #: Why running tasks are to be ended and queued again. It is a new dict whenever some are added.
     requeuing: dict[int, str] = {}
 
-    def digest_for(self, index: int) -> str:
-        """Returns the archive that the next attempt of a task begins with; empty if there is none."""
+    def current_of(self, index: int) -> Version | None:
+        """Returns the version that the next attempt of a task begins with."""
         kept = self.checkpoints.get(index)
-        return kept.current.digest if kept and kept.current else ""
+        return kept.current if kept else None
+
+    def digests_for(self, index: int) -> list[str]:
+        """Returns the archives that the next attempt of a task begins with."""
+        return version.digests if (version := self.current_of(index)) else []
 
     def blobs(self) -> Iterator[str]:
         """Yields the digests of all archives. The state may change between two of them."""
         for kept in list(self.checkpoints.values()):
-            digests = [version.digest for version in (kept.current, kept.other) if version is not None]
-            yield from digests + [checkpoint.digest for checkpoint in kept.pending]
+            digests = [digest for version in kept.versions for digest in version.digests]
+            digests += [files.digest for checkpoint in kept.pending for files in checkpoint.archives]
+            digests += [files.digest for saves in kept.ranks.values() for files in saves.by_turn.values()]
+            yield from filter(None, digests)

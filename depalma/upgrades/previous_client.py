@@ -34,7 +34,9 @@ def spec_for_client(headers: Mapping[str, str], spec: JobSpec) -> JobSpec:
     """Returns a specification for an answer. A client of the previous release refuses the fields of a typed command."""
     if not is_previous_client(headers):
         return spec
-    return replace(spec, argv=tuple(argv_of(spec)), line="", shell="", script=False, columns=None)
+    return replace(
+        spec, argv=tuple(argv_of(replace(spec, checkpoint=""))), line="", shell="", script=False, columns=None
+    )
 
 
 def command_line_for_client(headers: Mapping[str, str], spec: JobSpec) -> str:

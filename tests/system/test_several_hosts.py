@@ -232,29 +232,27 @@ def test_a_crash_that_an_eviction_has_caused_fails_nothing(lab: SeparateHosts, c
     cd {lab.shared}
     await() {{ until test -e "$1"; do sleep 0.05; done; }}
     if test "$RANK" = 0; then trap 'touch evicted' TERM; await may-end; exit 1; fi
-    depalmactl checkpoint; await evicted; echo $$; exit 1
+    await evicted; echo $$; exit 1
     """
     job = client.command(["sh", "-c", script], hosts=2, checkpoint="state", checkpoint_every_s=1, grace_s=300)
     eventually(lambda: job.tasks()[0].checkpoint)
-    eventually(lambda: "only that of rank 0 is kept" in job.logs(1, "stderr"))
+    eventually(lambda: job.tasks()[1].checkpoint)
     client.post(f"/v1/jobs/{job.id}/requeue", {"tasks": [0]})
     crashed = eventually(lambda: job.logs(1)).strip()
     eventually(lambda: not Path("/proc", crashed).exists())
     lab.kill_leader()
     (lab.shared / "may-end").touch()
     assert job.wait(120).state == "succeeded"
-    assert job.logs(0) == job.logs(1) == "rank 0\n"
+    assert (job.logs(0), job.logs(1)) == ("rank 0\n", "rank 1\n")
 
 
-def test_every_rank_of_a_resumed_job_is_said_to_lack_its_earlier_files(client: Client, tmp_path: Path) -> None:
-    script = 'echo $DEPALMA_ATTEMPT >rows; echo saved >state/a; test "$DEPALMA_ATTEMPT" != 1 || sleep 300'
+def test_every_rank_of_a_resumed_job_finds_its_earlier_outputs(client: Client, tmp_path: Path) -> None:
+    script = 'echo $DEPALMA_ATTEMPT >>rows; echo saved >state/a; test "$DEPALMA_ATTEMPT" != 1 || sleep 300'
     job = client.command(["sh", "-c", script], hosts=2, checkpoint="state", checkpoint_every_s=1, outputs=["rows"])
-    eventually(lambda: job.tasks()[0].checkpoint)
+    eventually(lambda: job.tasks()[1].checkpoint)
     client.post(f"/v1/jobs/{job.id}/requeue", {"tasks": [0]})
     assert job.wait(120).state == "succeeded"
-    with pytest.warns(UserWarning, match=f"result {job.id}.1 --attempt"):
-        job.outputs(tmp_path / "second", index=1)
-    assert f"result {job.id}.1 --attempt" in client.get(f"/v1/tasks/{job.id}.1/files")["warning"]
+    assert (job.outputs(tmp_path / "second", index=1) / "rows").read_text() == "1\n2\n"
 
 
 def test_dask_shuffles_across_a_change_of_the_leader_and_scales(lab: SeparateHosts, client: Client) -> None:
@@ -347,25 +345,3 @@ def test_the_output_of_one_rank_is_enough(lab: SeparateHosts, client: Client) ->
     assert "no rank has written modle.pt (" in misspelt.view().failure.cause
     lab.ctl("result", f"{misspelt.id}.0", "--output", "rescued")
     assert (lab.laptop / "rescued/model.pt").read_text() == "weights\n"
-
-
-def test_a_rank_that_resumes_without_its_shard_is_named(client: Client) -> None:
-    script = """
-    test "$DEPALMA_ATTEMPT" = 1 || exit 0
-    trap 'test "$RANK" = 2 || echo saved >state/shard.$RANK; exit 0' USR1
-    mkdir state/empty; echo ready
-    while :; do sleep 0.05; done
-    """
-    job = client.command(["sh", "-c", script], hosts=3, checkpoint="state", signal="USR1")
-    eventually(lambda: all(job.logs(rank) for rank in range(3)))
-    client.post(f"/v1/jobs/{job.id}/requeue", {"tasks": [0]})
-    (warning,) = job.wait(60).view().warnings
-    assert warning.startswith(f"task {job.id}.1: it ran again without the checkpoint files")
-
-
-def test_a_rank_is_warned_of_its_shard_while_it_runs(client: Client) -> None:
-    job = client.command(["sh", "-c", "echo saved >state/shard; sleep 600"], hosts=2, checkpoint="state")
-    (warning,) = eventually(lambda: job.view().warnings)
-    assert "rank 1 has written to its checkpoint directory" in warning
-    client.cancel(job)
-    job.wait(60)

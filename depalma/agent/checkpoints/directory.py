@@ -10,7 +10,7 @@ import os
 import re
 import shutil
 import stat
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,8 +19,8 @@ from depalma.agent.scratch import content_hashes, scratch_walk
 from depalma.agent.scratch.content_hashes import Hashes
 from depalma.errors import ArchiveError, CheckpointFailed
 from depalma.files import sparse, task_files
-from depalma.files.open_writers import has_writer
 from depalma.files.walker import Found
+from depalma.model.checkpoints import OUTPUTS_DIRECTORY
 
 
 class FileState(NamedTuple):
@@ -36,8 +36,6 @@ class FileState(NamedTuple):
 
 
 Listing = frozenset[FileState]
-#: The bytes of each file, by its name.
-Sizes = Mapping[str, int]
 #: The name of each file and directory, with whether its owner may write and execute it.
 Modes = frozenset[tuple[str, int]]
 
@@ -60,11 +58,17 @@ class CheckpointDirectory(NamedTuple):
     scratch: str
     name: str
     data_sets: frozenset[str] = frozenset()  #: the names of links that every attempt gets anew, and no version holds
+    #: Tells the entries that another rank's archive holds. Their names begin with that of the directory.
+    is_foreign: Callable[[Found], bool] = lambda _: False
 
     def listing(self) -> Listing:
         """Returns the name, size, time and inode of each file in the checkpoint directory."""
         with self._opened() as path:
             return _listing(self._entries(path))
+
+    def exists(self) -> bool:
+        """Returns whether the task has left anything in the place of the directory."""
+        return os.path.lexists(f"{self.scratch}/{self.name}")
 
     def modes(self) -> Modes:
         """Returns what a listing lacks: the subdirectories, and the permissions."""
@@ -76,27 +80,10 @@ class CheckpointDirectory(NamedTuple):
         with self._opened() as path:
             return content_hashes.changed(hashes, scratch_walk.readable(path))
 
-    def directories(self) -> Iterator[tuple[str, str]]:
-        """Yields the name and path of the directory and each subdirectory.
-
-        A path is valid until the next is yielded.
-        """
-        with self._opened() as path:
-            yield os.curdir, path
-            for entry in scratch_walk.walk(path, os.path.realpath(path)):
-                if entry.is_directory and not entry.problem:
-                    yield entry.name, entry.path
-
-    def check_closed(self) -> None:
-        """Raises NotReady if a file is open for writing: a writer that only pauses has not finished."""
-        with self._opened() as path:
-            for entry in scratch_walk.files(path, os.path.realpath(path)):
-                if stat.S_ISREG(entry.status.st_mode) and has_writer(entry.path):
-                    raise NotReady(f"{entry.name!r} is still open for writing")
-
-    def pack(self, expected: Listing, target: Path, *, has_ended: bool = False) -> Packed:
+    def pack(self, expected: Listing, outputs: dict[str, Found], target: Path, *, has_ended: bool = False) -> Packed:
         """Packs the directory into `target`, and raises NotReady if its files differ from `expected` afterwards.
 
+        The task's `outputs` go into the same archive, as they are.
         With `has_ended` the task cannot write any more, so contents are not hashed to detect concurrent writes.
         """
         as_the_task_sees_it = rf"/.*/scratch/\w+/{re.escape(self.name)}"
@@ -105,12 +92,12 @@ class CheckpointDirectory(NamedTuple):
                 modes = modes_of(self._entries(path))
                 files = task_files.Outputs(path, self._entries(path), as_the_task_sees_it)
                 files.add_all()
-                _check_room(files.members.values(), target.parent)
-                hashes = {} if has_ended else content_hashes.of_files(scratch_walk.readable(path))
+                members = files.members | {f"{OUTPUTS_DIRECTORY}/{name}": found for name, found in outputs.items()}
+                _check_room(members.values(), target.parent)
+                hashes = {} if has_ended else content_hashes.of_files(self._entries(path))
                 with open(target, "wb") as file:  # It is not compressed, since the task waits.
-                    task_files.write_archive(
-                        files.members.items(), file, os.path.realpath(path), compress=False, compact=True
-                    )
+                    within = os.path.realpath(self.scratch)
+                    task_files.write_archive(members.items(), file, within, compress=False, compact=True)
                 if rewritten := content_hashes.changed(hashes, scratch_walk.readable(path)):
                     raise NotReady(f"{min(rewritten)!r} changed while it was read")
                 return Packed(hashes, files.left_out, modes)
@@ -120,8 +107,11 @@ class CheckpointDirectory(NamedTuple):
                     raise NotReady(f"{min(changed).name!r} changed while it was read")
 
     def _entries(self, path: str) -> Iterator[Found]:
-        """Yields the entries of the checkpoint directory, without the links to data sets, which no version holds."""
-        return (entry for entry in scratch_walk.readable(path) if not (entry.link and entry.name in self.data_sets))
+        """Yields the entries of the checkpoint directory, without the links to data sets and other ranks' files."""
+        for entry in scratch_walk.readable(path):
+            is_foreign = not entry.is_directory and self.is_foreign(entry._replace(name=f"{self.name}/{entry.name}"))
+            if not (is_foreign or (entry.link and entry.name in self.data_sets)):
+                yield entry
 
     @contextlib.contextmanager
     def _opened(self) -> Iterator[str]:
@@ -147,11 +137,6 @@ def _listing(entries: Iterable[Found]) -> Listing:
         for entry in entries
         if not entry.is_directory and not entry.problem
     )
-
-
-def sizes_of(files: Listing) -> Sizes:
-    """Returns only the names and sizes of a listing."""
-    return {file.name: file.size_bytes for file in files}
 
 
 def modes_of(entries: Iterable[Found]) -> Modes:

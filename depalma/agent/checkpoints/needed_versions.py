@@ -41,7 +41,8 @@ class NeededVersions:
         needed = {note.digest for note in highest_of_each_task(self._notes) if (note.job, note.task) in running}
 
         # The note of a gang's version comes with its last member's commit, and that of a moved task after its start.
-        resumed = {attempt.argument.checkpoint for (_, _, number), attempt in attempts.items() if number > 1}
+        given = [attempt.argument for (_, _, number), attempt in attempts.items() if number > 1]
+        resumed = {one.checkpoint for one in given} | {files.digest for one in given for files in one.checkpoint_ranks}
         needed |= resumed.union(self._stored()) - self._notes.by_digest.keys()
 
         if self._core.stopping or not self._core.connected:

@@ -9,7 +9,6 @@ from collections.abc import Callable
 import msgspec
 
 from depalma.agent.checkpoints.committer import Committer
-from depalma.agent.checkpoints.script_crashes import ScriptCrashes
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.task_access import TaskAccessServer, peer_pid
@@ -27,13 +26,11 @@ class TaskRequests:
         self,
         core: AgentCore,
         committer: Committer,
-        crashes: ScriptCrashes,
         access: TaskAccessServer,
         deliver: Callable[[ev.AnyEvent], None],
     ) -> None:
         self._core = core
         self._committer = committer
-        self._crashes = crashes
         self._access = access
         self._deliver = deliver
 
@@ -61,18 +58,10 @@ class TaskRequests:
             return AgentAnswer(should_stop=ref in self._core.attempts and self._core.attempts[ref].is_being_ended)
         attempt = self._core.attempts.get(request.attempt)
         if isinstance(request, WarningRequest) and attempt is not None and attempt.polls and not attempt.should_stop:
-            self._crashes.note_poll(attempt, pid)
             return AgentAnswer()  # nearly all requests; they decide nothing, so it does not matter who asks
         if attempt is None or (await self._access.attempts_by_process()).get(pid) != attempt.ref:
             return AgentAnswer("this process is not part of a running task")
         if isinstance(request, CommitRequest):
-            await self._crashes.find_programs([attempt])  # The program that asks may crash before the next sample.
             return AgentAnswer(await self._committer.on_request(request.attempt, request.asked_ns))
         self._deliver(ev.Polled(request.attempt))
-        if not attempt.should_stop:
-            self._crashes.note_poll(attempt, pid)
-            return AgentAnswer()
-        if request.is_repeated:
-            self._crashes.note_poll(attempt, pid)
-        await self._crashes.expect_save(attempt, pid)
-        return AgentAnswer(should_stop=True)
+        return AgentAnswer(should_stop=attempt.should_stop)

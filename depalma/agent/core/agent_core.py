@@ -818,6 +818,9 @@ class AgentCore:
                 self._end(attempt, "moved", "the agent was restarted")
             elif event.hands_over or attempt.state in ("preparing", "waiting"):
                 self._end(attempt, "returned", self._closed)
+            elif attempt.job.spec.checkpoint and not attempt.is_being_ended:  # now, while its files can be stored
+                attempt.grace_s = STOP_GRACE_S
+                self._end(attempt, "moved", "the agent was stopped")
         self._ask_for_leases(now)
         self._finish_event(now)
 
@@ -902,7 +905,7 @@ class AgentCore:
         result = report.result if report.result is not None and report.result.digest else Payload()
         due = report.tail is not None and report.tail.is_due
         directory = report.directory if report.directory is not None and report.directory.is_due else None
-        if not (result.digest or outputs or due or directory or attempt.commits_at_exit):
+        if not (result.digest or outputs or due or directory or attempt.exit_version):
             self._drop(attempt)
             self.ready_reports.append(outcomes.with_notes(attempt, report))
             return
@@ -912,7 +915,7 @@ class AgentCore:
         # After a planned move, the next attempt writes the outputs anew. A machine that shuts down is no such move.
         is_superseded = report.outcome == "moved" and attempt.job.spec.restartable and not self.stopping
         named = () if is_superseded else attempt.job.spec.outputs
-        commits = attempt.commits_at_exit
+        commits = bool(attempt.exit_version)
         may_lack = bool(attempt.job.spec.gang)
         self._actions.append(
             ev.Upload(
@@ -929,7 +932,7 @@ class AgentCore:
             )
         )
         # A failed commit makes a success a failure, and a good one makes the checkpoint exit code a move.
-        commit_decides = attempt.commits_at_exit and report.outcome in ("succeeded", "failed")
+        commit_decides = commits and report.outcome in ("succeeded", "failed")
         if not (result.digest or outputs or commit_decides):
             # Its outcome is certain: if this agent dies now, its monitor reports it, and only the output is lost.
             tail = _OUTPUT_LOST if due else report.tail

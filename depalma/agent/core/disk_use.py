@@ -13,8 +13,9 @@ def needs_blob(core: AgentCore, digest: str) -> bool:
         return True
     if not is_chunked(digest):
         return False  # The masters never free a plain blob before its grace period has ended.
-    if any(each.state == "preparing" and each.argument.checkpoint == digest for each in core.attempts.values()):
-        return True
+    for given in (each.argument for each in core.attempts.values() if each.state == "preparing"):
+        if digest in (given.checkpoint, *(files.digest for files in given.checkpoint_ranks)):
+            return True
     payloads = (payload for report in core.pending.values() for payload in (report.result, report.outputs))
     return any(payload is not None and payload.digest == digest for payload in payloads)
 

@@ -251,12 +251,6 @@ class Ending(Event, frozen=True):
     """What still runs is about to be killed, because the agent was told to stop."""
 
 
-#: The topic of the warning that a rank has written checkpoint files which are not kept.
-UNKEPT_CHECKPOINT = "unkept checkpoint"
-#: The topic of the warning that files were committed although a program of the script had failed.
-DOUBTFUL_CHECKPOINT = "doubtful checkpoint"
-#: The same for a program that had failed before the files changed. It is mostly harmless, and must not hide the other.
-EARLIER_FAILURE = "earlier failure"
 #: The topic of the warning that files which the attempt wrote were thrown away at its end.
 DROPPED_FILES = "dropped files"
 #: The topic of the warning that an ended attempt has for as long as it waits for room in the store.
@@ -346,10 +340,10 @@ class LocalAttempt:
     """An attempt that is on this host and has not been reported."""
 
     __slots__ = (
-        "announced", "argument", "asked_lease_s", "assigned_s", "commits_at_exit", "deciding_exits", "executor",
-        "exited_ago_s", "forced_outcome", "gpu_use", "grace_s", "idle_in_gang_s", "is_cancelled", "is_interrupted",
-        "job", "last_values", "limit_code", "may_have_checkpoint", "missing_needs", "notice", "outliving", "polls",
-        "ports", "preparation", "reason", "ref", "state", "undisturbed_until_s", "warnings", "was_used", "worker_key",
+        "announced", "argument", "asked_lease_s", "assigned_s", "executor", "exit_version", "exited_ago_s",
+        "forced_outcome", "gpu_use", "grace_s", "has_committed", "idle_in_gang_s", "is_cancelled", "job", "last_values",
+        "limit_code", "missing_needs", "notice", "outliving", "polls", "ports", "preparation", "reason", "ref", "state",
+        "system_exit", "undisturbed_until_s", "warnings", "was_terminated", "was_used", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -380,14 +374,14 @@ class LocalAttempt:
         self.polls = False  #: it has asked `should_stop()`
         self.notice: Notice | None = None
         self.warnings: dict[str, str] = {}  #: for its user, by topic
-        self.last_values: LastValues = ()  #: what it has reported, once it has ended
+        self.last_values: LastValues = argument.checkpoint_values  #: what it has reported, once it has ended
         self.gpu_use: GpuUse | None = None  #: once it has ended
-        self.deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `ProcessExit`; also of `sys.exit`
-        self.is_interrupted = False  #: see `Outcome` of a worker
+        self.system_exit: int | None = None  #: the code with which its function has called `sys.exit`
+        self.was_terminated = False  #: see `ProcessExit`
         self.exited_ago_s = 0.0  #: how long after its exit the monitor has told of it; the runner sets it
         self.undisturbed_until_s = 0.0  #: it is known to have been neither warned nor stopped before this time
-        self.commits_at_exit = False  #: it has exited, and left a checkpoint
-        self.may_have_checkpoint = bool(argument.checkpoint)  #: a version that its next commit would replace
+        self.exit_version = ""  #: once it has ended: the origin of the version that it leaves, if any (`exits.py`)
+        self.has_committed = argument.has_committed  #: as far as this agent knows
 
     @property
     def rank(self) -> int:
@@ -395,9 +389,9 @@ class LocalAttempt:
         return (self.ref[1] - self.job.spec.first_index) % (len(self.argument.gang) or 1)
 
     @property
-    def keeps_checkpoints(self) -> bool:
-        """Whether the attempt's checkpoints are committed. In a job over several hosts, rank 0 saves for all."""
-        return bool(self.job.spec.checkpoint) and not (self.job.spec.hosts and self.rank)
+    def follows_rank_0(self) -> bool:
+        """Whether it is a further rank of a job over several hosts, and so only adds its files to rank 0's versions."""
+        return bool(self.job.spec.hosts and self.rank)
 
     @property
     def rendezvous_need(self) -> RendezvousNeed:
@@ -526,7 +520,7 @@ class Upload(Action, frozen=True):
     outputs: tuple[str, ...] = ()
     tail: bool = False
     directory: DirectoryReport | None = None  #: if the files of its scratch directory are to be kept
-    checkpoint: bool = False  #: commit its checkpoint directory first
+    checkpoint: bool = False  #: make a version of its checkpoint directory first
     durable: bool = True  #: False: the result stays on this host
     named_files: tuple[str, ...] = ()  #: patterns of its outputs; what is not uploaded of them stays on this host
     may_lack_outputs: bool = False  #: another member of its gang may write them, which the masters check

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from depalma.agent.core import events as ev
-from depalma.agent.core import warnings
+from depalma.agent.core import exits, warnings
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.model import Report, faults
@@ -52,8 +52,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
         report = msgspec.structs.replace(report, fault=_FAULTS[report.error_code])
     # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
     was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
-    attempt.commits_at_exit = warnings.commits_at_exit(attempt, report)
-    exit_problem = warnings.exit_problem(attempt, report) if was_signalled else ""
+    attempt.exit_version, problem = exits.version_at_exit(attempt, report)
     if attempt.is_being_ended and was_signalled and not _has_ended_its_gang(attempt, report):
         code, error = _forced_code(attempt), attempt.reason
         if report.error_code == STUCK:
@@ -65,7 +64,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
             report = msgspec.structs.replace(report, result=None)
     elif report.error_code == STUCK:
         report = msgspec.structs.replace(report, error_code="")
-    return warnings.without_commit(report, exit_problem) if exit_problem else report
+    return exits.without_version(report, problem) if problem and was_signalled else report
 
 
 def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float) -> Report:
@@ -85,16 +84,17 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         finished_at=event.at,
         error_code=_forced_code(attempt) or (event.error_code if event.error_code in ERROR_CODES else ""),
     )
-    problem = warnings.crash_after_warning(attempt, report)
-    return warnings.without_commit(report, problem) if problem else report
+    own_end = msgspec.structs.replace(report, error=event.reason, error_code=event.error_code)
+    attempt.exit_version, problem = exits.version_at_exit(attempt, own_end)
+    return exits.without_version(report, problem) if problem else report
 
 
 def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> Report:
     """Returns a report with what was uploaded for it, or with why that has failed."""
     if event.result is not None:
         report = msgspec.structs.replace(report, result=event.result)
-    if attempt.commits_at_exit:
-        report = warnings.after_commit(attempt, report, event.checkpoint_problem)
+    if attempt.exit_version:
+        report = exits.after_version(attempt, report, event.checkpoint_problem)
     if event.error:
         report = msgspec.structs.replace(
             report, outcome="failed", error=event.error, exception=None, error_code=event.error_code, result=None
@@ -116,6 +116,4 @@ def with_notes(attempt: LocalAttempt, report: Report) -> Report:
         report = msgspec.structs.replace(report, values=attempt.last_values, gpu=attempt.gpu_use)
     if attempt.warnings:
         report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
-    if ev.UNKEPT_CHECKPOINT in attempt.warnings:
-        report = msgspec.structs.replace(report, has_unkept_checkpoint=True)
     return report

@@ -46,7 +46,6 @@ def restore(command: OutlivingCommand, job: LocalJob, executors: SlotExecutors, 
     attempt.forced_outcome, attempt.reason = command.forced_outcome, command.reason
     attempt.polls, attempt.notice, attempt.limit_code = command.polls, command.notice, command.limit_code
     attempt.ports, attempt.warnings = command.ports, dict(command.warnings)
-    attempt.may_have_checkpoint = True  # The former agent may have committed one.
     executor = executors.adopt(attempt, command.slot)
     executor.head_since_s = command.since_s
     for reason in command.suspended:

@@ -23,11 +23,11 @@ _NEW_LINK = ".depalma-link"
 
 
 class KeptFiles:
-    """Moves the files of one command. `checkpoint_mark` is the `directory_mark` of its checkpoint, if it has one."""
+    """Moves the files of one command. `apart` is a directory, relative to its scratch directory, that takes none."""
 
-    def __init__(self, changes: ImageChanges, checkpoint_mark: str = "") -> None:
+    def __init__(self, changes: ImageChanges, apart: str = "") -> None:
         self._changes = changes
-        self._checkpoint_mark = checkpoint_mark
+        self._apart = apart and os.path.normpath(f"{changes.scratch}/{apart}")
         self._set_aside: list[str] = []  #: the paths that `keep` has moved below `_REST`
 
     def keep(self) -> Iterator[None]:
@@ -90,8 +90,7 @@ class KeptFiles:
         """
         if not (self._changes.is_plain_directory(taken) and self._changes.is_plain_directory(written)):
             return False
-        is_checkpoint = self._checkpoint_mark and f"{os.path.realpath(taken)}/".endswith(self._checkpoint_mark)
-        return not is_checkpoint and all(os.access(one, os.R_OK | os.W_OK | os.X_OK) for one in (written, taken))
+        return taken != self._apart and all(os.access(one, os.R_OK | os.W_OK | os.X_OK) for one in (written, taken))
 
     def _move(self, path: str, written: str, target: str) -> None:
         """Moves the entry at a relative path to another directory, or below its `_REST`. Errors: OSError.

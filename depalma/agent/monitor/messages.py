@@ -59,7 +59,7 @@ class ProcessExit(NamedTuple):
     left_files: bool = False  #: its scratch directory went to `keep_scratch`
     in_submit_dir: bool = False
     left_running: tuple[str, ...] = ()  #: names of the processes that were killed because it had ended
-    deciding_exits: tuple[tuple[str, int], ...] = ()  #: see `SaveWatch.deciding_exits`
+    was_terminated: bool = False  #: it was sent a signal that no program of it was meant to survive
     warning: str = ""  #: for its user
     has_skipped_command: bool = False  #: its image's entry point has run, and has ended without running the command
 
@@ -67,6 +67,8 @@ class ProcessExit(NamedTuple):
 #: Makes a worker that a fork server has started known under a key. `start` tells it from a later process with its id.
 Adopt = NamedTuple("Adopt", [("key", int), ("pid", int), ("start", int)])
 Kill = NamedTuple("Kill", [("key", int), ("grace_s", float)])
+#: Like `Kill`, but the SIGTERM is a warning, which only those get who handle it.
+WarnAndKill = NamedTuple("WarnAndKill", [("key", int), ("grace_s", float)])
 SignalSession = NamedTuple("SignalSession", [("key", int), ("number", int)])
 SignalTask = NamedTuple("SignalTask", [("key", int), ("name", str)])
 #: Lets a task that is about to be evicted run, even while it is suspended.
@@ -108,7 +110,7 @@ Exits = NamedTuple("Exits", [("ends", list[ProcessExit])])
 Expired = NamedTuple("Expired", [("late_s", float)])
 SandboxLost = NamedTuple("SandboxLost", [("reason", str)])
 
-ToProcess = Kill | SignalSession | SignalTask | LetSave | PrintWarning | LetOutlive | CallEnded
+ToProcess = Kill | WarnAndKill | SignalSession | SignalTask | LetSave | PrintWarning | LetOutlive | CallEnded
 Setting = Deadlines | Environment | Identity | UseWatchdog | Link | Lower
 Question = Recall | KillAll | Ping | ListProcesses
 ToMonitor = SpawnRequest | ExecRequest | Adopt | ToProcess | Suspend | Resume | Release | Stop | Setting | Question
@@ -119,7 +121,7 @@ _TO_MONITOR: dict[str, type[ToMonitor]] = {
     "signal": SignalSession, "signal_task": SignalTask, "let_save": LetSave, "remark": PrintWarning,
     "keep": LetOutlive, "suspend": Suspend, "resume": Resume, "lower": Lower, "watchdog": UseWatchdog, "link": Link,
     "release": Release, "environment": Environment, "identity": Identity, "kill_all": KillAll, "ping": Ping,
-    "stop": Stop, "trees": ListProcesses, "call_ended": CallEnded,
+    "stop": Stop, "trees": ListProcesses, "call_ended": CallEnded, "warn_and_kill": WarnAndKill,
 }  # fmt: skip
 _FROM_MONITOR: dict[str, type[FromMonitor]] = {
     "ready": Ready, "exits": Exits, "recalled": Recalled, "expired": Expired, "all_dead": AllDead, "pong": Pong,
@@ -135,14 +137,8 @@ EXEC_REFUSED, EXEC_TASK_ENDED = "visit_refused", "visit_task_over"
 STUCK = "stuck"
 #: It was killed, or not started, because its lease was over. That is no failure of the task.
 LEASE_OVER = "lease_over"
-#: The target of the warning of a task with a checkpoint, as in `savers:USR1`. The signal goes where it would without a
-#: target, and the task lasts until those that handle the signal have ended.
-SAVERS = "savers"
-#: Among the `deciding_exits` of a command, this says that a process has died of the SIGTERM that it had asked for.
-OWN_REQUEUE = ("the job's own scontrol requeue", 0)
-#: `poller=PID:CONT` says that `should_stop()` warns this process, named by its id in its own namespace. No signal is
-#: sent.
-POLLER = "poller="
+#: The target that marks a signal as a warning, as in `savers:USR1`. The task lasts until those who got it have ended.
+WARNING = "savers"
 
 
 def encode(message: ToMonitor | FromMonitor) -> tuple[Any, ...]:

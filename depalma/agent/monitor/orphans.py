@@ -11,7 +11,7 @@ import os
 import signal
 from collections.abc import Mapping
 
-from depalma.agent.monitor import last_filters, process_roles, process_tree
+from depalma.agent.monitor import last_filters, process_tree
 from depalma.agent.monitor.spawner import FORK_SERVER, NO_TASKS, SpawnedProcess, marker
 from depalma.agent.monitor.task_limits import LimitExceeded
 from depalma.agent.monitor.unkillable import UnkillableProcesses
@@ -50,9 +50,6 @@ class Orphans:
 
     def note_what_is_left(self, command: SpawnedProcess) -> None:
         """Notes the names of the processes that an ended command has left running, before they are killed."""
-        if command.checkpoint_writers is not None:
-            sessions = (one for one in command.exec_processes if one.key in self._by_key)
-            command.checkpoint_writers.note_exec_processes([pid for one in sessions for pid in one.pids()])
         orphans = self._children() - self._by_pid.keys() - self._unkillable.pids - {command.pid}
         if not orphans:
             command.ended_alone = not command.exec_processes
@@ -61,9 +58,7 @@ class Orphans:
             self._attribute(pid)
         names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
         command.left_running = tuple(sorted(names))
-        command.cut_filters |= last_filters.unfinished(process_roles.look_at(command.pids()))
-        if command.checkpoint_writers is not None:
-            command.checkpoint_writers.note_leftovers(command.pids())
+        command.cut_filters |= last_filters.unfinished(command.pids())
 
     def forget(self, pid: int) -> None:
         """Stops counting a process as an orphan, since it was reaped or has turned out to be a forked worker."""

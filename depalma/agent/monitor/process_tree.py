@@ -7,28 +7,21 @@ id until it is reaped; any other process is held by a pidfd while its parent is 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import resource
 import signal
-import struct
 import time
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Set
-from functools import cache
-from stat import S_IRUSR, S_IWUSR
 from typing import NamedTuple
 
 from depalma.agent.monitor.namespaces import call
 
-_LOG_ENDINGS = (".log", "/log", "/log.txt")
 _PR_SET_CHILD_SUBREAPER = 36
 _PF_EXITING = 4
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same on all architectures
 _RLIMIT_LOCKS = 10
-_START_FIELD, _EXIT_CODE_FIELD = 19, 49  #: in what `stat_fields` returns
-#: From <linux/pidfd.h>. Of `struct pidfd_info`, only the mask of what is asked and told, and the wait status are used.
-_PIDFD_GET_INFO, _PIDFD_INFO_EXIT, _PIDFD_INFO = 0xC040FF0B, 8, struct.Struct("=Q52xi")
+_START_FIELD = 19  #: in what `stat_fields` returns
 #: Helpers that Python's process pools and PyTorch start, and the step daemon of a Slurm script.
 _END_WITH_THEIR_PARENT = (
     b".resource_tracker import",
@@ -64,44 +57,6 @@ def open_pidfd(pid: int) -> int:
     return call("syscall", _PIDFD_OPEN, pid, 0, about="pidfd_open")
 
 
-def wait_status_of(pidfd: int) -> int | None:
-    """Returns how a process has ended, whoever has reaped it; None if it is not reaped, and before Linux 6.15."""
-    try:
-        told, status = _PIDFD_INFO.unpack(fcntl.ioctl(pidfd, _PIDFD_GET_INFO, _PIDFD_INFO.pack(_PIDFD_INFO_EXIT, 0)))
-    except OSError:
-        return None
-    return int(status) if told & _PIDFD_INFO_EXIT else None
-
-
-@cache
-def tells_exits() -> bool:
-    """Returns whether `wait_status_of` works. It is tried out, since distributions add features to old kernels."""
-    try:
-        pid = os.posix_spawn("/bin/sh", ["sh", "-c", ":"], {})
-        try:
-            pidfd = open_pidfd(pid)
-        finally:
-            os.kill(pid, signal.SIGKILL)
-            os.waitpid(pid, 0)
-    except OSError:
-        return False
-    status = wait_status_of(pidfd)
-    os.close(pidfd)
-    return status is not None
-
-
-def wait_status_of_zombie(pid: int, start: int) -> int | None:
-    """Returns how the process that started at `start` has ended; None unless it waits to be reaped."""
-    words = stat_fields(f"/proc/{pid}/stat")
-    if not words or words[0] != b"Z" or int(words[_START_FIELD]) != start or not is_stuck(pid):
-        return None
-    try:
-        os.kill(pid, 0)  # For a process of another account, the kernel shows 0 in place of the status.
-    except OSError:
-        return None
-    return int(words[_EXIT_CODE_FIELD])
-
-
 def ended_child(without: Set[int]) -> int | None:
     """Returns a child of the calling process that waits to be reaped, other than these; None if there is none."""
     only_look = os.WEXITED | os.WNOHANG | os.WNOWAIT
@@ -116,28 +71,9 @@ def ended_child(without: Set[int]) -> int | None:
         return None
 
 
-def handles(pid: int, number: int) -> bool:
-    """Returns whether a process has a handler for a signal."""
-    return number in signals_in(pid, b"SigCgt")
-
-
-def blocks(pid: int, number: int) -> bool:
-    """Returns whether a thread of a process has chosen to block a signal, as for `sigwait` or `signalfd`.
-
-    A mask that has even SIGSEGV does not count. Libraries set it in their own threads, and while they start a program.
-    """
-    masks = (signals_in(int(thread), b"SigBlk") for thread in _threads(pid))
-    return any(number in mask and signal.SIGSEGV not in mask for mask in masks)
-
-
-def is_in_sigwait(pid: int) -> bool:
-    """Returns whether a process waits in `sigwait` or its like. Meanwhile, its mask lacks the awaited signals."""
-    return b"sigtimedwait" in read(f"/proc/{pid}/wchan")
-
-
-def signals_in(pid: int, field: bytes) -> set[int]:
-    """Returns the signals in a mask of `/proc/PID/status`; none if the process is gone."""
-    mask = int(read(f"/proc/{pid}/status").partition(b"\n%s:" % field)[2].partition(b"\n")[0] or b"0", 16)
+def caught_signals(pid: int) -> set[int]:
+    """Returns the signals for which a process has a handler; none if it is gone."""
+    mask = int(read(f"/proc/{pid}/status").partition(b"\nSigCgt:")[2].partition(b"\n")[0] or b"0", 16)
     return {bit + 1 for bit in range(mask.bit_length()) if mask >> bit & 1}
 
 
@@ -147,56 +83,6 @@ def link(pid: int, entry: str) -> str:
         return os.readlink(f"/proc/{pid}/{entry}").removesuffix(" (deleted)")
     except OSError:
         return ""
-
-
-def directory_mark(scratch: str, directory: str) -> str:
-    """Returns the text, such as `/scratch/3/ckpt/`, by which `/proc` shows the files of a task's directory.
-
-    The start of the path is left out, since an image or a sandbox may have other links there than the host.
-    """
-    *_, above, slot = os.path.realpath(scratch).split("/")
-    return f"/{above}/{slot}/{os.path.normpath(directory)}/"
-
-
-def open_for_writing(pid: int, part: str) -> dict[int, str]:
-    """Returns, by descriptor, the files or pipes with `part` in their names that a process writes. Errors: OSError."""
-    return _open_for(S_IWUSR, pid, part)
-
-
-def open_for_reading(pid: int) -> dict[int, str]:
-    """Returns, by descriptor, the files that a process reads. Errors: OSError."""
-    return _open_for(S_IRUSR, pid, "/")
-
-
-def _open_for(access: int, pid: int, part: str) -> dict[int, str]:
-    paths = {number: link(pid, f"fd/{number}") for number in os.listdir(f"/proc/{pid}/fd")}
-    found = [number for number, path in paths.items() if part in path]
-    return {int(number): paths[number] for number in found if os.lstat(f"/proc/{pid}/fd/{number}").st_mode & access}
-
-
-def is_appending(pid: int, fd: int) -> bool:
-    """Returns whether a process has opened a descriptor for appending; False if either is gone."""
-    return bool(_open_flags(pid, fd) & os.O_APPEND)
-
-
-def is_write_only(pid: int, fd: int) -> bool:
-    """Returns whether a process has opened a descriptor for writing, and not for reading; False if either is gone."""
-    return _open_flags(pid, fd) & os.O_ACCMODE == os.O_WRONLY
-
-
-def _open_flags(pid: int, fd: int) -> int:
-    flags = read(f"/proc/{pid}/fdinfo/{fd}").partition(b"flags:")[2].partition(b"\n")[0]
-    return int(flags or b"0", 8)
-
-
-def may_write_in(pid: int, mark: str) -> bool:
-    """Returns whether a process writes a file below a `directory_mark`, other than a log; True if in doubt."""
-    try:
-        files = open_for_writing(pid, mark)
-    except OSError:
-        return True
-    # Appending alone does not make a log: a simulation appends its frames, and goes on from the last one.
-    return not all(path.endswith(_LOG_ENDINGS) and is_appending(pid, fd) for fd, path in files.items())
 
 
 def stat(pid: int) -> ProcessStat | None:
@@ -247,6 +133,11 @@ def is_stuck(pid: int) -> bool:
         return not os.path.exists(f"/proc/{pid}")
     # The second listing: an exiting thread may have created another one before.
     return all(_thread_is_stuck(pid, thread) for thread in threads) and _threads(pid) <= threads
+
+
+def is_busy(pid: int) -> bool:
+    """Returns whether a thread of a process computes, or waits for a disk."""
+    return any(stat_fields(f"/proc/{pid}/task/{thread}/stat")[:1] in ([b"R"], [b"D"]) for thread in _threads(pid))
 
 
 def _threads(pid: int) -> set[str]:

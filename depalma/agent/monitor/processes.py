@@ -43,7 +43,6 @@ from depalma.agent.monitor.messages import (
 from depalma.agent.monitor.orphans import Orphans
 from depalma.agent.monitor.process_suspender import ProcessSuspender
 from depalma.agent.monitor.sandbox_links import SandboxLink
-from depalma.agent.monitor.save_watch import SaveWatch
 from depalma.agent.monitor.spawner import HELPER, NO_TASKS, SANDBOX, SlotDirectories, SpawnedProcess, Spawner
 from depalma.agent.monitor.spool_labels import SpoolLabels
 from depalma.agent.monitor.task_limits import LOOK_S, LimitExceeded, inside, rlimits_of, shim
@@ -173,7 +172,7 @@ class Monitor:
         if self.exits.batch:
             return COALESCE_S
         is_ending = any(process.kill_at is not None or process.status is not None for process in self.by_key.values())
-        if is_ending or self._unreaped or self._watches_with_pauses():
+        if is_ending or self._unreaped:
             return _KILL_AGAIN_S
         if any(process.limit_watch is not None for process in self.by_key.values()):
             return LOOK_S
@@ -195,8 +194,6 @@ class Monitor:
             awaits_filters = process.lingers_since_s and process.status is None  # `reap` names and then kills them.
             if process.kill_at is not None and now >= process.kill_at and not awaits_filters:
                 process.signal(signal.SIGKILL)
-        for watch in self._watches_with_pauses():
-            watch.tick(now)
         if self._unreaped:
             self.reap()
         for process in self.unkillable.look(self.by_key, now):
@@ -216,10 +213,6 @@ class Monitor:
         if self.suspender.due(now):
             self.sweep()
             self.suspender.look(self.by_key.values(), self.orphans.unattributed, now)
-
-    def _watches_with_pauses(self) -> list[SaveWatch]:
-        """Returns the watches of the commands whose shell scripts are being paused while their programs save."""
-        return [task.save_watch for task in self.by_key.values() if task.save_watch and task.save_watch.pauses]
 
     def _give_leaves(self) -> None:
         """Gives each task a control group of its own, so that one that takes all memory is killed alone."""
@@ -360,7 +353,7 @@ class Monitor:
 
     # ------------------------------------------------------------ other messages
 
-    def _kill(self, key: int, grace_s: float) -> None:
+    def _kill(self, key: int, grace_s: float, *, is_warning: bool = False) -> None:
         """Ends a process tree: by SIGTERM if there is a grace time, else by SIGKILL; a sandbox by its lifeline."""
         process = self.by_key.get(key)
         if process is None or process.kill_at is not None:
@@ -372,8 +365,9 @@ class Monitor:
             process.kill_at = boottime() + grace_s  # Its filters would die of SIGTERM, and not be named as killed.
         elif grace_s > 0:
             self.orphans.attribute_all()
-            if warning := task_signals.terminate(process, boottime(), grace_s):
-                self._act_on(process, msg.PrintWarning(process.key, warning))
+            process.kill_at = boottime() + grace_s
+            if process.status is None:
+                task_signals.terminate(process, is_warning=is_warning)
         else:
             process.kill()
 
@@ -386,12 +380,14 @@ class Monitor:
         match message:
             case msg.Kill(key, grace_s):
                 self._kill(key, grace_s)
+            case msg.WarnAndKill(key, grace_s):
+                self._kill(key, grace_s, is_warning=True)
             case msg.SignalSession(_, number) if process.exec_task is not None and number != signal.SIGKILL:
                 process.signal(number)
-            case msg.SignalTask(_, name) if process.status is None:
+            # The filters of a command that has ended would die of the signal, and not be named as killed.
+            case msg.SignalTask(_, name) if process.status is None and not process.lingers_since_s:
                 self.orphans.attribute_all()
-                if warning := task_signals.send(process, name):
-                    self._act_on(process, msg.PrintWarning(process.key, warning))
+                task_signals.send(process, name)
             case msg.PrintWarning(_, text):
                 relay_socket = process.relay.lifeline if process.relay is not None else -1
                 output_pipes.add_to_stderr(f"depalma: {text}\n".encode(), process.pipes, relay_socket)
@@ -467,7 +463,7 @@ class Monitor:
             # The monitors in sandboxes get this message too.
             told += [process.pid for process in self.by_key.values() if process.slot == SANDBOX]
             process_tree.send_to_descendants(os.getpid(), signal.SIGTERM, without=told)
-            # A stopped process cannot handle SIGTERM. `_kill` continues commands, apart from their paused scripts.
+            # A stopped process cannot handle SIGTERM. `_kill` continues commands.
             process_tree.send_to_descendants(os.getpid(), signal.SIGCONT, without=told)
             # Commands come last. Once a script has died, its children would pass for strangers and be signalled again.
             for command in commands:
@@ -476,8 +472,6 @@ class Monitor:
             while self.by_key and boottime() < min(end, self.due_s):
                 time.sleep(0.01)
                 self.output.copy()
-                for watch in self._watches_with_pauses():
-                    watch.tick(boottime())
                 self.reap()
                 if any(process.keeping for process in self.by_key.values()):
                     self.sweep()
@@ -510,10 +504,7 @@ class Monitor:
             return False
         if not command.lingers_since_s:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
-        waited_s = boottime() - command.lingers_since_s
-        if command.checkpoint_writers is not None:
-            return command.checkpoint_writers.are_finishing(command.pids(), command.orphans, waited_s)
-        return last_filters.are_finishing(command.orphans, waited_s)
+        return last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s)
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.
@@ -542,11 +533,6 @@ class Monitor:
                 self._not_adopted[pid, now.start] = status
                 while len(self._not_adopted) > _REMEMBERED:
                     del self._not_adopted[next(iter(self._not_adopted))]
-            for task in self.by_key.values():
-                if task.save_watch is not None:
-                    task.save_watch.note_reaped(pid, status)
-                if task.checkpoint_writers is not None:
-                    task.checkpoint_writers.note_reaped(pid, status)
             self.unkillable.pids.discard(pid)
             self.orphans.forget(pid)
             return
@@ -597,11 +583,8 @@ class Monitor:
                 self.stopping = AGENT_DIED  # The process around the sandbox was killed, so its tasks may still live.
         self.suspender.forget(process.key)
         image_problem, warning = self.slot_directories.leave_image(process)
-        status, watch, writers = process.status or 0, process.save_watch, process.checkpoint_writers
-        deciding_exits = watch.deciding_exits(status) if watch is not None else ()
-        interrupted_scripts = watch.interrupted_scripts() if watch is not None else []
+        status = process.status or 0
         doubts = (
-            writers.warning(status, interrupted_scripts) if writers is not None else "",
             last_filters.cut_output_warning(process.cut_filters) if process.cut_filters else "",
             process.stray_files.warning() if process.stray_files is not None else "",
         )
@@ -611,14 +594,13 @@ class Monitor:
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
-        deciding_exits += writers.deciding_exits if writers is not None else ()
         self._free_resources(process)
         code = STUCK if process.stuck and os.WIFSIGNALED(status) else ""
         cause = process.cause or lost_output or LimitExceeded(code, problem or output_problem or image_problem)
         error = "; ".join(filter(None, (cause.words, process.stuck)))
         began, ended = process.started_at, process.ended_at
         traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
-        notes = deciding_exits, warning, bool(image_problem) and not problem
+        notes = process.was_terminated, warning, bool(image_problem) and not problem
         self.exits.add(ProcessExit(process.key, status, began, ended, error, cause.code, *traces, *notes))
         if process.slot >= 0:
             self._start_next(process.slot)
@@ -637,9 +619,7 @@ class Monitor:
         return LimitExceeded("bad_outputs", f"its output could not be written: {why}")
 
     def _free_resources(self, process: SpawnedProcess) -> None:
-        """Closes the pidfds and removes the control groups of a process that has ended or failed to start."""
-        if process.save_watch is not None:
-            process.save_watch.close()
+        """Removes the control groups of a process that has ended or failed to start."""
         if process.leaf is not None:
             self.groups.discard(process.leaf)
         if process.limit_watch is not None:

@@ -31,7 +31,6 @@ from depalma.agent.monitor import (
     submit_directory,
 )
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
-from depalma.agent.monitor.checkpoint_writers import CheckpointWriters
 from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
@@ -43,7 +42,6 @@ from depalma.agent.monitor.mounts import MayHang
 from depalma.agent.monitor.output_pipes import OutputPipe
 from depalma.agent.monitor.process_tree import MARKER
 from depalma.agent.monitor.program_resolver import ProgramRequest, ProgramResolver
-from depalma.agent.monitor.save_watch import SaveWatch
 from depalma.agent.monitor.stray_files import StrayFiles
 from depalma.agent.monitor.task_limits import (
     LimitExceeded,
@@ -53,6 +51,7 @@ from depalma.agent.monitor.task_limits import (
     watched,
     with_dropped_variables,
 )
+from depalma.agent.monitor.task_processes import TaskProcess
 
 #: In place of a slot: the process is a fork server, neither a task nor a worker.
 FORK_SERVER = -2
@@ -100,8 +99,8 @@ class SpawnedProcess:
     """A process that the monitor started, and what is known to belong to it."""
 
     __slots__ = (
+        "awaited",
         "cause",
-        "checkpoint_writers",
         "cut_filters",
         "ended_alone",
         "ended_at",
@@ -128,13 +127,13 @@ class SpawnedProcess:
         "pipes",
         "relay",
         "report_pipes",
-        "save_watch",
         "slot",
         "started_at",
         "status",
         "stray_files",
         "stuck",
         "usage",
+        "was_terminated",
         "wrote",
     )  # fmt: skip
 
@@ -153,7 +152,6 @@ class SpawnedProcess:
         self.limit_watch: LimitWatch | None = None  #: if it has limits
         self.cause: LimitExceeded | None = None  #: why the monitor killed it
         self.image_changes: ImageChanges | None = None  #: if it is a command in an image
-        self.checkpoint_writers: CheckpointWriters | None = None  #: if it is a command with a checkpoint
         self.kept_files: KeptFiles | None = None  #: if it has `image_changes`
         self.keeping: Iterator[None] | None = None  #: the remaining steps that move its files out of its image
         self.stray_files: StrayFiles | None = None  #: if it is a command with inputs or an image
@@ -173,7 +171,8 @@ class SpawnedProcess:
         self.cut_filters: set[str] = set()  #: see `last_filters.unfinished`
         self.lingers_since_s = 0.0  #: when its main process was found to have ended before others (CLOCK_BOOTTIME)
         self.ended_alone = False  #: no other process of it was there when its main one ended
-        self.save_watch: SaveWatch | None = None  #: of a command that has been sent a signal
+        self.awaited: list[TaskProcess] = []  #: those that handle its warning or its SIGTERM
+        self.was_terminated = False  #: see `ProcessExit`
 
     def extend_lifeline(self, until_s: float) -> None:
         """Writes a new deadline into the pipe that keeps a sandbox alive. If that fails, the sandbox is made to end."""
@@ -242,7 +241,7 @@ class SpawnedProcess:
     def is_in_grace(self, now: float) -> bool:
         """Returns whether a process that was warned or told to end still runs, and has time left."""
         has_time = self.kill_at is None or now < self.kill_at
-        return has_time and self.save_watch is not None and self.save_watch.awaits_process()
+        return has_time and self.slot >= 0 and any(process.is_alive() for process in self.awaited)
 
     def signal(self, number: int) -> None:
         """Signals each of its processes once: the process group, and those that have left the group."""
@@ -433,14 +432,9 @@ class Spawner:
         """Starts what is asked for, in a session of its own; `until_s`: the end of the lease. Errors: SpawnError."""
         slot, cwd = request.slot, request.cwd
         process.keep_scratch = request.keep_scratch
-        mark = ""
-        if slot >= 0 and (checkpoint := request.variables.get(b"DEPALMA_CHECKPOINT")):
-            top = os.fsdecode(request.variables[b"DEPALMA_SCRATCH"])
-            mark = process_tree.directory_mark(top, os.fsdecode(checkpoint).removeprefix(f"{top}/"))
-            process.checkpoint_writers = CheckpointWriters(mark)
         if slot >= 0 and LAUNCH.encode() in request.variables:
             process.image_changes = ImageChanges(f"{self.slots.scratch}/{slot}")
-            process.kept_files = KeptFiles(process.image_changes, mark)
+            process.kept_files = KeptFiles(process.image_changes, _below_scratch(request, b"DEPALMA_CHECKPOINT"))
         if slot >= 0 and (request.inputs or process.image_changes):  # Other commands are spared the search.
             process.stray_files = StrayFiles(self.slots.scratch)
         environment = self._environment(request)
@@ -635,3 +629,9 @@ def _rename(source: str, target: str) -> None:
     except FileNotFoundError:
         Path(target).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         os.rename(source, target)
+
+
+def _below_scratch(request: SpawnRequest, variable: bytes) -> str:
+    """Returns the path in a variable of a command relative to its scratch directory; empty if it is not set."""
+    path = request.variables.get(variable, b"")
+    return os.fsdecode(path and path.removeprefix(request.variables[b"DEPALMA_SCRATCH"] + b"/"))

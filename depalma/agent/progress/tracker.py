@@ -29,7 +29,7 @@ from depalma.agent.runner import Runner
 from depalma.agent.sampler import AttemptPids, Sampler
 from depalma.model import AttemptRef
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
-from depalma.model.progress import AttemptCurves, TaskSample, thinned
+from depalma.model.progress import AttemptCurves, LastValues, TaskSample, thinned
 from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
 
 #: CPU and memory are measured this often at first, and less often once all attempts have run for a minute.
@@ -101,10 +101,18 @@ class ProgressTracker(AttemptListener):
             # Only a command that outlives its agent can have been followed by an earlier agent.
             saved = files.load(self._runner.output.root, attempt.ref) if attempt.outliving else None
             lines_file = self._spool_of(attempt.job.template.proven_user) / report_file_name(attempt.ref)
-            record = saved or AttemptRecord(now - running_s)
+            record = saved or AttemptRecord(now - running_s, values=dict(attempt.argument.checkpoint_values))
             record.series.has_checkpoint |= bool(attempt.argument.checkpoint)
             self._followed[attempt.ref] = _Followed(record, lines_file, now)
         return self._followed[attempt.ref]
+
+    def values_of(self, attempt: ev.LocalAttempt) -> LastValues:
+        """Returns what an attempt has reported last, up to this moment."""
+        for each in self._sampler.running():
+            if each.attempt is attempt:
+                self._read(attempt.ref, each.running_s)
+                return self._followed[attempt.ref].record.last_values
+        return attempt.last_values
 
     def gpu_record(self, attempt: ev.LocalAttempt, running_s: float) -> GpuRecord:
         """Returns a running attempt's record of GPU use for the caller to update, and has the next sample sent."""

@@ -26,6 +26,7 @@ from depalma.agent.scratch.staging import StagingDirectory
 from depalma.errors import ArchiveError, DepalmaError
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
+from depalma.model.checkpoints import INHERITED, RankFiles
 from depalma.model.jobs import checkpoint_dependency, trees_of
 from depalma.model.path_claims import data_claims, start_of
 from depalma.model.protocol import JobOutput
@@ -120,20 +121,37 @@ class AttemptInputs:
                     with self._dispensing_with(output, attempt.ref):
                         digest = await self._fetch_left(output, attempt.ref, pins) if output.left_on else output.digest
                         files.add_job_output(output, await fetched(digest))
-                if output.warning:
-                    self._deliver(ev.WarnUser(attempt.ref, f"attempts of job {output.source}", output.warning))
             with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
                 files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
                 warnings = await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
             if spec.checkpoint and attempt.argument.checkpoint:
-                with _errors_about("the checkpoint", attempt.argument.checkpoint):
-                    archive = await fetched(attempt.argument.checkpoint)
-                    left_out = await asyncio.to_thread(
-                        self._staging.place_checkpoint, archive, attempt.ref, spec.checkpoint
-                    )
-                    warnings["checkpoint links"] = left_out_text("the checkpoint directory", left_out)
+                left_out = await self._place_version(attempt, fetched)
+                warnings["checkpoint links"] = left_out_text("the checkpoint directory", left_out)
         for topic, text in warnings.items():
             self._deliver(ev.WarnUser(attempt.ref, topic, text))
+
+    async def _place_version(
+        self, attempt: ev.LocalAttempt, fetched: Callable[[str], Awaitable[Path]]
+    ) -> dict[str, str]:
+        """Gives an attempt the version that it resumes from. Returns what had to be left out, with the reasons.
+
+        Each rank of a job over several hosts gets the files of all, as on a shared file system, and its own come last.
+        """
+        spec, given = attempt.job.spec, attempt.argument
+        own: list[Path] = []
+        foreign: list[Path] = []
+        for files in reversed((RankFiles(0, given.checkpoint), *given.checkpoint_ranks)):
+            # Rank 0 takes over the files of the ranks that an heir with fewer hosts lacks.
+            heir = files.rank if files.rank < spec.hosts else 0
+            is_own = heir == (attempt.rank if spec.hosts else 0)
+            with _errors_about("the checkpoint", files.digest):
+                (own if is_own else foreign).append(await fetched(files.digest))
+        # A command that starts in a directory of its image would not see its outputs, and could not replace them.
+        with_outputs = given.checkpoint_origin != INHERITED and not (spec.image and spec.cwd)
+        with _errors_about("the checkpoint", given.checkpoint):
+            return await asyncio.to_thread(
+                self._staging.place_version, own, foreign, attempt.ref, spec.checkpoint, with_outputs=with_outputs
+            )
 
     async def _fetch_left(self, output: JobOutput, ref: AttemptRef, pins: contextlib.ExitStack) -> str:
         """Fetches and pins the archive of the files that another job has left on a host, and returns its digest.

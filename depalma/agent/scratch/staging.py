@@ -16,7 +16,7 @@ import os
 import re
 import tempfile
 import threading
-from collections.abc import Container, Iterable, Set
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,9 +29,10 @@ from depalma.agent.monitor import scratch_links
 from depalma.agent.scratch import content_hashes, scratch_walk
 from depalma.agent.scratch.content_hashes import Hashes
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remove_entry, restore_links
-from depalma.files import task_files, walker
+from depalma.files import merging, task_files, walker
 from depalma.files.walker import Found
 from depalma.model import AttemptRef
+from depalma.model.checkpoints import OUTPUTS_DIRECTORY
 from depalma.model.working_directory import DirectoryReport
 
 #: The name, size, time of change and inode of a file. Most writes change one of them, and hashes show the others.
@@ -131,20 +132,54 @@ class StagingDirectory:
         except OSError:  # The task has left no directory.
             return set(hashes)
 
-    def place_checkpoint(self, archive: Path, ref: AttemptRef, name: str) -> dict[str, str]:
-        """Puts a version into the checkpoint directory that `place_files` has made. Errors: ArchiveError, OSError.
+    def place_version(
+        self, own: list[Path], foreign: list[Path], ref: AttemptRef, name: str, *, with_outputs: bool
+    ) -> dict[str, str]:
+        """Puts a version into the scratch directory that `place_files` has made. Errors: ArchiveError, OSError.
 
+        `name` is the checkpoint directory. Of the archives, those of other ranks are `foreign`, and a later one wins.
         Returns the data sets and links in that directory that had to be left out, with the reasons.
         """
-        target = self._root / name_of(ref) / name
+        scratch = self._root / name_of(ref)
+        target = scratch / name
         with tempfile.TemporaryDirectory(prefix=".", dir=self._root) as spare:
-            former = target.rename(Path(spare, "former"))
-            task_files.unpack(archive, target)
-            entries = walker.walk(str(target), prefix=f"{name}/")
-            versions = {_version(found) for found in entries if not found.is_directory}
-            hashes = content_hashes.of_files(walker.walk(str(target)))
+            former, unpacked = target.rename(Path(spare, "former")), Path(spare, "unpacked")
+            for archive in foreign:
+                task_files.unpack(archive, unpacked)
+                merging.add_newer(unpacked, target)
+            if foreign:  # From now on they count as inputs.
+                self._add_given(ref, walker.walk(str(target), prefix=f"{name}/"))
+            for archive in own:
+                task_files.unpack(archive, unpacked, is_whole_version=with_outputs)
+                if (outputs := unpacked / OUTPUTS_DIRECTORY).is_dir() and not outputs.is_symlink():
+                    merging.add_newer(outputs, scratch)  # They are no inputs, and so stay among the task's outputs.
+                merging.add_newer(unpacked, target)
+            is_given = self.was_given(ref)
+            files = [found for found in walker.walk(str(target), prefix=f"{name}/") if not is_given(found)]
+            versions = {_version(found) for found in files if not found.is_directory}
+            hashes = content_hashes.of_files(found._replace(name=found.name[len(name) + 1 :]) for found in files)
             self._committed[ref] = _Committed(name, versions, hashes, modes_of(walker.walk(str(target))))
             return restore_links(former, target)
+
+    def _add_given(self, ref: AttemptRef, entries: Iterable[Found]) -> None:
+        given = self._given(ref)
+        self._given_file(ref).write_text(
+            json.dumps([[*given.versions, *map(_version, entries)], given.has_project_files])
+        )
+
+    def was_given(self, ref: AttemptRef) -> Callable[[Found], bool]:
+        """Returns a function that tells the entries which an attempt has got, and not changed."""
+        return self._given(ref).includes
+
+    def outputs_so_far(
+        self, ref: AttemptRef, scratch: str, globs: tuple[str, ...], checkpoint: str
+    ) -> dict[str, Found]:
+        """Returns the named outputs that an attempt has written outside its checkpoint directory. Errors: OSError."""
+        if not globs:
+            return {}
+        outputs = task_files.Outputs(scratch, scratch_walk.readable(scratch), self._scratch, self.was_given(ref))
+        outputs.add_matching(globs)
+        return {name: found for name, found in outputs.members.items() if not f"{name}/".startswith(f"{checkpoint}/")}
 
     def note_committed(
         self, ref: AttemptRef, name: str, files: Iterable[FileState], hashes: Hashes, modes: Modes
@@ -153,32 +188,12 @@ class StagingDirectory:
         self._committed[ref] = _Committed(name, _versions(name, files), hashes, modes)
 
     def note_changed(self, ref: AttemptRef) -> None:
-        """Makes all files count as changed, which spares further comparisons. Does not block.
-
-        The names and sizes of the last checkpoint stay known, since a crash is judged by them.
-        """
-        committed = self._committed.get(ref, _NOTHING_COMMITTED)
-        without_times = {(name, size_bytes, 0, 0) for name, size_bytes, *_ in committed.versions}
-        self._committed[ref] = _Committed(committed.directory, without_times, {})
+        """Makes all files count as changed, which spares further comparisons. Does not block."""
+        self._committed[ref] = _Committed(self._committed.get(ref, _NOTHING_COMMITTED).directory, set(), {})
 
     def note_verified(self, ref: AttemptRef) -> None:
         """Notes that an ended attempt has no uncommitted files, so that they are not read again. Does not block."""
         self._committed[ref] = self._committed.get(ref, _NOTHING_COMMITTED)._replace(hashes={})
-
-    def committed_sizes(self, ref: AttemptRef) -> dict[str, int]:
-        """Returns the bytes of each file of an attempt's last checkpoint; no files if they are not known."""
-        committed = self._committed.get(ref, _NOTHING_COMMITTED)
-        return {name.removeprefix(f"{committed.directory}/"): size for name, size, *_ in committed.versions}
-
-    def changed_names(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> set[str]:
-        """Returns the files that are new since an attempt's last checkpoint, or have another size or time."""
-        changed = _versions(name, files) - self._committed.get(ref, _NOTHING_COMMITTED).versions
-        return {path.removeprefix(f"{name}/") for path, *_ in changed}
-
-    def changed_contents(self, ref: AttemptRef, directory: CheckpointDirectory, names: Set[str]) -> set[str]:
-        """Returns those of `names` whose contents differ from the last checkpoint's. Errors: CheckpointFailed."""
-        hashes = self._committed.get(ref, _NOTHING_COMMITTED).hashes
-        return directory.changed_contents({name: digest for name, digest in hashes.items() if name in names})
 
     def looks_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> bool:
         """Returns whether names, sizes and times are those of the version that an attempt got or committed last."""

@@ -168,8 +168,7 @@ class WorkerHandle:
             case ("ended", ref, fields, *details):
                 outcome = _naming_preparation(Outcome(*fields), self.sent[ref])
                 report = self._report(ref, outcome, *details)
-                if outcome.system_exit is not None:
-                    self.sent[ref].deciding_exits = (("the function", int(outcome.system_exit)),)
+                self.sent[ref].system_exit = None if outcome.system_exit is None else int(outcome.system_exit)
                 del self.sent[ref]  # This fails if it answers for the task of another worker.
                 if self.stopped and not self.sent:
                     # The task has handled SIGTERM. The worker ends when it reads the end of the stream, instead of

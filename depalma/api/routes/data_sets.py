@@ -18,7 +18,6 @@ from depalma.blob_files.errors import BadBlob
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of, has_too_many_tasks
 from depalma.model import Dependency, Payload
 from depalma.model.data_sets import DataSet, DataSetView
-from depalma.model.task_parts import resumed_warning
 from depalma.state.commands import Applied
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
 from depalma.state.handlers.data_sets import data_set_problem
@@ -95,8 +94,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
         return api.reply(request, JobAdded(pending=True), status=202)
     applied = await _add(api, request, DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes))
     assert isinstance(applied.value, int)
-    warning = "; ".join(filter(None, (tree.warning, resumed_warning(files.resumed))))
-    added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes, warning=warning)
+    added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes, warning=tree.warning)
     return api.reply(request, added, status=201, version=applied.version)
 
 

@@ -215,7 +215,7 @@ def _name_for(spec: JobSpec) -> str:
 def _note_on_checkpoint(job: Job, task: int | None, earlier: JobSpec, copy: JobSpec) -> str:
     """Returns a sentence if the copy does not go on from the checkpoint that the job or task has."""
     origin = checkpoint_dependency(copy)
-    checkpoints = job.resumption.checkpoints if job.resumption is not None else {}
+    checkpoints = {index for index, kept in job.resumption.checkpoints.items() if kept.newest} if job.resumption else ()
     has_checkpoint = bool(checkpoints) if task is None else checkpoint_owner(job, task) in checkpoints
     if not (copy.checkpoint and has_checkpoint) or (origin and origin != checkpoint_dependency(earlier)):
         return ""

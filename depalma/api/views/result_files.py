@@ -30,8 +30,8 @@ from depalma.errors import ArchiveError
 from depalma.event_loop import in_slices
 from depalma.files import archive, names, task_files
 from depalma.leader.job_outputs import files_of
+from depalma.model.checkpoints import OUTPUTS_DIRECTORY
 from depalma.model.job_views import JobFiles, ResultFile, TaskFiles, TaskOutputs
-from depalma.model.task_parts import resumed_warning
 from depalma.state.jobs import Job
 from depalma.state.task_states import QUEUED
 
@@ -46,13 +46,12 @@ class _Packed(NamedTuple):
     archive: bytes | Path
     directory: str  #: where the task has written them
     outdated: frozenset[str]  #: the paths of which its host has a newer state
-    warning: str
 
     def files(self) -> Iterator[tuple[str, int, Iterator[bytes]]]:
         """Yields the escaped path, the size and the contents of each file. Errors: ArchiveError."""
         for name, size_bytes, chunks in archive.files_in(self.archive, task_files.LIMITS):
             path = posixpath.normpath(f"{self.directory}/{name}")
-            if path not in self.outdated:
+            if path not in self.outdated and not name.startswith(f"{OUTPUTS_DIRECTORY}/"):
                 yield names.escaped(path), size_bytes, chunks
 
 
@@ -99,7 +98,7 @@ async def _packed(api: Api, request: web.Request) -> _Packed | None:
             outdated = frozenset(path for path in paths if path.startswith(f"{stored.directory}/"))
     try:
         contents = stored.archive.inline or await api.services.blobs.fetch(stored.archive.digest)
-        return _Packed(contents, stored.directory, outdated, resumed_warning(files.resumed))
+        return _Packed(contents, stored.directory, outdated)
     except BadBlob as error:
         if error.code != "too_large":
             raise
@@ -125,10 +124,10 @@ def _listing(packed: _Packed) -> TaskFiles:
             files.append(ResultFile(name, size_bytes))
             listed_bytes += size_bytes
             if len(files) > MAX_FILES or listed_bytes > MAX_LISTED_BYTES:
-                return TaskFiles(files[:MAX_FILES], more=True, warning=packed.warning)
+                return TaskFiles(files[:MAX_FILES], more=True)
     except ArchiveError as error:
         raise _damaged(error) from error
-    return TaskFiles(files, more=False, warning=packed.warning)
+    return TaskFiles(files, more=False)
 
 
 async def file(api: Api, request: web.Request) -> web.StreamResponse:

@@ -241,10 +241,16 @@ class JobHandleMethods:
 
     @file_method
     def checkpoint(
-        self, directory: str | os.PathLike[str] | None = None, index: int | None = None, *, force: bool = False
+        self,
+        directory: str | os.PathLike[str] | None = None,
+        index: int | None = None,
+        *,
+        force: bool = False,
+        version: int | None = None,
     ) -> ApiCall[Path]:
         """Returns a directory with the newest checkpoint of a task (default: the first), whatever its state is.
 
+        `version` names one that is kept. The task's outputs of that time are then below `.depalma-outputs`.
         `directory` must be new or empty, unless `force` allows replacing its files.
         Errors: Rejected (no_checkpoint), ArchiveError, FileExistsError.
         """
@@ -252,7 +258,7 @@ class JobHandleMethods:
 
         if index is None:
             index, _ = yield from self._indices()
-        return (yield from fetch_checkpoint(f"{self.id}.{index}", directory, force=force))
+        return (yield from fetch_checkpoint(f"{self.id}.{index}", directory, force=force, version=version))
 
     @api_method
     def tasks(self, state: str | None = None) -> ApiCall[list[TaskView]]:

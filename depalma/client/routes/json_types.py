@@ -158,6 +158,7 @@ class CheckpointViewJson(TypedDict, total=False):
     resumes_from: int
     is_last_state: bool | None
     warnings: list[str]
+    versions: list[VersionViewJson]
 
 
 class ClusterNeedsJson(TypedDict, total=False):
@@ -1730,6 +1731,14 @@ class UserViewJson(TypedDict, total=False):
 
 class VersionAddedJson(TypedDict, total=False):
     version: int
+
+
+class VersionViewJson(TypedDict, total=False):
+    version: int
+    origin: str
+    committed_at: float
+    size_bytes: int
+    digest: str
 
 
 class WarnedTaskJson(TypedDict, total=False):

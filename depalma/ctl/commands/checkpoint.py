@@ -24,6 +24,13 @@ if TYPE_CHECKING:
         directory: str
 
 
+_ORIGINS = {
+    "commit": "committed",
+    "exit": "left at an exit",
+    "interval": "taken by --checkpoint-every",
+    "signal": "left when it was stopped",
+    "inherited": "of another job, made",
+}
 _COLUMNS: Sequence[Column[_SavedCheckpoint]] = (
     Column("TASK", lambda row: row["task"]),
     Column("VERSION", lambda row: row["version"], right=True),
@@ -52,13 +59,15 @@ def checkpoint() -> None:
 
 
 def fetch_checkpoints(
-    session: CliSession, job: int, index: int | None, directory: Path, *, force: bool = False
+    session: CliSession, job: int, index: int | None, directory: Path, version: int | None, *, force: bool = False
 ) -> None:
-    """Unpacks the newest checkpoint of each task, and prints where it is. Errors: Failure."""
+    """Unpacks the newest checkpoint of each task, or that `version`, and prints where it is. Errors: Failure."""
+    from depalma.client.decoding import decoded
     from depalma.client.result_files import with_directories
-    from depalma.client.task_archives import fetch_archive
+    from depalma.client.task_archives import fetch_archive, version_in
     from depalma.errors import ArchiveError
     from depalma.model import Payload
+    from depalma.model.checkpoints import CheckpointView
 
     view = session.run(job_routes.job(job))
     is_single = index is not None or view["tasks"]["total"] == 1
@@ -67,9 +76,19 @@ def fetch_checkpoints(
         newest = task["checkpoint"]
         if newest is None:
             continue
+        if version is not None:
+            chosen = version_in(decoded(newest, CheckpointView), version, task["id"])
+            newest = newest | {
+                "version": version,
+                "committed_at": chosen.committed_at,
+                "digest": chosen.digest,
+                "size_bytes": chosen.size_bytes,
+                "is_last_state": None,
+            }
         try:
             archive = Payload(digest=newest["digest"], size_bytes=newest["size_bytes"])
-            session.run(fetch_archive(archive, target, False if session.quiet else None, force=force))
+            progress = False if session.quiet else None
+            session.run(fetch_archive(archive, target, progress, force=force, is_whole_version=version is not None))
         except (ArchiveError, OSError) as error:
             raise Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         if newest["is_last_state"] is False:
@@ -91,16 +110,20 @@ def _not_last_text(task: TaskViewJson, version: int) -> str:
 
 
 def checkpoint_text(view: JobViewJson | TaskViewJson) -> str | None:
-    """Returns version, size and age of the checkpoint of a job or a task; None if it has none."""
+    """Returns a line for each kept version of the checkpoint of a job or a task; None if it has none."""
     newest = view.get("checkpoint")
     if newest is None:
         return None
-    text = f"version {newest['version']}, {size(newest['size_bytes'])}, committed {ago(newest['committed_at'])}"
+    lines = [
+        f"version {one['version']}, {size(one['size_bytes'])}, {_ORIGINS[one['origin']]} {ago(one['committed_at'])}"
+        for one in newest["versions"]
+    ]
     if newest["is_last_state"] is False and view.get("finished_at"):
-        text += ", before the end of the task"
+        lines[0] += ", before the end of the task"
     if newest["resumes_from"] != newest["version"]:
-        text += f"; attempts kept failing from it, so version {newest['resumes_from']} is used"
+        target = f"version {newest['resumes_from']}" if newest["resumes_from"] else "its start"
+        lines[0] += f"; an attempt failed from it, so the task went back to {target}"
     # `show` prints the warnings of the job or task in rows of their own, so these are not repeated.
     in_own_rows = "\n".join(view.get("warnings", ()))
     warnings = [clean(warning) for warning in newest["warnings"] if warning not in in_own_rows]
-    return "; ".join([text, *warnings])
+    return "\n".join([*lines, *warnings])

@@ -108,8 +108,6 @@ def files(session: CliSession, target: ids.Target) -> None:
         )
         if found["more"]:
             session.warn(f"these are only the first {len(found['files']):,} files")
-        if warning := found["warning"]:
-            session.warn(warning)
         if offer := offer_of(session, session.run(job_routes.task(f"{job}.{index}"))):
             session.warn(f"this list lacks what the task has left on its host: {offer}")
         return

@@ -51,6 +51,7 @@ _SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
 @click.option("--all", "everything", is_flag=True, help="With --output: also the checkpoint and unnamed files.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
+@click.option("--checkpoint-version", type=Whole(1), metavar="N", help="Get that version instead, with its outputs.")
 @click.option("--code", is_flag=True, help="Get the code that ran, with its lock, into --output DIR or code-JOB.")
 @click.option("--force", is_flag=True, help="Replace files of the same names in the directory.")
 @click.option("--raw", is_flag=True, help="Write the pickled value of one task as it is.")
@@ -64,6 +65,7 @@ def result(
     everything: bool,
     attempt: int | None,
     checkpoint: bool,
+    checkpoint_version: int | None,
     code: bool,
     force: bool,
 ) -> None:
@@ -84,13 +86,14 @@ def result(
         save_code(session, number, folder, force=force)
         return
     ids.warn_of_other_index(session, number, index)
+    checkpoint = checkpoint or checkpoint_version is not None
     if (checkpoint or folder is not None) and session.run(job_routes.job(number))["removed"]:
         raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")
     if checkpoint:
         if raw or everything or attempt:
             raise click.UsageError("--checkpoint does not go with --raw, --all or --attempt")
         name = f"checkpoint-{number}" if index is None else f"checkpoint-{number}.{index}"
-        fetch_checkpoints(session, number, index, Path(checked_output(folder or name)), force=force)
+        fetch_checkpoints(session, number, index, Path(checked_output(folder or name)), checkpoint_version, force=force)
         return
     if folder is not None:
         _get_files(
@@ -141,7 +144,6 @@ def _get_files(
     """
     from depalma.client import result_files
     from depalma.errors import ArchiveError
-    from depalma.model.task_parts import resumed_warning
 
     def warn(text: str) -> None:
         session.warn(clean(text))
@@ -153,7 +155,7 @@ def _get_files(
         why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
     alone = index is not None or view["tasks"]["total"] == 1
-    rows, resumed, is_complete = [], [], True
+    rows, is_complete = [], True
     placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
     has_ranks = (view["asked"] or {}).get("hosts", 0) > 1
     # In a job on several hosts, a rank that has left the outputs to another one may be out of reach without harm.
@@ -175,8 +177,6 @@ def _get_files(
             )
             if session.run(saving):
                 rows.append({"task": task["id"], "folder": str(target)})
-                if result_files.lacks_earlier_files(task, attempt):
-                    resumed.append(task["id"])
         except (ArchiveError, OSError) as error:
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         except Rejected as error:
@@ -184,8 +184,6 @@ def _get_files(
                 raise
             warn(str(error))  # The hosts of other tasks may still be in reach.
             is_complete = is_complete and task["id"] in dispensable
-    if resumed:
-        warn(resumed_warning(resumed))
     if not rows and is_complete:
         where = f"job {job}" if index is None else f"task {job}.{index}"
         why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"

@@ -24,7 +24,7 @@ from depalma.model.nesting import own_attempt
 OPTIONS = OptionTable("a:all M:clusters= d:details h:help o:oneliner Q:quiet usage v:verbose V:version")
 _OF_WHOLE_JOBS = ("hold", "release", "suspend", "resume")
 #: How long a job that has requeued itself waits for its SIGTERM, and how often it looks.
-_SIGTERM_S, _LOOK_EVERY_S = 30.0, 0.02
+_SIGTERM_S, _LOOK_EVERY_S = 30.0, 0.1
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
@@ -76,7 +76,7 @@ def _requeue(lab: Lab, ids: str) -> None:
         if any(row.state in ACTIVE for row in rows):
             tasks = [task for row in rows if row.is_on_host for task in row.members]
             is_own = own_attempt(os.environ)[:2] in ([str(task["job"]), str(task["index"])] for task in tasks)
-            with _awaiting_sigterm() if is_own else nullcontext():
+            with _awaiting_end() if is_own else nullcontext():
                 lab.requeue(tasks)
         elif len(rows) * job.nodes < job.view["tasks"]["total"] or not _retry(lab, job.id):
             raise ValueError(
@@ -85,20 +85,19 @@ def _requeue(lab: Lab, ids: str) -> None:
 
 
 @contextmanager
-def _awaiting_sigterm() -> Iterator[None]:
-    """Waits after the block for the SIGTERM that a job has asked for by its own requeue.
+def _awaiting_end() -> Iterator[None]:
+    """Waits after the block until a job that has requeued itself is being ended.
 
-    Otherwise its script could end first, and its programs would be killed without time to save. Because this process
-    handles the signal, the job also counts as one that has saved (agent/monitor/save_watch.py).
+    Otherwise its script could end first, and its programs would be killed without time to save.
     """
-    received: list[int] = []
-    before = signal.signal(signal.SIGTERM, lambda number, _frame: received.append(number))
+    # This command has to succeed although the job is ended. A handler would make it pass for a program that saves.
+    before = signal.signal(signal.SIGTERM, signal.SIG_IGN)
     try:
-        has_had_sigterm = job_end.is_being_ended()
         yield
-        deadline_s = time.monotonic() + _SIGTERM_S
-        while not (has_had_sigterm or received) and time.monotonic() < deadline_s:
-            time.sleep(_LOOK_EVERY_S)
+        deadline_s, is_being_ended = time.monotonic() + _SIGTERM_S, False
+        while not is_being_ended and time.monotonic() < deadline_s:
+            is_being_ended = job_end.is_being_ended()
+            time.sleep(_LOOK_EVERY_S)  # also after the last look, since the agent's signal may be on its way
     finally:
         signal.signal(signal.SIGTERM, before)
 

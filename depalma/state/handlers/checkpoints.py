@@ -1,17 +1,19 @@
-"""Commits checkpoints, of single tasks and of gangs. [pure]"""
+"""Makes versions of checkpoints, of single tasks and of gangs, and goes back from those that fail. [pure]"""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
 from depalma.model import Report
-from depalma.model.checkpoints import MAX_PENDING, CommitWarning
+from depalma.model.checkpoints import COMMIT, EXIT, INHERITED, INTERVAL, MAX_PENDING, SIGNAL, Checkpoint, CommitWarning
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, CommitCheckpoint, LogCommandRejected
+from depalma.state.handlers import rank_files
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import checkpoint_owner, committing_members, gang_of
 from depalma.state.resumption import MOST_WARNINGS, TaskCheckpoints
+from depalma.state.task_states import SUCCEEDED
 
 _WARNING_CHARACTERS = 1000
 _UNPAIRED_EXIT = CommitWarning(
@@ -27,14 +29,17 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
     checkpoint = command.checkpoint
     if not is_live(state, command):
         return LogCommandRejected("stale_attempt", f"attempt {number} of task {job_id}.{index} is over")
-    wrong = bad_digest("digest", checkpoint.digest) or range_problem("size_bytes", checkpoint.size_bytes, 0, 1 << 50)
-    if wrong:
-        return wrong
     job = state.jobs[job_id]
-    if checkpoint_owner(job, index) != index:
-        return LogCommandRejected("bad_field", "in a job over several hosts, only rank 0 commits checkpoints")
+    owner = checkpoint_owner(job, index)
+    if state.replays_before(7):  # Old rule: versions have no origin, and only rank 0 commits.
+        if owner != index:
+            return LogCommandRejected("bad_field", "in a job over several hosts, only rank 0 commits checkpoints")
+    elif not checkpoint.origin:  # It comes from an agent of the previous release.
+        checkpoint = replace(checkpoint, origin=EXIT if checkpoint.at_exit else COMMIT)
+    if wrong := _problem(checkpoint, may_be_empty=owner != index):
+        return wrong
     of_job = job.ensure_resumption().checkpoints
-    own = of_job.setdefault(index, TaskCheckpoints())
+    own = of_job.setdefault(owner, TaskCheckpoints())
     if index in job.running and job.running[index].fence < own.fence:
         return LogCommandRejected(
             "stale_attempt", "the task starts again from a version that was found after a restore"
@@ -44,6 +49,15 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
         if own.has_unpaired_exit and not state.replays_before(6):  # Old rule: no warning outlasts its attempt.
             own.earlier_warnings += (_UNPAIRED_EXIT,)
         own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
+        own.ranks, own.commits, own.turns, own.made = {}, 0, {}, {}
+    if checkpoint.origin == SIGNAL and own.has_committed:  # An agent that has restarted does not know of the commit.
+        return Applied(None, state.version)
+    if owner != index:
+        if wrong := rank_files.take(own, index - owner, checkpoint):
+            return wrong
+        rank_files.make_versions(job, owner, command.at, number)
+        state.changes.jobs.add(job_id)
+        return Applied(None, state.version)
     if checkpoint.taken_ns >= own.last_taken_ns and not state.replays_before(6):  # Old rule: no warning is kept.
         own.warnings = tuple(
             replace(one, text=one.text[:_WARNING_CHARACTERS]) for one in command.warnings[:MOST_WARNINGS]
@@ -58,11 +72,26 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
     # The members of a gang are assigned by one command, so they have the same fence.
     gang = [of_job.get(member) for member in committing_members(job, index)]
     committed = [each for each in gang if each is not None and each.fence == command.fence and each.pending]
-    if len(committed) == len(gang):
+    if job.spec.hosts and checkpoint.origin:
+        rank_files.note_turn(own, checkpoint)
+        rank_files.make_versions(job, owner, command.at, number)
+    elif len(committed) == len(gang):
         # Old rule: a version does not name its attempt.
         _make_version(committed, command.at, None if state.replays_before(5) else number)
     state.changes.jobs.add(job_id)
     return Applied(None, state.version)
+
+
+def _problem(checkpoint: Checkpoint, *, may_be_empty: bool) -> LogCommandRejected | None:
+    """Refuses a malformed checkpoint. Only that of a rank other than 0 may be without an archive."""
+    if checkpoint.origin not in ("", COMMIT, EXIT, INTERVAL, SIGNAL):
+        return LogCommandRejected("bad_field", f"no version comes about by {checkpoint.origin[:20]!r}")
+    for files in checkpoint.archives:
+        is_empty = not files.digest and (may_be_empty or files.rank > 0)
+        wrong = None if is_empty else bad_digest("digest", files.digest)
+        if wrong := wrong or range_problem("size_bytes", files.size_bytes, 0, 1 << 50):
+            return wrong
+    return None
 
 
 def is_live(state: ClusterState, command: CommitCheckpoint) -> bool:
@@ -107,13 +136,59 @@ def with_earlier_refusal(job: Job, attempt: Attempt, report: Report) -> Report:
     return report
 
 
-def note_failure(job: Job, index: int, attempt: Attempt, report: Report) -> None:
-    """Counts a failed attempt against the checkpoint that it began with, for all committing members of its gang."""
-    if report.error_code not in ("", "bad_inputs", "host_mismatch"):
-        return  # A limit has ended the attempt, which says nothing about its checkpoint.
+def way_back(job: Job, attempt: Attempt, report: Report) -> int | None:
+    """Returns the version to go back to after a failure, at no cost in retries; 0 is the start, and None is no way."""
+    kept = _kept_for(job, report.task)
+    # A limit, a fault of the host or a refused save says nothing about the version that the attempt has got.
+    has_other_cause = report.error_code not in ("", "bad_inputs") or report.fault or report.checkpoint_problem
+    if kept is None or has_other_cause or not job.spec.restartable or job.is_cancelled(report.task):
+        return None
+    return kept.way_back(attempt.fence)
+
+
+def go_back(job: Job, index: int, number: int) -> None:
+    """Has a task and its gang go back to a version, unless another member has ended the gang already."""
     if job.gangs and job.gangs[gang_of(job, index)].ending:
-        return  # The failure of another member has ended this one, and was counted already.
+        return
     of_job = job.ensure_resumption().checkpoints
     for member in committing_members(job, index):
         if member in of_job:
-            of_job[member].note_failure(attempt.fence)
+            of_job[member].go_back(number)
+
+
+def settle(job: Job, index: int, code: int) -> None:
+    """Settles the versions of a task that has gone back, now that it has ended with this code.
+
+    After a success, the newer versions were indeed bad. After anything else, a `retry` gets the newest again.
+    """
+    kept = job.resumption.checkpoints.get(index) if job.resumption else None
+    if kept is None or not kept.returns:
+        return
+    kept.returns = {}
+    if code != SUCCEEDED:
+        kept.keep(kept.newest, kept.versions)
+    else:
+        good = kept.current.number if kept.current else 0
+        kept.keep(kept.current, [version for version in kept.versions if version.number < good])
+
+
+def with_versions_of_source(state: ClusterState, job: Job, report: Report) -> Report:
+    """Adds a hint to the failure of a task that has no version but that of another job, and so never goes back."""
+    kept = _kept_for(job, report.task)
+    if kept is None or kept.current is None or kept.current.origin != INHERITED:
+        return report
+    source_id, index = map(int, kept.source.split("."))
+    of_source = _kept_for(state.jobs[source_id], index) if source_id in state.jobs else None
+    older = [one for one in of_source.versions if one.number < kept.current.number] if of_source else []
+    if not older:
+        return report
+    names = " and ".join(f"version {version.number} ({version.origin})" for version in older)
+    text = (
+        f"it started from version {kept.current.number} of task {kept.source}, which also has {names}: "
+        f"depalmactl result {kept.source} --checkpoint-version {older[0].number}"
+    )
+    return replace(report, warnings=(*report.warnings, text))
+
+
+def _kept_for(job: Job, index: int) -> TaskCheckpoints | None:
+    return job.resumption.checkpoints.get(checkpoint_owner(job, index)) if job.resumption else None

@@ -29,6 +29,7 @@ from depalma.state.queue import memory_ranges
 from depalma.state.queue.gangs import GangRun, gang_of, members
 from depalma.state.steps import Steps
 from depalma.state.task_states import BLOCKED, CANCELLED, FAILED, LOST, OUTCOMES, SUCCEEDED, TIMED_OUT, WORDS
+from depalma.upgrades import checkpoint_failures
 from depalma.upgrades.task_sentences import upgrade_history
 
 #: The longest pause between two attempts.
@@ -47,6 +48,7 @@ class _Decision(NamedTuple):
     again: bool  #: the task goes back to the queue
     counts: bool  #: against the retries of this kind
     word: str  #: for humans
+    back_to: int | None = None  #: the older version of its checkpoint that the task tries next; 0 is the start
 
 
 class _Endings:
@@ -133,6 +135,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             report = checkpoints.with_earlier_refusal(job, attempt, report)
         if report.outcome == "succeeded" and not job.gangs:  # by far the most
             job.finish_task(report.task, SUCCEEDED, attempt, report, at)
+            if job.resumption is not None:
+                checkpoints.settle(job, report.task, SUCCEEDED)
             ended.append(ref)
             words.append(SUCCEEDED)
         else:
@@ -190,6 +194,9 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
         return _Decision(FAILED, True, False, WORDS[FAILED])
     # An outcome that this version does not know is a failure: the attempt is over in any case.
     code = OUTCOMES.get(outcome, FAILED)
+    may_go_back = code == FAILED and not state.replays_before(7)  # Old rule: trying another version uses up retries.
+    if may_go_back and (back_to := checkpoints.way_back(job, attempt, report)) is not None:
+        return _Decision(FAILED, True, False, WORDS[FAILED], back_to)
     counts = code in (FAILED, TIMED_OUT)
     ended_with = 128 + report.signal if report.signal else report.exit_code  # as everywhere where a code is shown
     is_final = report.fault is not None and report.fault.is_final
@@ -229,8 +236,12 @@ def _end_attempt(
     index, again = report.task, decision.again
     if job.resumption is not None:
         job.resumption.requeuing.pop(index, None)
-        if decision.code == FAILED and decision.counts:
-            checkpoints.note_failure(job, index, attempt, report)
+        if decision.back_to is not None:
+            checkpoints.go_back(job, index, decision.back_to)
+        elif decision.code == FAILED and decision.counts and state.replays_before(7):  # Old rule: versions alternate.
+            checkpoint_failures.note_failure(job, attempt, report)
+        elif decision.code == FAILED and not again:
+            report = checkpoints.with_versions_of_source(state, job, report)
     if job.gangs:
         again = _end_member(state, job, attempt, report, decision, at)
     elif again:
@@ -243,6 +254,8 @@ def _end_attempt(
         job.finish_task(index, decision.code, attempt, report, at)
     if again:
         _keep_old_problems(state, job, index - job.first)
+    elif not job.request.gang:  # Another member may still make a gang run again.
+        checkpoints.settle(job, index, decision.code)
     if again and decision.word != "returned":
         job.histories[index - job.first].quick_losses = quick_losses
     endings.note((job.id, index, attempt.number), decision, again=again)
@@ -318,12 +331,18 @@ def _end_member(
         del job.gangs[number]
         if run.again and not job.cancelled:
             _run_gang_again(state, job, number, run, at)
+        else:
+            for position in members(job, number):
+                checkpoints.settle(job, job.first + position, FAILED if run.ending else SUCCEEDED)
     return back
 
 
 def end_gang_before_report(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> None:
     """Tells a gang to end because of a member that waits for room in the store, whose report may be days away."""
-    _note_first_bad_end(job, attempt, report, _decide(state, job, attempt, report))
+    decision = _decide(state, job, attempt, report)
+    if decision.back_to is not None:
+        checkpoints.go_back(job, report.task, decision.back_to)
+    _note_first_bad_end(job, attempt, report, decision)
 
 
 def _note_first_bad_end(job: Job, attempt: Attempt, report: Report, decision: _Decision) -> None:

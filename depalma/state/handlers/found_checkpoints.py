@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from depalma.model.restores import CommitNote
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AdoptCheckpoints, Applied, LogCommandRejected
 from depalma.state.commands.outcomes import no_such_job
@@ -11,7 +12,7 @@ from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.gangs import committing_members, positions_with
-from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
+from depalma.state.queue.inherited_checkpoints import NoCheckpoint, as_inherited, versions_for
 from depalma.state.resumption import KEPT_VERSIONS, TaskCheckpoints, Version
 from depalma.state.task_states import SUCCEEDED
 
@@ -28,16 +29,20 @@ def adopt_checkpoints(state: ClusterState, command: AdoptCheckpoints) -> Applied
     resumption, inherited = job.ensure_resumption(), _inheritance(state, job, command.task)
     for rank, member in enumerate(committing_members(job, command.task)):
         notes = [version[rank] for version in command.versions]
-        current, *others = [Version(n.version, n.digest, n.size_bytes, n.committed_at, n.fence) for n in notes]
+        current, *others = map(_noted_version, notes)
         warnings = resumption.checkpoints.get(member, TaskCheckpoints()).all_warnings
         # This fence is above that of every live attempt, whose commits would bury the adopted version.
-        resumption.checkpoints[member] = TaskCheckpoints(
-            current, others[0] if others else None, fence=state.version, earlier_warnings=warnings
-        )
+        resumption.checkpoints[member] = TaskCheckpoints(fence=state.version, earlier_warnings=warnings)
+        resumption.checkpoints[member].keep(current, others)
     _go_on(state, job, command.task, command.at)
     for (heir, index), found in _inheritance(state, job, command.task).items():
         _pass_on(state, state.jobs[heir], index, inherited.get((heir, index)), found, command.at)
     return Applied(None, state.version)
+
+
+def _noted_version(note: CommitNote) -> Version:
+    archive = note.digest, note.size_bytes
+    return Version(note.version, *archive, note.committed_at, note.fence, None, note.origin, note.values, note.ranks)
 
 
 def _go_on(state: ClusterState, job: Job, task: int, at: float) -> None:
@@ -76,9 +81,11 @@ def _pass_on(state: ClusterState, heir: Job, index: int, inherited: Version | No
     if inherited is None or heir.resumption is None or found.fence != inherited.fence:
         return
     kept = heir.resumption.checkpoints.get(index)
+    if kept and kept.source:
+        inherited, found = as_inherited(inherited), as_inherited(found)
     if kept and kept.newest == inherited and found.number > inherited.number and can_adopt(heir, index):
         heir.resumption.checkpoints[index] = TaskCheckpoints(
-            found, fence=state.version, earlier_warnings=kept.all_warnings
+            found, fence=state.version, earlier_warnings=kept.all_warnings, source=kept.source
         )
         _go_on(state, heir, index, at)
 

@@ -33,7 +33,7 @@ def data_name(state: ClusterState, job: Job, index: int, digest: str) -> Steps[D
     Returns None if the state has no name for the blob, as for the attachments of a call.
     """
     spec = job.spec
-    if job.resumption is not None and job.resumption.digest_for(checkpoint_owner(job, index)) == digest:
+    if job.resumption is not None and digest in job.resumption.digests_for(checkpoint_owner(job, index)):
         return DataName("its checkpoint", f"start from the beginning with `depalmactl submit --like {job.id}`")
     for data in spec.data:
         if data.tree is not None and data.tree.digest == digest:

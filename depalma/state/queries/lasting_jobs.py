@@ -54,7 +54,7 @@ def has_checkpoint(job: Job) -> bool:
     """Returns whether any task has a committed checkpoint."""
     if job.resumption is None or job.removed:
         return False
-    return any(versions.current for versions in job.resumption.checkpoints.values())
+    return any(versions.newest for versions in job.resumption.checkpoints.values())
 
 
 def has_results(job: Job) -> bool:

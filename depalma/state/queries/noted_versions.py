@@ -7,11 +7,13 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 
 import msgspec
+from msgspec.structs import astuple, replace
 
+from depalma.model.checkpoints import INHERITED
 from depalma.model.restores import CommitNote
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queue.gangs import committing_members
+from depalma.state.queue.gangs import checkpoint_owner, committing_members
 from depalma.state.resumption import Version
 
 #: One version of a task, or of each committing member of its gang in the order of their ranks.
@@ -31,7 +33,21 @@ def note_of(job: Job, index: int, version: Version) -> CommitNote:
         fence=version.fence,
         name=job.spec.name,
         user=job.spec.user,
+        origin=version.recorded_origin,
+        values=version.values,
+        ranks=version.ranks,
     )
+
+
+def notes_of_ranks(job: Job, note: CommitNote) -> list[CommitNote]:
+    """Returns a note for each archive that the other ranks have in a version, so that their hosts keep these too."""
+    notes = []
+    for rank, digest, size_bytes in map(astuple, note.ranks):
+        if rank < job.spec.hosts:
+            task = note.task + rank
+            identity = _identity(job, task)
+            notes.append(replace(note, task=task, identity=identity, digest=digest, size_bytes=size_bytes, ranks=()))
+    return notes
 
 
 def _identity(job: Job, index: int) -> str:
@@ -52,12 +68,12 @@ def whole_versions(job: Job, index: int, notes: Iterable[CommitNote]) -> list[Wh
     gang has an archive. The highest comes first.
     """
     members = committing_members(job, index)
-    known = list(notes)
+    known = [note for note in notes if note.task in members]
     for member in members:
         if kept := job.resumption and job.resumption.checkpoints.get(member):
-            known += [note_of(job, member, version) for version in (kept.current, kept.other) if version]
+            known += [note_of(job, member, version) for version in kept.versions]
     by_commit: dict[tuple[int, float], dict[int, CommitNote]] = {}
-    for note in known:
+    for note in known:  # Of two notes of one version, the later has the files that a rank has added.
         by_commit.setdefault((note.fence, note.committed_at), {})[note.task] = note
     whole = [tuple(parts[member] for member in members) for parts in by_commit.values() if sorted(parts) == members]
     return sorted(whole, key=lambda version: version[0].rank, reverse=True)
@@ -71,22 +87,25 @@ def notes_of_archives(job: Job, digests: set[str]) -> Iterator[CommitNote]:
     """
     seen: set[int] = set()
     for index, kept in list(job.resumption.checkpoints.items()) if job.resumption else ():
-        if index not in seen and any(version and version.digest in digests for version in (kept.current, kept.other)):
+        if index not in seen and any(not digests.isdisjoint(version.digests) for version in kept.versions):
             seen.update(committing_members(job, index))
-            parts = chain.from_iterable(whole_versions(job, index, ()))
-            yield from (note for note in parts if note.digest in digests and not is_inherited(job, note))
+            for note in chain.from_iterable(whole_versions(job, index, ())):
+                if not is_inherited(job, note):
+                    yield from (one for one in (note, *notes_of_ranks(job, note)) if one.digest in digests)
 
 
 def is_inherited(job: Job, note: CommitNote) -> bool:
     """Returns whether a version of the state may be the one that its task got by `--checkpoint DIR=job:N`.
 
     Such a version gets no note: job N may get further after a restore, and the note would keep its heir behind.
-    The state does not mark it. So the older one of two own versions can pass for it, but never the newest.
+    Releases before 0.7 did not mark it. So the older one of two such versions can pass for it, but never the newest.
     """
+    if note.origin:
+        return note.origin == INHERITED
     kept = job.resumption.checkpoints.get(note.task) if job.resumption else None
     if kept is None or kept.current is None or not any(dependency.checkpoint for dependency in job.spec.after):
         return False
-    oldest = min(kept.current, kept.other or kept.current, key=lambda version: version.number)
+    oldest = kept.versions[-1]
     # `left_by` is 0 in an inherited version, and None in one that was found after a restore.
     return note.version == oldest.number and oldest.left_by == 0 and oldest.fence != kept.fence
 
@@ -101,4 +120,4 @@ def own_number(job: Job, index: int) -> int:
 def is_unused(state: ClusterState, note: CommitNote) -> bool:
     """Returns whether a noted checkpoint is newer than any that its task has, or belongs to no task of the state."""
     job = job_of(state, note)
-    return job is None or (not job.removed and note.version > own_number(job, note.task))
+    return job is None or (not job.removed and note.version > own_number(job, checkpoint_owner(job, note.task)))

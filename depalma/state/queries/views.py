@@ -142,7 +142,7 @@ def task_view(state: ClusterState, job: Job, index: int, quotes: Quotes = NO_QUO
         view = replace(view, alternative=0, memory_bytes=job.spec_of(view.alternative).memory_bytes)
     if job.resumption is not None:
         checkpoint = _checkpoint_view(state, job, index)
-        view = replace(view, checkpoint=checkpoint, may_have_resumed=may_have_resumed(job, index, view.attempt))
+        view = replace(view, checkpoint=checkpoint, may_have_resumed=_may_have_resumed(job, index, view.attempt))
     if (array_index := job.array_index(index)) is not None:
         view = replace(view, array_index=array_index)
     if warnings := task_warnings(state, job, index):
@@ -151,11 +151,8 @@ def task_view(state: ClusterState, job: Job, index: int, quotes: Quotes = NO_QUO
     return view if progress is None else replace(view, progress=progress)
 
 
-def may_have_resumed(job: Job, index: int, attempt: int) -> bool:
-    """Returns whether an attempt may have gone on from a checkpoint, and so without the other files of earlier ones.
-
-    A program that resumes at home finds these files, and adds to them. The masters do not know whether there were any.
-    """
+def _may_have_resumed(job: Job, index: int, attempt: int) -> bool:
+    """Returns whether an attempt may have gone on from a checkpoint."""
     if attempt <= 1 or job.resumption is None:
         return False
     versions = job.resumption.checkpoints.get(checkpoint_owner(job, index))
@@ -164,13 +161,14 @@ def may_have_resumed(job: Job, index: int, attempt: int) -> bool:
 
 def _checkpoint_view(state: ClusterState, job: Job, index: int) -> CheckpointView | None:
     """Returns what users see of a task's checkpoints; None if it has none."""
-    kept = job.resumption.checkpoints.get(index) if job.resumption else None
+    owner = checkpoint_owner(job, index)
+    kept = job.resumption.checkpoints.get(owner) if job.resumption else None
     if kept is None:
         return None
     task = _task_view(state, job, index, NO_QUOTES)
     # A task succeeds only once its final state is committed, unless it is the member of a gang without `hosts`.
     has_committed_all = task.state == "succeeded" and (not job.spec.gang or job.spec.hosts > 0)
-    return kept.view(task.attempt, has_committed_all=has_committed_all)
+    return kept.view(task.attempt, has_committed_all=has_committed_all, rank=index - owner)
 
 
 def _task_view(state: ClusterState, job: Job, index: int, quotes: Quotes) -> TaskView:

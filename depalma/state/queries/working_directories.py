@@ -35,7 +35,7 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
                 if tasks_with_killed <= _NAMED:
                     first_killed[f"{job.id}.{index}"] = outcome.error
         yield
-    has_checkpoint = job.resumption is not None and any(each.current for each in job.resumption.checkpoints.values())
+    has_checkpoint = job.resumption is not None and any(each.newest for each in job.resumption.checkpoints.values())
     return JobDirectories(
         job.spec.cwd,
         submit_dir,

@@ -270,7 +270,7 @@ def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: 
         return
     elif one.checkpoint:
         try:
-            inherit(job, one, source)
+            inherit(job, one, source, marks_origin=not state.replays_before(7))  # Old rule: versions have no origin.
         except NoCheckpoint as error:
             reason = f"was to start from a checkpoint, but {error}"
             yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))

@@ -50,7 +50,7 @@ def positions_with(job: Job, index: int) -> range:
 
 
 def checkpoint_owner(job: Job, index: int) -> int:
-    """Returns the task from whose checkpoint a task resumes: in a job over several hosts, rank 0 saves for all."""
+    """Returns the task that has the versions from which a task resumes: rank 0 in a job over several hosts."""
     return index - (index - job.first) % job.spec.hosts if job.spec.hosts else index
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from depalma.model.arrays import indices_of
+from depalma.model.checkpoints import INHERITED
 from depalma.model.jobs import Dependency, JobSpec
 from depalma.state.queue.awaited_ends import end_of
 from depalma.state.resumption import TaskCheckpoints, Version
@@ -24,14 +25,21 @@ class NoCheckpoint(Exception):
     """A task could not start from the checkpoint that it asks for. It must not start afresh instead."""
 
 
-def inherit(job: Job, dependency: Dependency, source: Job) -> None:
+def inherit(job: Job, dependency: Dependency, source: Job, *, marks_origin: bool) -> None:
     """Gives a job's tasks the source's newest checkpoints, unless they have their own already. Errors: NoCheckpoint."""
     if job.resumption is None or len(job.resumption.checkpoints) < job.spec.count // (job.spec.hosts or 1):
         versions, origins = versions_for(job.spec, dependency, source), _origins(job.spec, dependency, source)
         for index, version in versions.items():
             warnings = source.ensure_resumption().checkpoints[origins[index]].all_warnings
             inherited = TaskCheckpoints(replace(version, left_by=0), earlier_warnings=warnings)
+            if marks_origin:
+                inherited.current, inherited.source = as_inherited(version), f"{source.id}.{origins[index]}"
             job.ensure_resumption().checkpoints.setdefault(index, inherited)
+
+
+def as_inherited(version: Version) -> Version:
+    """Returns a version as another job has it, which takes over the checkpoint directory and nothing else."""
+    return replace(version, left_by=0, recorded_origin=INHERITED, values=(), follows_start=False)
 
 
 def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, Version]:
@@ -53,7 +61,7 @@ def _origins(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, in
     """Maps each task of `spec` to the task of the source whose checkpoint it inherits. Errors: NoCheckpoint.
 
     All inherit from the task that was named, or from the source's only one; otherwise tasks are paired by array index.
-    In a job over several hosts, only rank 0 has a checkpoint.
+    In a job over several hosts, the versions are those of rank 0.
     """
     positions, source_step = range(0, spec.count, spec.hosts or 1), source.spec.hosts or 1
     chosen = dependency.checkpoint_task

@@ -47,6 +47,6 @@ def _begun_gangs(job: Job) -> Iterator[range]:
         if job.states[position] == QUEUED:
             index = job.first + position
             # A history has only the latest attempts, all of which may have been given back.
-            has_checkpoint = job.resumption is not None and job.resumption.digest_for(index)
+            has_checkpoint = job.resumption is not None and job.resumption.digests_for(index)
             if has_checkpoint or any(past.started_at is not None for past in history.attempts):
                 yield positions_with(job, index)

@@ -29,7 +29,7 @@ def heir_of(bench: Any, job: Job, count: int = 1, task: int | None = None, **spe
 
 
 def first_versions(job: Job) -> str:
-    return "".join(job.resumption.digest_for(index)[0] for index in job.resumption.checkpoints)
+    return "".join("".join(job.resumption.digests_for(index))[0] for index in job.resumption.checkpoints)
 
 
 def test_tasks_get_the_checkpoint_of_equal_index_or_the_chosen_one(bench: Any) -> None:

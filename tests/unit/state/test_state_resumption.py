@@ -1,5 +1,7 @@
 """Checkpoints, requeuing, resumed time limits and ranges of memory in the replicated state."""
 
+import random
+
 import pytest
 
 from depalma.model import JobSpec, Report
@@ -8,6 +10,7 @@ from depalma.state import commands as c
 from depalma.state.queries.views import task_view
 from depalma.state.resumption import TaskCheckpoints
 from depalma.state.snapshot.new_cluster import blobs_of
+from tests.support.seeds import SEED
 
 GIB = 1 << 30
 
@@ -33,14 +36,14 @@ def end(bench, job, outcome, index=0, **fields):
     bench.ok(c.FinishTasks("h1", "h1-1", (report,), bench.tick()))
 
 
-def commit(bench, job, letter, index=0, at_exit=False):
+def commit(bench, job, letter, index=0, at_exit=False, origin=""):
     attempt, at = job.running[index], bench.tick()
-    checkpoint = Checkpoint(letter * 64, 10, int(at), at_exit)
+    checkpoint = Checkpoint(letter * 64, 10, int(at), at_exit or origin in ("exit", "signal"), origin)
     return c.CommitCheckpoint("h1", (job.id, index, attempt.number), attempt.fence, checkpoint, at)
 
 
 def handed_out(job):
-    return "".join(job.resumption.digest_for(index)[:1] for index in range(job.total))
+    return "".join("".join(job.resumption.digests_for(index))[:1] for index in range(job.total))
 
 
 def test_two_versions_are_kept_until_the_job_is_forgotten(bench):
@@ -67,17 +70,86 @@ def test_a_stale_attempt_and_a_late_repeat_overwrite_nothing(bench):
     assert (handed_out(job), task_view(bench.state, job, 0).checkpoint.version) == ("c", 2)
 
 
-def test_attempts_that_keep_failing_get_the_other_version(bench):
-    job = bench.submit(checkpoint="ckpt", retries=10)
-    start(bench, job)
-    bench.ok(commit(bench, job, "a"))
-    bench.ok(commit(bench, job, "b"))
+def after_failures(bench, job, count, **fields):
+    """Returns what each of so many failures leaves to the next attempt; `-` is the start."""
     seen = ""
-    for outcome in ("failed", "moved", "timed_out", "failed", "failed", "failed", "failed"):
-        end(bench, job, outcome)
-        seen += handed_out(job)
+    for _ in range(count):
+        end(bench, job, "failed", **fields)
+        seen += handed_out(job) or "-"
+        if job.state() == "queued":
+            start(bench, job)
+    return seen
+
+
+@pytest.mark.parametrize(
+    ("origins", "seen"),
+    [
+        ("commit commit", "b"),
+        ("commit exit", "ab"),
+        ("commit interval interval interval", "cad"),
+        ("signal", "-a"),
+        ("interval interval", "a-b"),
+        ("interval interval interval", "bc"),
+    ],
+)
+def test_a_task_goes_back_for_free_as_far_as_it_can_and_its_retry_gets_the_newest(bench, origins, seen):
+    job = bench.submit(checkpoint="ckpt")
+    start(bench, job)
+    for letter, origin in zip("abcd", origins.split(), strict=False):
+        bench.ok(commit(bench, job, letter, origin=origin))
+    end(bench, job, "moved")
+    start(bench, job)
+    assert (after_failures(bench, job, len(seen)), job.state()) == (seen, "failed")
+
+
+@pytest.mark.parametrize("fields", [{"error_code": "memory_limit"}, {"checkpoint_problem": "no room"}], ids=str)
+def test_a_failure_with_another_cause_does_not_go_back(bench, fields):
+    job = bench.submit(checkpoint="ckpt")
+    start(bench, job)
+    bench.ok(commit(bench, job, "a", origin="exit"))
+    end(bench, job, "moved")
+    start(bench, job)
+    assert (after_failures(bench, job, 1, **fields), job.state()) == ("a", "failed")
+
+
+def test_a_success_after_going_back_drops_the_bad_version(bench):
+    job = bench.submit(checkpoint="ckpt")
+    start(bench, job)
+    bench.ok(commit(bench, job, "a", origin="commit"))
+    bench.ok(commit(bench, job, "b", origin="exit"))
+    end(bench, job, "moved")
+    start(bench, job)
+    after_failures(bench, job, 1)
+    end(bench, job, "succeeded")
+    assert blobs_of(bench.state) == {"a" * 64}
+
+
+def test_a_gang_goes_back_as_a_whole_and_once(bench):
+    job = bench.submit(2, gang=2, checkpoint="ckpt")
+    start(bench, job, 0, 1)
+    for letters, origin in (("a1", "commit"), ("b2", "exit")):
+        for index, letter in enumerate(letters):
+            bench.ok(commit(bench, job, letter, index, origin=origin))
+    for outcome, then in (("moved", "b2"), ("failed", "a1")):
+        for index in (1, 0):
+            end(bench, job, outcome, index)
+        assert handed_out(job) == then
+        start(bench, job, 0, 1)
+
+
+@pytest.mark.parametrize("case", range(10))
+def test_in_any_history_the_last_commit_is_kept_and_no_attempt_begins_before_it(bench, case):
+    chance, job = random.Random(f"{SEED} {case}"), bench.submit(checkpoint="ckpt", retries=100)
+    last_commit = 0
+    for _ in range(30):
         start(bench, job)
-    assert seen == "bbbbaab"
+        for origin in chance.choices(["commit", "interval", "interval", "exit", "signal"], k=chance.randrange(3)):
+            bench.ok(commit(bench, job, "a", origin=origin))
+            last_commit = job.checkpoint_number(0) if origin == "commit" else last_commit
+        end(bench, job, chance.choice(["failed", "failed", "moved", "lost"]))
+        if view := task_view(bench.state, job, 0).checkpoint:
+            assert view.resumes_from >= last_commit
+            assert last_commit in (0, *(version.version for version in view.versions))
 
 
 def test_a_version_of_a_gang_counts_when_all_members_have_committed_it(bench):

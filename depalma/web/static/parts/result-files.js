@@ -57,9 +57,8 @@ function Browser({ task, packedBytes, query }) {
   const read = async (name, limit) =>
     new Blob([(await request("GET", withQuery(`/v1/tasks/${task}/file`, { name, limit }))).content]);
   const readable = (file) => ({ ...file, read: (limit) => read(file.name, limit) });
-  const show = ({ files, more, warning }) => html`
+  const show = ({ files, more }) => html`
     <${FileList} task=${task} files=${files.map(readable)} more=${more} query=${query} parameter="file" />
-    <${Notes} notes=${warning ? [warning] : []} />
   `;
   return loaded(view, show);
 }

@@ -134,7 +134,8 @@ def test_links_that_no_version_holds_are_in_a_later_attempt(tmp_path: Path) -> N
     staging, directory = StagingDirectory(tmp_path), tmp_path / SCRATCH / "ckpt"
     staging.place_files(InputFiles(source=source, data_sets={BASE: source}, checkpoint="ckpt"), REF)
 
-    assert not staging.place_checkpoint(archive_of(tmp_path / "version", {"epoch": b"2"}), REF, "ckpt")
+    version = archive_of(tmp_path / "version", {"epoch": b"2"})
+    assert not staging.place_version([version], [], REF, "ckpt", with_outputs=True)
 
     assert [(directory / name).read_text() for name in ("large", "in/base/large", "epoch")] == ["1", "1", "2"]
     assert not (directory / "deleted").exists()
@@ -145,7 +146,8 @@ def test_a_data_set_replaces_no_committed_file(tmp_path: Path, name: str) -> Non
     staging = StagingDirectory(tmp_path)
     staging.place_files(InputFiles(data_sets={BASE: tmp_path / "tree"}, checkpoint="ckpt"), REF)
 
-    assert list(staging.place_checkpoint(archive_of(tmp_path / "version", {name: b"2"}), REF, "ckpt")) == ["in/base"]
+    version = archive_of(tmp_path / "version", {name: b"2"})
+    assert list(staging.place_version([version], [], REF, "ckpt", with_outputs=True)) == ["in/base"]
     assert (tmp_path / SCRATCH / "ckpt" / name).read_text() == "2"
 
 

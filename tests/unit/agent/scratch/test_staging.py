@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, NotReady
+from depalma.agent.checkpoints.directory import CheckpointDirectory, NotReady
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.files import archive, task_files
@@ -126,16 +126,4 @@ def test_a_write_through_a_memory_map_during_a_commit_is_noticed(tmp_path: Path)
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(task_files, "write_archive", write_meanwhile)
             with pytest.raises(NotReady, match="'weights' changed while it was read"):
-                directory.pack(directory.listing(), tmp_path / "archive")
-
-
-def test_the_sizes_of_the_last_version_outlast_a_change_that_only_its_contents_show(tmp_path):
-    staging, ref = StagingDirectory(tmp_path), (1, 0, 1)
-    files = [FileState("state", size_bytes=7, modified_ns=1, inode=2)]
-    staging.note_committed(ref, "ckpt", files, {}, frozenset())
-    assert staging.looks_committed(ref, "ckpt", files)
-
-    staging.note_changed(ref)
-    assert not staging.looks_committed(ref, "ckpt", files)
-    assert staging.changed_names(ref, "ckpt", files) == {"state"}
-    assert staging.committed_sizes(ref) == {"state": 7}
+                directory.pack(directory.listing(), {}, tmp_path / "archive")

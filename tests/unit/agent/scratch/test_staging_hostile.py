@@ -94,7 +94,7 @@ with tempfile.TemporaryDirectory(dir="/tmp") as name:
         if way == "outputs":
             archive = staging.pack_outputs((1, 0, 1), ("state",)).archive
         else:
-            checkpoint.pack(checkpoint.listing(), archive)
+            checkpoint.pack(checkpoint.listing(), {}, archive)
         task_files.unpack(archive, root / way)
         print(next((root / way).rglob("model")).read_text())
 """
