@@ -52,11 +52,6 @@ def is_remote_traceback(note: object) -> bool:
 
 def _advice_on_global(name: str) -> str:
     """Returns why a global of the script was not sent, and what to do about it."""
-    if getattr(vars(sys.modules["__main__"]).get(name), "__module__", "") == "__mp_main__":
-        return (
-            "A process that `spawn` or `forkserver` has started cannot send the functions and classes of its script. "
-            f"Move {name} into a module, or submit it from the main process."
-        )
     return (
         f"The script's global {name} was not sent: a task gets only the globals that its code names, and not "
         f"those named in a text or a file. Pass it as an argument, or add the line `{name}` to the function."

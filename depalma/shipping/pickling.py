@@ -83,7 +83,7 @@ class FutureArgument:
 
 
 class ResultOfTask(Nested):
-    """What a future is pickled as. The classes of the script in its value become those of the task's script."""
+    """What a future is pickled as. The classes of the script in its value become those of the worker's script."""
 
     _step = "stored_value"
     is_placeholder = True

@@ -207,6 +207,40 @@ def test_stored_values_and_results_use_the_workers_globals(run: Run) -> None:
     assert printed == "[(10, 1), (10, 2)]\n(10, 3)\n(20, 4)\n"
 
 
+def test_the_result_of_another_program_keeps_its_own_globals(run: Run) -> None:
+    job = run("""
+        __file__, factor = "other.py", 2
+        class Scale:
+            def of(self, number):
+                return factor * number
+        print(client.map(lambda _: Scale(), [0]).wait().id)
+    """)
+    printed = run(f"""
+        factor = 3
+        (theirs,) = client.job({int(job)}).results()
+        for given in (theirs, client.put(theirs), client.submit(lambda: theirs)):
+            print(*executor.submit(lambda scale: (scale.of(10), factor), given).result())
+    """)
+    assert printed == "20 3\n" * 3
+
+
+def test_a_child_of_spawn_sends_its_script_too(run: Run) -> None:
+    printed = run("""
+        import multiprocessing
+        class Square:
+            def of(self, number):
+                return number**power, Square()
+        def child():
+            value, other = executor.submit(Square().of, 3).result()
+            print(value, type(other) is Square)
+            client.close()
+        power = 2
+        if __name__ == "__main__":
+            multiprocessing.get_context("spawn").Process(target=child).start()
+    """)
+    assert printed == "9 True\n"
+
+
 def test_the_functions_within_a_module_share_its_globals_too(run: Run, tmp_path) -> None:
     (tmp_path / "nested.py").write_text(
         "model = None\ndef functions():\n def load(): global model; model = 7\n return load, lambda: model"

@@ -255,17 +255,6 @@ def test_a_client_does_not_wait_the_grace_time_for_a_dead_master(fresh_cluster, 
     assert "no master answers" in caplog.text
 
 
-def test_a_spawned_child_is_told_why_its_script_was_not_sent(environment, tmp_path):
-    (tmp_path / "main.py").write_text("""import multiprocessing, depalma
-def square(x): return x * x
-def child(): depalma.Client().submit(square, 3).result()
-if __name__ == "__main__": multiprocessing.get_context("spawn").Process(target=child).start()
-""")
-    argv = [sys.executable, tmp_path / "main.py"]
-    done = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=100, check=True)
-    assert "Move square into a module" in done.stderr
-
-
 def test_a_local_cluster_lets_the_workers_of_its_program_exit(fresh_cluster, tmp_path):
     cluster = fresh_cluster(masters=1, agents=1)
     with cluster.client() as client:
