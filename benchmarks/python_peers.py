@@ -34,6 +34,7 @@ BACKENDS = ("depalma", "loky", "dask")
 WORK = {
     "grid_search": "scikit-learn's `GridSearchCV`: 30 fits on a matrix of 32 MB",
     "short_grid_search": "`GridSearchCV` with fits a quarter as long",
+    "shuffles": "Dask's data frames: three shuffles of 100,000 rows in 8 partitions, by an executor",
     "closure": "100 calls of a function that refers to 10 MB",
     "submissions": "2,000 × `client.submit`, until all are acknowledged",
     "no_ops": "20,000 no-op functions by an executor's `map`",
@@ -59,6 +60,25 @@ def grid_search(backend: str, *, short: bool) -> float:
     search = GridSearchCV(model, {"alpha": [0.1**n for n in range(6)]}, cv=5, n_jobs=SLOTS)
     with joblib.parallel_config(backend=backend):
         return timed(lambda: search.fit(matrix, matrix.sum(axis=1)))
+
+
+def shuffles(scheduler: object, method: str) -> float:
+    """A merge, a count of values and a new index, each of which shuffles all rows."""
+    import dask.dataframe
+    import numpy
+
+    rows, keys = 100_000, 1000
+    columns = {"key": numpy.random.default_rng().integers(keys, size=rows), "value": numpy.arange(rows)}
+    frame = dask.dataframe.from_dict(columns, npartitions=8)
+    names = dask.dataframe.from_dict({"key": range(keys), "name": range(keys)}, npartitions=8)
+
+    def work() -> None:
+        assert len(frame.merge(names, on="key", broadcast=False).compute()) == rows
+        assert frame.key.value_counts(split_out=8).compute().sum() == rows
+        assert len(frame.set_index("key").compute()) == rows
+
+    with dask.config.set({"scheduler": scheduler, "dataframe.shuffle.method": method}):
+        return timed(work)
 
 
 def closure(executor: Executor) -> float:
@@ -108,7 +128,7 @@ def measure(only: list[str], rounds: int) -> None:
         LocalCluster(masters=3, agents=1, slots=SLOTS) as cluster,
         cluster.client() as client,
         client.executor() as executor,
-        distributed.Client(n_workers=SLOTS, threads_per_worker=1, dashboard_address=None, host="127.0.0.1"),
+        distributed.Client(n_workers=SLOTS, threads_per_worker=1, dashboard_address=None, host="127.0.0.1") as own,
         loky.ProcessPoolExecutor(SLOTS) as loky_pool,
         ProcessPoolExecutor(SLOTS, get_context("spawn")) as pool,
     ):
@@ -116,6 +136,11 @@ def measure(only: list[str], rounds: int) -> None:
         measures: dict[str, dict[str, Callable[[], float]]] = {
             "grid_search": {name: partial(grid_search, name, short=False) for name in BACKENDS},
             "short_grid_search": {name: partial(grid_search, name, short=True) for name in BACKENDS},
+            "shuffles": {
+                "depalma": partial(shuffles, executor, "tasks"),
+                "Dask's cluster": partial(shuffles, own, "p2p"),  # its default
+                "the same by tasks": partial(shuffles, own, "tasks"),
+            },
             "closure": {"depalma": partial(closure, executor), "loky": partial(closure, loky_pool)},
             "submissions": {"depalma": partial(submissions, client)},
             "no_ops": {"depalma": partial(no_ops, executor), "ProcessPoolExecutor": partial(no_ops, pool)},
