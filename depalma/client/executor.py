@@ -44,6 +44,9 @@ from depalma.shipping.pickling import Packed
 T = TypeVar("T")
 #: After Ctrl-C, how long to wait for a master that takes the cancellation.
 _INTERRUPTED_S = 2.0
+#: So many calls beyond the slots hide the way to the hosts: on two slots, Dask's small shuffles took a third less time.
+#: Each one more would keep another partition in the caller's memory.
+_AHEAD = 8
 
 
 class ExecutorOptions(specs.FunctionOptions, total=False):
@@ -96,7 +99,6 @@ class Executor(StandardExecutor):
         self._surroundings = Surroundings(in_scratch=in_scratch)
         self._options = option_checks.of_executor(options, max_workers)
         self._calls_per_worker = options.get("max_tasks_per_child") or 0
-        option_checks.of_context(mp_context)
         self._initializer = None if initializer is None else self._initializer_type(initializer, initargs or ())
         self._own_client = client is None
         self._client = client or CoreOwner(lifetime.registered(ClientCore(contexts.resolve())))
@@ -251,7 +253,7 @@ class Executor(StandardExecutor):
 
     @property
     def _max_workers(self) -> int:
-        """How many calls can run at once: the executor's limit, or else the slots of all hosts that are up.
+        """How many calls to have under way: the executor's limit, or else a few more than the hosts have slots.
 
         Dask and other libraries read this attribute of the standard executors to decide how many calls to keep in
         flight.
@@ -259,7 +261,7 @@ class Executor(StandardExecutor):
         if not self._job.closed:
             dask_shuffles.begin(self)  # Dask may have been imported since the executor was made.
         limit = self._options.get("max_running")
-        return limit or sum(host.slots for host in self._core.run(HostMethods.hosts()) if host.state == "up") or 1
+        return limit or _AHEAD + sum(host.slots for host in self._core.run(HostMethods.hosts()) if host.state == "up")
 
     def __repr__(self) -> str:
         job = self._job

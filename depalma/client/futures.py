@@ -21,7 +21,7 @@ from concurrent.futures import Future, InvalidStateError
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from depalma.client.task_outcome import Downloaded, original_error, value_of
+from depalma.client.task_outcome import Downloaded, pool_error, value_of
 from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import Payload
 from depalma.model.wire import TaskResult
@@ -366,7 +366,7 @@ def _unpickled(job: int, result: TaskResult, data: Data | None, original: bool) 
         return value_of(job, result, data), None
     except DepalmaError as error:
         error.__traceback__ = None  # our frames tell nothing, and would keep a whole batch of results alive
-        return None, original_error(error) if original else error
+        return None, pool_error(error, result) if original else error
     except BaseException as error:  # unpickling runs user code
         error.add_note(f"while the result of task {job}.{result.task} was unpickled")
         return None, error

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import Mapping
 from typing import Any
 
@@ -14,8 +13,6 @@ from depalma.client.project.request import request_of
 from depalma.client.specs import FunctionOptions
 from depalma.model.jobs import OPTIONS
 from depalma.shipping.stored_value import StoredValue
-
-log = logging.getLogger("depalma")
 
 _KEYWORDS = frozenset(FunctionOptions.__annotations__)
 _KINDS: dict[str, tuple[tuple[type, ...], str]] = {
@@ -56,15 +53,6 @@ def of_executor(options: FunctionOptions, max_workers: int | None) -> FunctionOp
         given["max_running"] = min(int(max_workers), given.get("max_running") or int(max_workers))
     checked: FunctionOptions = given
     return checked
-
-
-def of_context(mp_context: object) -> None:
-    """Warns a program that asks for forked workers, since it may count on what they inherit."""
-    if hasattr(mp_context, "get_start_method") and mp_context.get_start_method(allow_none=True) == "fork":
-        log.warning(
-            "depalma: despite mp_context, workers are no forks of this process; they do not inherit its open files, "
-            "its changes of modules or, unless it was started with PYTHONHASHSEED, its hashes and order of sets"
-        )
 
 
 def _check(name: str, value: Any) -> None:

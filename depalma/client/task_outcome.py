@@ -104,6 +104,17 @@ def _failed(where: str, message: str, result: TaskResult, data: Data | None) -> 
     return error
 
 
+def pool_error(error: DepalmaError, result: TaskResult) -> BaseException:
+    """Returns what a pool of processes would raise: the function's exception, or BrokenProcessPool for a death."""
+    if type(error) is not JobFailed or error.__cause__ is not None or not (result.signal or result.exit_code):
+        return original_error(error)
+    from depalma.client.broken_pool import BrokenProcessPool
+
+    broken = BrokenProcessPool(*error.args)
+    vars(broken).update(vars(error))  # its code and notes
+    return broken
+
+
 def original_error(error: DepalmaError) -> BaseException:
     """Returns the exception that the function raised, if there is one, with JobFailed at the end of its causes.
 

@@ -2,41 +2,52 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import warnings
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from typing import Any, Unpack
 from weakref import WeakKeyDictionary
 
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
+from msgspec.structs import replace
 
 from depalma import own_variables
-from depalma.client import specs
+from depalma.client import contexts, lifetime, specs
 from depalma.client.client import Client, newest_open_client
+from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.executor import Executor, ExecutorOptions
-from depalma.client.functions import BatchInitializer, display_name
-from depalma.client.specs import FunctionOptions
+from depalma.client.functions import BatchInitializer
+from depalma.client.methods.hosts import HostMethods
+from depalma.client.specs import FunctionOptions, PreparedJob
 from depalma.model.jobs import OPTIONS
 from depalma.shipping.large_data import SteadyArrays, steady_arrays
 
 _OUTERMOST_ONLY = {name for name, option in OPTIONS.items() if not option.nested}
 _OF_WORKERS = {"initializer", "initargs"}
-#: joblib gives these to each backend. They tune how processes of one machine start, idle and share memory.
-_WITHOUT_EFFECT_ON_RESULTS = {
-    "context", "idle_worker_timeout", "max_nbytes", "mmap_mode", "prefer", "require", "temp_folder", "verbose",
-}  # fmt: skip
-_INITIALIZED_AGAIN = (
-    "unlike with loky, this Parallel has new workers, which run the initializer again and so repeat its seeds; "
-    "to keep the workers, reuse one Parallel in a with block"
-)
-#: The name of the initializer of the last `Parallel`, whose workers loky would keep for the next one.
-_last_initializer = ""
+#: Given to `Parallel`, these would be ignored as loky ignores what it does not know, and the job would lack them.
+_OF_CONFIGURATION = {*FunctionOptions.__annotations__, "client", "in_scratch"} - {"prefer"}  # joblib has that too
+#: The client of a program that has none open, after its masters and token.
+_default_client: tuple[tuple[str, ...], str, CoreOwner] | None = None
+#: Of the last `Parallel` with an initializer: its client's name, the initializer's pickle, and its workers' name.
+_last_initialized = ("", b"", "")
 
 
 class _BatchExecutor(Executor):
+    """The executor of one `Parallel`. As with loky, its workers stay for the next one, which so imports nothing."""
+
     _initializer_type = BatchInitializer
+    _has_own_workers = False
+
+    def _for_own_workers(self, prepared: PreparedJob) -> PreparedJob:
+        """Gives a job with an initializer workers that live like a client's, and are new if it is another one."""
+        global _last_initialized
+        prepared = super()._for_own_workers(prepared)
+        if self._initializer is None:
+            return prepared
+        last, wanted = _last_initialized, (prepared.spec.client, self._initializer.data)
+        name = last[2] if last[:2] == wanted else self._workers_name
+        _last_initialized = (*wanted, name)
+        return replace(prepared, spec=replace(prepared.spec, private_workers="", client=name))
 
 
 class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
@@ -73,9 +84,9 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._worker_options: WeakKeyDictionary[Any, ExecutorOptions] = WeakKeyDictionary()  #: by `Parallel`
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **keywords: Any) -> int:
-        """Takes the further keywords of a `Parallel`. Errors: TypeError for one that would be ignored."""
-        for unknown in sorted(keywords.keys() - _OF_WORKERS - _WITHOUT_EFFECT_ON_RESULTS):
-            raise TypeError(f"Parallel got the argument {unknown!r}; give the options of a job to parallel_config")
+        """Takes the further keywords of a `Parallel`. Errors: TypeError for an option of a job."""
+        for option in sorted(keywords.keys() & _OF_CONFIGURATION):
+            raise TypeError(f"Parallel got the argument {option!r}; give the options of a job to parallel_config")
         options: Any = {name: value for name, value in keywords.items() if name in _OF_WORKERS}
         self._worker_options[parallel] = self._worker_defaults | options
         count: int = super().configure(n_jobs, parallel)
@@ -88,9 +99,8 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         n_jobs = n_jobs or self.default_n_jobs
         if n_jobs > 0:
             return n_jobs
-        with contextlib.ExitStack() as stack:
-            client = self._client or newest_open_client() or stack.enter_context(Client())
-            slots = sum(host.slots for host in client.hosts() if host.state == "up")
+        hosts = core_of(self._chosen_client()).run(HostMethods.hosts())
+        slots = sum(host.slots for host in hosts if host.state == "up")
         # With 1, joblib would run the calls in this process.
         return max(2, int(slots / self._options.get("cpus", 1)) + 1 + n_jobs)
 
@@ -143,6 +153,9 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         make = functools.partial(DepalmaBackend, in_scratch=self._in_scratch, **self._options)
         return make, (None, self.nesting_level, self.inner_max_num_threads)
 
+    def _chosen_client(self) -> CoreOwner:
+        return self._client or newest_open_client() or _client_of_context()
+
     def _executor_of(self, parallel: Any) -> Executor:
         """Returns the executor of a `Parallel`, which is made at its first batch with `n_jobs` as its limit."""
         if parallel not in self._executors:
@@ -154,13 +167,14 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
             if self.inner_max_num_threads:
                 threads = dict.fromkeys(self.MAX_NUM_THREADS_VARS, str(self.inner_max_num_threads))
                 options["env"] = {**threads, **options.get("env", {})}
-            _warn_if_initialized_again(options.get("initializer"))
-            self._executors[parallel] = _BatchExecutor(self._client or newest_open_client(), **options)
+            self._executors[parallel] = _BatchExecutor(self._chosen_client(), **options)
         return self._executors[parallel]
 
 
-def _warn_if_initialized_again(initializer: Callable[..., object] | None) -> None:
-    global _last_initializer
-    earlier, _last_initializer = _last_initializer, "" if initializer is None else display_name(initializer)
-    if earlier and earlier == _last_initializer:
-        warnings.warn(_INITIALIZED_AGAIN, stacklevel=1)
+def _client_of_context() -> CoreOwner:
+    """Returns a client for the current context. It stays open, since its workers would end with it."""
+    global _default_client
+    settings = contexts.resolve()
+    if _default_client is None or _default_client[:2] != (settings.masters, settings.token):
+        _default_client = settings.masters, settings.token, CoreOwner(lifetime.registered(ClientCore(settings)))
+    return _default_client[2]

@@ -62,13 +62,46 @@ def test_joblib_tasks_have_the_threads_asked_for(joblib, client):
     assert threads == ["3"]
 
 
-def test_a_parallel_that_runs_an_initializer_again_says_so(joblib):
-    def run():
-        return joblib.Parallel(n_jobs=2, initializer=os.getppid)([joblib.delayed(abs)(-1)])
+KEPT_WORKERS = """
+import atexit, os, pathlib, joblib, depalma
 
-    assert run() == [1]
-    with pytest.warns(UserWarning, match="run the initializer again"):
-        assert run() == [1]
+def prepare(name):
+    atexit.register(pathlib.Path(name).touch)
+
+def worker(**options):
+    (found,) = joblib.Parallel(2, backend="depalma", **options)([joblib.delayed(lambda: os.getpid())()])
+    return found
+
+choices = [{}, {"initializer": prepare, "initargs": ("a",)}, {"initializer": prepare, "initargs": ("b",)}]
+workers = [{worker(**options) for _ in range(5)} for options in choices]
+print(max(map(len, workers)) <= 2, len(set().union(*workers)) == sum(map(len, workers)))
+"""
+
+
+def test_workers_stay_for_the_next_parallel_with_their_initializer_and_end_with_the_program(python, tmp_path):
+    done = python("-c", KEPT_WORKERS)
+    assert (done.stdout, done.stderr) == ("True True\n", "")
+    assert {"a", "b"} <= set(os.listdir(tmp_path))
+
+
+def test_an_option_of_a_job_is_not_ignored_by_parallel(joblib):
+    with pytest.raises(TypeError, match=r"'gpus'.*parallel_config"):
+        joblib.Parallel(gpus=1)([joblib.delayed(abs)(-1)])
+
+
+def test_joblib_has_its_callers_directory_variables_and_stdout(python, tmp_path):
+    (tmp_path / "rows").write_text("three")
+    program = """
+import os, joblib, depalma
+os.environ["UNIT"] = "rows"
+def inner():
+    print(open("rows").read(), os.environ["UNIT"])
+def outer():
+    inner()
+    joblib.Parallel(2)([joblib.delayed(inner)()])
+joblib.Parallel(2, backend="depalma")([joblib.delayed(outer)()])
+"""
+    assert python("-c", program).stdout == "three rows\n" * 2
 
 
 def test_an_inner_parallel_runs_in_the_project_of_the_outer_one(joblib, client, tmp_path, monkeypatch):

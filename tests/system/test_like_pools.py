@@ -30,12 +30,5 @@ def test_a_program_does_what_it_does_on_the_original(program, environment, tmp_p
     TABLE.judge(program, run("ours"), run("theirs"))
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn"])
-def test_a_program_that_asks_for_forks_is_warned(method, environment):
-    code = f"import depalma, multiprocessing; depalma.Executor(mp_context=multiprocessing.get_context({method!r}))"
-    done = subprocess.run([sys.executable, "-c", code], env=environment, capture_output=True, text=True, check=True)
-    assert ("mp_context" in done.stderr) == (method == "fork")
-
-
 def test_each_row_of_the_manual_has_a_program():
     TABLE.check_rows(PROGRAMS)
