@@ -8,6 +8,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from depalma.shipping import coroutines
+from depalma.shipping.exception_parts import message_of, name_of
 
 #: Set by the worker, which has to know when a preparation of this name begins, and how it ends.
 watch: Callable[[str], AbstractContextManager[object]] = nullcontext
@@ -17,10 +18,16 @@ _directory = ""  #: where the initializer has gone
 
 
 def initialize(initializer: Callable[..., object], arguments: Iterable[Any]) -> None:
-    """Runs an initializer, and notes the working directory that it leaves. Errors: what it raises."""
+    """Runs an initializer, and notes the working directory that it leaves. Errors: BrokenProcessPool."""
     global is_initialized, _directory
     before = os.getcwd()
-    run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
+    try:
+        run("the initializer", lambda: coroutines.completed(initializer(*arguments)))
+    except Exception as error:
+        from concurrent.futures.process import BrokenProcessPool
+
+        # Its own class would pass for an error of the one call, which a program may well catch to skip that item.
+        raise BrokenProcessPool(f"the initializer has failed: {name_of(error)}: {message_of(error)}") from error
     is_initialized, _directory = True, os.getcwd() if os.getcwd() != before else ""
 
 

@@ -24,7 +24,6 @@ import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
-from os import urandom
 from time import process_time, sleep, time  # by name: a task may patch the module
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -39,7 +38,7 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import attempt_packages, scratch_links
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.agent.workers import argument_files, outcomes, worker_job
+from depalma.agent.workers import argument_files, child_process, outcomes, worker_job
 from depalma.agent.workers.argument_files import read_item, read_whole
 from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
@@ -129,6 +128,7 @@ class Worker:
         self._real_scratch = os.path.realpath(self.scratch)
         self._start_variables = dict(os.environ)
         self._environment = Environment()
+        child_process.become_child()
 
     def serve(self) -> None:
         """Runs tasks until the agent closes the socket, or this process is not fit for another one."""
@@ -218,6 +218,7 @@ class Worker:
 
         def work() -> Outcome:
             self.pid = os.getpid()
+            child_process.become_child()
             self._output.close()  # Its descriptors would count against the task's limit of open files.
             return self._work(task)
 
@@ -318,13 +319,9 @@ class Worker:
 
         The agent is told meanwhile, so that its report can name the initializer if this process dies.
         """
-        # Only workers that need these pay for them.
-        import multiprocessing
-
+        # Only workers that need it pay for it.
         from depalma.agent.workers.prepared_files import PreparedFiles
 
-        # Initializers name their files after the process. The name ends in no number that could be taken for a GPU's.
-        multiprocessing.current_process().name = f"DepalmaProcess-x{urandom(6).hex()}"
         ref, job = (task.job, task.task, task.attempt), self.jobs[task.job_key]
         in_scratch = PreparedFiles(self.scratch)
         in_project = PreparedFiles(self._project.top) if self._project else None
@@ -463,6 +460,7 @@ def prepare(code_dir: str) -> None:
     prepare_streams()
     faulthandler.enable()
     main_module.install()
+    child_process.import_ahead()
     atexit.register(drop_kept_state)  # The handlers of the user come later, and so run before it.
 
 

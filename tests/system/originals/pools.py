@@ -402,8 +402,8 @@ def calls_fill_a_memmap(here):
     global shard
     shard = numpy.memmap(f"{here}/rows", shape=2, mode="w+")
     with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) if sys.argv[1] == "theirs" else pool() as executor:
-        list(executor.map(fill_row, [0, 1]))
-    return shard.tolist()
+        filled = outcome(list, executor.map(fill_row, [0, 1]))
+    return filled, shard.tolist()
 
 
 def scale_by_default(number, config=CONFIG):
