@@ -6,6 +6,7 @@ the standard library's do.
 
 from __future__ import annotations
 
+import pickle
 import threading
 import time
 import types
@@ -130,7 +131,7 @@ class Executor(StandardExecutor):
 
         The call gets the values that globals and arguments have now. If there are futures among them, it waits for
         these on the cluster and gets their values.
-        Errors: RuntimeError after shutdown, pickling errors.
+        Errors: RuntimeError after shutdown, pickling errors. An argument that `pickle` refuses too fails the future.
         """
         option_checks.of_call(fn, kwargs)
         return self._submit(self._callee(fn), args, kwargs)
@@ -279,7 +280,15 @@ class Executor(StandardExecutor):
 
     def _add(self, future: TaskFuture, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Pickles one call, attaches the user code that it needs, and queues it for the open job."""
-        call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
+        try:
+            call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
+        except Exception as error:
+            # What a local pool could send must be raised at once, since such a program may never look at its futures.
+            if self._job.closed or _can_be_pickled((args, kwargs)):
+                raise
+            future._refusal = error
+            future.fail(error)
+            return
         if isinstance(call, Packed) and call.futures:
             sources.check_cluster(call.futures, self._core.endpoints)
         call = self._code.add_to(call, callee.job.function)
@@ -389,6 +398,14 @@ class Executor(StandardExecutor):
             self._prepared = self._for_own_workers(self._core.as_own(self._prepared))
         if closed:
             self._job.close()
+
+
+def _can_be_pickled(value: object) -> bool:
+    try:
+        pickle.dumps(value)
+    except Exception:  # Pickling runs user code.
+        return False
+    return True
 
 
 def _values(futures: deque[MapFuture], deadline: float | None) -> Iterator[Any]:

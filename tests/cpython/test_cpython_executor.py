@@ -26,21 +26,8 @@ LEFT_OUT = {
         "test_processes_terminate", "test_context_manager_shutdown", "test_del_shutdown", "test_shutdown_no_wait",
         "test_python_finalization_error", "test_gh105829_should_not_deadlock_if_wakeup_pipe_full",
     ),
-    "wants a broken pool; here only the call fails whose worker died, or whose value cannot be unpickled": (
-        "test_exit_at_task_unpickle", "test_error_at_task_unpickle", "test_crash_at_task_unpickle",
-        "test_crash_during_func_exec_on_worker", "test_crash_during_result_pickle_on_worker",
-        "test_error_during_result_unpickle_in_result_handler", "test_exit_during_result_unpickle_in_result_handler",
-        "test_shutdown_deadlock", "test_crash_big_data",
-    ),
-    "wants the future to fail; here `submit` raises for what cannot be pickled": (
-        "test_error_at_task_pickle", "test_shutdown_deadlock_pickle",
-    ),
     "starts a program that imports its executor from concurrent.futures; see tests/system/test_client_lifetime.py": (
         "test_interpreter_shutdown", "test_submit_after_interpreter_shutdown", "test_hang_gh83386",
-    ),
-    "counts processes, or wants a failing initializer to break the pool; see tests/system/test_executor_state.py": (
-        "test_max_tasks_per_child", "test_max_tasks_per_child_defaults_to_spawn_context",
-        "test_max_tasks_early_shutdown", "ProcessPoolSpawnFailingInitializerTest",
     ),
     "wants running calls to finish; here cancel_futures stops them too": ("test_cancel_futures",),
     "wants a private class as the cause; here it is JobFailed, and the traceback is a note": ("test_traceback",),

@@ -10,6 +10,7 @@ import string
 import subprocess
 import sys
 import time
+from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -17,7 +18,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from depalma import Client, DepalmaError
+from depalma import Client, DepalmaError, JobFailed
 from tests.support.seeds import SEED
 from tests.system.one_master import small_cluster  # noqa: F401
 
@@ -91,8 +92,17 @@ def test_setting_up_logging_does_not_freeze_class_data_that_holds_a_logger(clien
 def test_calls_fail_with_what_their_initializer_raises(client: Client) -> None:
     with client.executor(initializer=int, initargs=("x",)) as executor:
         for _ in range(3):
-            with pytest.raises(ValueError, match="invalid literal"):
+            with pytest.raises(BrokenProcessPool, match="ValueError: invalid literal") as raised:
                 executor.submit(abs, 1).result(60)
+            assert isinstance(raised.value.__cause__, ValueError)
+
+
+def test_a_dead_worker_is_caught_as_for_a_local_pool_and_as_a_failed_job(client: Client) -> None:
+    with client.executor() as executor:
+        error = executor.submit(os._exit, 7).exception(60)
+    assert isinstance(error, BrokenProcessPool)
+    assert isinstance(error, JobFailed)
+    assert "exit code 7" in str(error)
 
 
 def test_max_tasks_per_child_is_kept(client: Client) -> None:

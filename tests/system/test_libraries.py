@@ -199,34 +199,35 @@ def test_the_fixture_gives_each_test_free_slots(python, tmp_path):
 
 
 @pytest.mark.parametrize("place", ["argument", "dictionary", "closure", "view"])
-def test_joblib_warns_that_writes_to_a_memmap_are_lost(joblib, tmp_path, place):
+def test_a_write_to_a_memmap_fails_under_joblib(joblib, tmp_path, place):
     import numpy
 
     output = numpy.memmap(tmp_path / "output", shape=2, mode="w+")
     call = {
-        "argument": joblib.delayed(len)(output),
-        "dictionary": joblib.delayed(len)({"output": output, "step": 1}),
-        "closure": joblib.delayed(lambda: len(output))(),
-        "view": joblib.delayed(len)(numpy.asarray(output)[:2]),
+        "argument": joblib.delayed(numpy.ndarray.fill)(output, 1),
+        "dictionary": joblib.delayed(lambda given: given["output"].fill(1))({"output": output, "step": 1}),
+        "closure": joblib.delayed(lambda: output.fill(1))(),
+        "view": joblib.delayed(numpy.ndarray.fill)(numpy.asarray(output)[:2], 1),
     }[place]
-    with pytest.warns(UserWarning, match="writable memmap"):
-        assert joblib.Parallel(2)([call, call]) == [2, 2]
-    assert joblib.Parallel(2)([joblib.delayed(len)(output.copy())] * 2) == [2, 2]
+    with pytest.raises(ValueError, match="read-only"):
+        joblib.Parallel(2)([call, call])
+    assert joblib.Parallel(2)([joblib.delayed(len)(output)] * 2) == [2, 2]
 
 
-def test_an_executor_warns_only_of_arrays_whose_writes_would_be_shared(client, tmp_path):
+def test_only_arrays_whose_writes_would_be_shared_arrive_read_only(client, tmp_path):
     import numpy
+
+    def is_writable(array):
+        return executor.submit(lambda given: given.flags.writeable, array).result(60)
 
     file = tmp_path / "output"
     shared = [numpy.frombuffer(multiprocessing.RawArray("d", 2)), numpy.frombuffer(mmap.mmap(-1, 16))]
     with client.executor() as executor:
         for array in [numpy.memmap(file, shape=2, mode="w+"), numpy.ma.array(shared[0]), *shared]:
-            with pytest.warns(UserWarning, match="what they write to it is lost"):
-                assert executor.submit(len, array).result(60) == 2
-        for array in [numpy.memmap(file, mode="r"), numpy.memmap(file, mode="c"), numpy.frombuffer(bytearray(16))]:
-            assert executor.submit(len, array).result(60) == 2
+            assert not is_writable(array)
         large_result = executor.submit(numpy.ones, 10**6).result(60)
-        assert executor.submit(len, large_result).result(60) == 10**6
+        for array in [numpy.memmap(file, mode="c"), numpy.frombuffer(bytearray(16)), large_result]:
+            assert is_writable(array)
 
 
 SHUFFLES = """
