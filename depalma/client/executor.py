@@ -286,6 +286,7 @@ class Executor(StandardExecutor):
             # What a local pool could send must be raised at once, since such a program may never look at its futures.
             if self._job.closed or _can_be_pickled((args, kwargs)):
                 raise
+            self._job.pending.add(future)  # So it can stand in another call, which then fails too.
             future._refusal = error
             future.fail(error)
             return

@@ -25,14 +25,20 @@ LEFT_OUT = {
         "test_killed_child", "test_saturation", "test_idle_process_reuse_one", "test_idle_process_reuse_multiple",
         "test_processes_terminate", "test_context_manager_shutdown", "test_del_shutdown", "test_shutdown_no_wait",
         "test_python_finalization_error", "test_gh105829_should_not_deadlock_if_wakeup_pipe_full",
+        "test_shutdown_deadlock_pickle", "test_max_tasks_per_child",
+        "test_max_tasks_per_child_defaults_to_spawn_context",
+    ),
+    "wants a broken pool; here a call or a value that cannot be unpickled fails with its own error": (
+        "test_exit_at_task_unpickle", "test_error_at_task_unpickle",
+        "test_error_during_result_unpickle_in_result_handler", "test_exit_during_result_unpickle_in_result_handler",
     ),
     "starts a program that imports its executor from concurrent.futures; see tests/system/test_client_lifetime.py": (
         "test_interpreter_shutdown", "test_submit_after_interpreter_shutdown", "test_hang_gh83386",
     ),
     "wants running calls to finish; here cancel_futures stops them too": ("test_cancel_futures",),
     "wants a private class as the cause; here it is JobFailed, and the traceback is a note": ("test_traceback",),
-    "shares a multiprocessing.Manager with the workers, which are not children here": (
-        "test_ressources_gced_in_workers",
+    "shares a manager or a queue of multiprocessing with the workers, which are not children here": (
+        "test_ressources_gced_in_workers", "ProcessPoolSpawnFailingInitializerTest",
     ),
     "wants PicklingError; here a result that cannot be pickled is a RuntimeError that names it": (
         "test_error_during_result_pickle_on_worker",

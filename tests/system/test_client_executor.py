@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import itertools
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -171,9 +173,34 @@ def test_bad_options_fail_the_calls_not_the_thread(client: Client) -> None:
             ex.submit(cube, 1).result(60)
 
 
-def test_what_cannot_be_pickled_is_told_at_once(client: Client) -> None:
-    with client.executor() as ex, pytest.raises(TypeError, match="pickle"):
-        ex.submit(cube, (n for n in range(3)))
+def test_an_argument_that_cannot_be_pickled_fails_only_its_own_call(client: Client) -> None:
+    with client.executor() as ex:
+        bad, good = ex.submit(cube, (n for n in range(3))), ex.submit(cube, 2)
+        for future in (bad, ex.submit(cube, bad)):
+            with pytest.raises(TypeError, match="pickle"):
+                future.result(60)
+        assert good.result(60) == 8
+        values = ex.map(cube, [2, (n for n in range(3))])
+        assert next(values) == 8
+        with pytest.raises(TypeError, match="pickle"):
+            next(values)
+
+
+def test_what_only_a_local_pool_could_send_is_told_at_once(environment: dict[str, str]) -> None:
+    script = """
+import depalma, sqlite3
+database = sqlite3.connect(":memory:")
+def query():
+    return database.execute("select 1")
+with depalma.Executor() as executor:
+    for call in [(query,), (callable, query)]:
+        try:
+            executor.submit(*call)
+        except TypeError as error:
+            print("database" in str(error))
+"""
+    done = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, text=True, check=False)
+    assert done.stdout == "True\nTrue\n", done.stderr
 
 
 def test_a_call_can_be_cancelled_until_it_is_sent(client: Client) -> None:

@@ -24,6 +24,7 @@ def test_help_shows_the_classes_and_what_is_documented_can_be_imported() -> None
     pages = "".join(page.read_text() for page in (docs / "python.md", *docs.glob("python/*.md")))
     files = (*Path(depalma.__file__).parent.glob("client/*.py"), Path(errors.__file__))
     ours = {name for file in files for name in re.findall(r"^class (\w+)", file.read_text(), re.MULTILINE)}
+    ours.remove("BrokenProcessPool")  # The pages mean its base in the standard library.
     assert ours & set(re.findall(r"`(\w+)", pages)) <= set(dir(depalma))
     assert all(getattr(depalma, name) for name in dir(depalma))
 
