@@ -118,19 +118,19 @@ def test_a_quota_refuses_new_work_but_not_the_result_of_a_running_job(
     client.set_quota("tag", "video", {"storage_bytes": MIB})
     job = ann.command(writes("out", 2, "cp out ckpt/state"), outputs=["out"], checkpoint="ckpt", tags=["video"])
     assert job.wait(60).state == "succeeded"
-    assert ann.storage().users[0].stored_bytes // MIB == 4
+    assert ann.storage().users[0].stored_bytes // MIB == 6, "the last version has the output too"
 
     with pytest.raises(Rejected, match=rf"(?s)the quota is 2 MiB.*depalmactl rm {job.id}"):
         ann.command(["true"])
     with pytest.raises(Rejected, match="cannot be uploaded: user ann"):
         add(ann, "more", 1)
-    with pytest.raises(Rejected, match="tag video stores 4"):
+    with pytest.raises(Rejected, match="tag video stores 6"):
         bob.command(["true"], tags=["video"])
     with rejected("not_authorised"):
         bob.remove_jobs(job)
     bob.command(["true"], hold=True)
 
-    assert ann.remove_jobs(job).freed_bytes // MIB == 4
+    assert ann.remove_jobs(job).freed_bytes // MIB == 6
     ann.command(["true"], hold=True, tags=["video"])
 
 

@@ -38,15 +38,16 @@ def test_the_warning_of_idleness_is_in_the_file_the_logs_and_the_views(client, c
 
 
 def test_a_warning_outlasts_its_master_and_goes_with_its_cause(cluster, client, wait_until, tmp_path):
-    job = client.command(["sleep", "600"], checkpoint="ckpt", checkpoint_every_s=1, stderr=str(tmp_path / "log"))
+    line = f"exec 4>ckpt/state; until [ -e {tmp_path}/go ]; do sleep 0.05; done; exec sleep 600 4>&-"
+    job = client.command(["sh", "-c", line], checkpoint="ckpt", checkpoint_every_s=1, stderr=str(tmp_path / "log"))
     (warning,) = wait_until(lambda: job.view().warnings)
-    assert "'ckpt' is empty" in warning
+    assert "'state' is still open" in warning
 
     cluster.kill("m1")
     cluster.restart("m1")
     assert wait_until(lambda: job.view().warnings) == (warning,)
 
-    client.run_in(job, ["touch", "ckpt/state"])
+    (tmp_path / "go").touch()
     wait_until(lambda: not job.view().warnings)
     assert (tmp_path / "log").read_text().count(warning) == 1
     client.cancel(job)
