@@ -1,4 +1,4 @@
-"""The fork server: a process that has imported only Depalma's own modules, and forks new workers.
+"""The fork server: a process that has imported only Depalma and cloudpickle, and forks new workers.
 
 Started by file name as `forkserver.py DIRECTORY CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`, with its socket to the
 agent as descriptor 3. A worker is forked twice, so that it becomes a child of the monitor, which is told by the agent.
@@ -27,7 +27,7 @@ if "depalma" not in sys.modules:  # Started by file name.
 
 from depalma.agent.monitor import process_tree
 from depalma.agent.workers.messages import MESSAGE_BYTES
-from depalma.agent.workers.worker import Worker, prepare
+from depalma.agent.workers.worker import Worker, import_for_forks, prepare
 
 
 class ForkServer:
@@ -105,6 +105,7 @@ def main() -> None:
     """Entry: `forkserver.py DIRECTORY CODE_DIR OUTPUT_LIMIT_BYTES RESULT_LIMIT_BYTES`."""
     root, code_dir, output_bytes, result_bytes = sys.argv[1:5]
     prepare(code_dir)
+    import_for_forks()
     sock = socket.socket(fileno=3)
     sock.setblocking(True)
     os.set_inheritable(3, False)

@@ -8,7 +8,7 @@ one task.
 What a call changes stays for the next one, as in any pool. Only its directory, its own variables and its descriptors 1
 and 2 are renewed. When the agent closes the socket, the worker ends as a Python program does.
 
-It imports little, because each worker pays for that; cloudpickle only when a value needs it.
+It imports little, because each worker pays for that; cloudpickle only when a value needs it, or before a fork.
 """
 
 from __future__ import annotations
@@ -214,6 +214,7 @@ class Worker:
             from depalma.agent.workers.isolated_task import IsolatedTasks
 
             self._isolated = IsolatedTasks(self._groups)
+            import_for_forks()
         isolated = self._isolated
 
         def work() -> Outcome:
@@ -462,6 +463,12 @@ def prepare(code_dir: str) -> None:
     main_module.install()
     child_process.import_ahead()
     atexit.register(drop_kept_state)  # The handlers of the user come later, and so run before it.
+
+
+def import_for_forks() -> None:
+    """Imports what nearly every call needs of Depalma itself, and would take each fork longer than the rest."""
+    with suppress(ImportError):  # The call that needs it reports that.
+        import cloudpickle  # noqa: F401
 
 
 def main() -> None:
