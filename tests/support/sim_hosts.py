@@ -97,6 +97,7 @@ class SimHosts:
             if sum(job.spec.tags == _GPU_CALLS.tags and not job.is_final for job in state.jobs.values()) < _GPU_JOBS:
                 kept = choice(["1", "1", "2", ""])
                 spec = replace(_GPU_CALLS, count=choice([1, 3, 6]), gpus=choice([0.5, 1]), keep_state=kept)
+                spec = replace(spec, client=choice(["", "a client"]))
                 master.propose(SubmitJob("", spec, master.wall()))
 
     def _submit_long_task(self) -> None:

@@ -41,7 +41,7 @@ FEATURES: dict[str, tuple[dict[str, Any], object]] = {
     "kept_workers": ({}, None),
 }
 #: With these each call has a process of its own, as docs/python/models.md says.
-NEVER_KEPT = {"hosts", "ports"}
+NEVER_KEPT = {"hosts"}
 
 
 def without(*left_out: str) -> tuple[str, ...]:
@@ -61,7 +61,7 @@ RIVALS = [("hosts", "kept_workers"), ("ports", "kept_workers")]
 #: The sets of features that each kind of job is run with.
 SETS = {
     "map": [*SMALL_SETS, tuple(FEATURES), without(*NEVER_KEPT), *RIVALS],
-    "executor": [without("hosts"), without(*NEVER_KEPT), without("hosts", "kept_workers")],
+    "executor": [without("hosts"), without("hosts", "kept_workers")],
     "command": [tuple(name for name in features if name != "kept_workers") for features in (*SMALL_SETS, FEATURES)],
 }
 #: The features that each kind of job can have.

@@ -121,13 +121,14 @@ def test_a_running_python_imports_at_once_and_an_own_environment_is_left_alone(c
     assert printed(client.command(["sh", "-ec", script], env=WITH_THIS_PYTHON)).split() == ["script", "missing", "2"]
 
 
-def test_what_a_function_installs_is_gone_for_the_next_one(client, wheel):
+def test_what_a_function_installs_reaches_no_other_worker(client, wheel):
     def version(install: bool) -> int:
         if install:
             subprocess.run([sys.executable, "-m", "pip", "install", "-q", "--no-index", str(wheel)], check=True)
         return __import__("late").VERSION
 
-    assert client.submit(version, True).result(100) == 2
+    with client.executor(1) as executor:
+        assert [executor.submit(version, install).result(100) for install in (True, False)] == [2, 2]
     with pytest.raises(Exception, match="late"):
         client.submit(version, False).result(100)
 

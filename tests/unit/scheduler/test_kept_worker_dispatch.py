@@ -104,6 +104,30 @@ def test_a_job_that_comes_later_gets_no_card_and_one_that_preempts_does_not_wait
     assert not list(preemptions(bench.state, offers(bench), ()))
 
 
+def test_without_keep_state_a_worker_is_reused_but_yields_after_its_call(bench, host):
+    warm_up(bench, client="ann's", keep_state=False)
+    assert run_round(bench) == [1, 1]
+    assert set(host.workers) == {FIRST, SECOND}
+    bench.submit(gpus=1, user="bob")
+    bench.tick(1)
+    bench.finish(*host.attempts)
+    assert run_round(bench) == [1]
+    assert len(retired(host)) == 1
+
+
+@pytest.mark.parametrize("keep_state", [False, True])
+def test_only_keep_state_lets_a_worker_with_gpus_outlast_its_map(bench, host, keep_state):
+    warm_up(bench, 2, client="ann's", keep_state=keep_state)
+    assert bool(unneeded_workers(bench.state, bench.now)) != keep_state
+
+
+def test_the_worker_of_one_client_gets_no_call_of_another(bench, host):
+    warm_up(bench, 2, client="one")
+    bench.submit(**POOL, client="another")
+    assert not run_round(bench)
+    assert len(retired(host)) == 1
+
+
 def test_idle_workers_end_unless_a_call_has_come_meanwhile(bench, host):
     warm_up(bench, 2)
     assert not unneeded_workers(bench.state, bench.now + IDLE_S - 1)

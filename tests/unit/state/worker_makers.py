@@ -15,7 +15,8 @@ def kept_worker(fuzzer: Any) -> c.AnyLogCommand:
     workers = [(host, name) for host in bench.state.hosts.values() for name in host.workers]
     if not workers or rng.random() < 0.2:
         needs = rng.choice([{"gpus": 1}, {"gpus": 0.5}, {"gpu_memory_bytes": 1 << 30}, {"memory_bytes": 1 << 30}])
-        spec = JobSpec(kind="function", function="m:f", count=5, code_index=0, keep_state=True, **needs)
+        owner = rng.choice([{"keep_state": True}, {"client": "a client"}])
+        spec = JobSpec(kind="function", function="m:f", count=5, code_index=0, **owner, **needs)
         return c.SubmitJob(fuzzer.request(), spec, bench.now)
     host, name = rng.choice(workers)
     if rng.random() < 0.3:
