@@ -6,8 +6,8 @@ from depalma.model.jobs import JobSpec
 END_SPARE_S = 15.0
 #: How long a stopping agent waits for idle workers. It is short, since the machine may be shutting down.
 EXIT_AT_AGENT_STOP_S = 3.0
-#: Python itself needs time to exit, which a job with a short `grace_s` must not take from it.
-_LEAST_EXIT_S = 5.0
+#: With large libraries on a busy host, Python itself needs seconds to exit. A short `grace_s` must not fail it.
+_LEAST_EXIT_S = 10.0
 
 
 def worker_owner(spec: JobSpec, job: int) -> str:

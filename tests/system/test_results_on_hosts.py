@@ -151,7 +151,9 @@ def test_arrays_are_mapped_and_a_task_that_writes_to_one_changes_only_its_own(cl
     with client.executor(durable=False, max_workers=1) as executor:
         ones = executor.submit(numpy.ones, SIZE)
         assert list(executor.map(overwrite, [ones] * 2)) == [(SIZE, True)] * 2
-        assert list(client.map(lambda _: overwrite(ones), range(3), max_running=1).results()) == [(SIZE, True)] * 3
+        # What is bound into a function stays in its worker.
+        bound = client.map(lambda _: overwrite(ones), range(2), max_running=1)
+        assert list(bound.results()) == [(SIZE, True), (0, True)]
         assert next(executor.map(numpy.negative, [ones])).sum() == -SIZE
     assert ones.result().flags.writeable
     assert ones.result() is ones.result()

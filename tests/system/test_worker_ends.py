@@ -36,7 +36,7 @@ def test_a_drain_lets_a_worker_exit_in_order(client, tmp_path, wait_until, caplo
 def test_the_worker_of_a_map_may_save_for_longer_than_its_grace_time(client, tmp_path, wait_until):
     def save_slowly():
         threading.main_thread().join()
-        time.sleep(6)
+        time.sleep(11)
         (tmp_path / "saved").touch()
 
     class Model:
@@ -175,7 +175,7 @@ def test_a_program_waits_for_its_workers(environment, tmp_path, way):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("way", UNAWAITED)
+@pytest.mark.parametrize("way", ["map", "child", "executor", *CLOSING])
 def test_a_program_is_told_of_workers_that_still_run(environment, tmp_path, wait_until, way):
     (tmp_path / "held").touch()
     said = stderr_of(UNAWAITED[way], environment, tmp_path, 0, fails=way in CLOSING)
@@ -183,7 +183,7 @@ def test_a_program_is_told_of_workers_that_still_run(environment, tmp_path, wait
     if way in CLOSING:
         assert "have not finished their work" in said
     else:
-        assert "still run after 5 s" in said
+        assert "still run after 10 s" in said
         wait_until((tmp_path / "saved").exists)
 
 

@@ -134,7 +134,7 @@ def test_work_that_has_to_be_killed_is_an_error(cluster):
     client = cluster.client()
     isolated = [client.map(function, [0], isolate=True, grace_s=0) for function in (hang, leave_program)]
     for job in isolated:
-        with pytest.raises(JobFailed, match="were killed after 5 s"):
+        with pytest.raises(JobFailed, match="were killed after 10 s"):
             list(job.results())
     with pytest.raises(DepalmaError, match="have not finished their work"), client.executor(grace_s=0) as executor:
         executor.submit(hang).result(60)
