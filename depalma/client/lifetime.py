@@ -36,6 +36,7 @@ LAST_WORDS_S = 3.0
 
 clients: WeakList[ClientCore] = WeakList()
 ending = False  #: the program's own code is over
+_is_worker = False  #: The jobs that its calls have submitted go on without it, so its end waits for no results.
 
 
 def registered(client: ClientCore) -> ClientCore:
@@ -61,6 +62,12 @@ def send_all() -> None:
     for client in open_clients():
         client.flush(None, close_jobs=True)
         client.cancellations.wait()
+
+
+def end_call() -> None:
+    """Notes that this process is a worker, in which a call has ended."""
+    global _is_worker
+    _is_worker = True
 
 
 def wait_for_workers(masters: Collection[str]) -> None:
@@ -91,7 +98,7 @@ def _at_end() -> None:
     interrupted = not interactive and is_ctrl_c(getattr(sys, "last_value", None))
     try:
         if not interrupted:
-            _wait(awaited, for_results=not is_notebook())
+            _wait(awaited, for_results=not (is_notebook() or _is_worker))
     except BaseException as error:
         if not is_ctrl_c(error):
             raise
@@ -150,6 +157,8 @@ def _calls(awaited: list[ClientCore]) -> str:
 
 
 def _after_fork() -> None:
+    global _is_worker
+    _is_worker = False
     for client in open_clients():
         client.after_fork()
 

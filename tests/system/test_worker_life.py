@@ -14,6 +14,7 @@ from functools import partial
 
 import pytest
 
+from depalma import Client
 from depalma.errors import DepalmaError, JobFailed
 from tests.system.one_master import small_cluster  # noqa: F401
 
@@ -172,6 +173,20 @@ def test_a_map_imports_from_its_own_inputs(client, tmp_path):
         (tmp_path / "sent.py").write_text(f"VERSION = {version}")
         options = {"inputs": [tmp_path / "sent.py"], "env": {"PYTHONPATH": "."}}
         assert list(client.map(lambda name: __import__(name).VERSION, ["sent"], **options).results()) == [version]
+
+
+@pytest.mark.parametrize("isolate", [False, True])
+def test_a_worker_does_not_wait_for_what_its_call_has_submitted_and_left(client, isolate, caplog):
+    def submit_and_leave():
+        nested = Client()
+        nested.submit(int).result(60)
+        return nested.submit(time.sleep, 600).job_id
+
+    with client.executor(isolate=isolate) as executor:
+        job = executor.submit(submit_and_leave).result(60)
+    client.cancel(job)
+    client.job(job).wait(60)
+    assert "workers of" not in caplog.text
 
 
 def test_a_worker_ends_after_max_tasks_per_child(client):

@@ -296,6 +296,8 @@ class Worker:
                 os._exit(1)
             return self._failure(problem)._replace(system_exit=outcomes.exit_code_of(problem))
         finally:
+            if clients := sys.modules.get("depalma.client.lifetime"):
+                clients.end_call()
             reporting = sys.modules.get("depalma.client.reporting")
             if reporting is not None:
                 reporting.end_task()
