@@ -345,7 +345,7 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         checkpoint_ranks=kept.current.ranks,
         checkpoint_origin=kept.current.origin,
         checkpoint_values=() if job.spec.hosts and checkpoint_owner(job, ref[1]) != ref[1] else kept.current.values,
-        has_committed=kept.has_committed,
+        has_planned_version=kept.has_planned_version,
     )
 
 

@@ -68,6 +68,7 @@ class Checkpoint(Struct, frozen=True, array_like=True, gc=False):
     origin: str = ""  #: one of `ORIGINS`; empty before 0.7
     values: LastValues = ()  #: what the task had reported last
     ranks: tuple[RankFiles, ...] = ()  #: the leader adds those for which it has asked
+    is_empty: bool = False  #: of rank 0 without files, which makes a version only if another rank has some
 
     @property
     def archives(self) -> tuple[RankFiles, ...]:

@@ -293,8 +293,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         label="Outage limit", help="How long a task may go on while its host reaches no master.",
         unset="a quarter of the time it has run")] = -1.0
     checkpoint: Annotated[str, Option("--checkpoint DIR[=job:N]", "text", "long", label="Saves in",
-        not_in=("notebook",), help="A directory that follows the task: every attempt finds the last version that "
-        "`depalmactl checkpoint` or an exit with 0 has committed. ckpt=job:42 goes on from that job's.")] = ""
+        not_in=("notebook",), help="A directory that follows the task: every attempt finds its newest version. "
+        "A shell line then runs under -e -o pipefail. ckpt=job:42 goes on from that job's.")] = ""
     checkpoint_exit_code: Annotated[int, Option("--checkpoint-exit-code CODE", "whole", "long", range=EXIT_CODES,
         label="Saves on code", not_in=("notebook",),
         help="If a task exits with this code, commit its checkpoint and run it again.")] = 0

@@ -363,7 +363,7 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     checkpoint_ranks: tuple[RankFiles, ...] = ()  #: the other archives of that version; `checkpoint` is rank 0's
     checkpoint_origin: str = ""  #: how that version came about
     checkpoint_values: LastValues = ()  #: what the task had reported last then
-    has_committed: bool = False  #: in an earlier attempt
+    has_planned_version: bool = False  #: an earlier attempt has committed, or that version is of an interval
 
 
 class JobOutput(Struct, frozen=True, array_like=True, gc=False):

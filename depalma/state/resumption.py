@@ -11,6 +11,7 @@ from depalma.model.checkpoints import (
     COMMIT,
     EXIT,
     INHERITED,
+    INTERVAL,
     Checkpoint,
     CheckpointView,
     CommitWarning,
@@ -19,10 +20,10 @@ from depalma.model.checkpoints import (
 )
 from depalma.model.progress import LastValues
 
-#: The newest two, and the last commit.
+#: The newest two, and the last commit. After a task has gone back, the one that the newest builds on may be a fourth.
 KEPT_VERSIONS = 3
 #: A program that fails whatever it resumes from must not be run for ever at no cost.
-MOST_RETURNS = 3
+MOST_RETURNS, MOST_RETURNS_TO_START = 3, 1
 MOST_WARNINGS = 5  #: at least one for each topic that agents send
 
 
@@ -39,7 +40,7 @@ class Version(Struct, frozen=True, array_like=True, gc=False):
     recorded_origin: str = ""  #: see `origin`; empty before 0.7
     values: LastValues = ()  #: what the task had reported last
     ranks: tuple[RankFiles, ...] = ()  #: of the other ranks that have files, in a job over several hosts
-    follows_start: bool = False  #: it is the first of an attempt that began without a version
+    builds_on: int | None = None  #: the number of the version that came before it; 0 is the start, None is not known
 
     @property
     def origin(self) -> str:
@@ -77,7 +78,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     pending: list[Checkpoint] = []  #: oldest first; they count once the rest of its gang has committed too
     warnings: tuple[CommitWarning, ...] = ()  #: about the files of its last commit
     earlier_warnings: tuple[CommitWarning, ...] = ()  #: about the versions that attempts have gone on from
-    third: Version | None = None
+    further: tuple[Version, ...] = ()  #: kept besides these two
     returns: dict[int, int] = {}  #: how often the task has gone back to a version, by its number; 0 is the start
     #: In a job over several hosts, these are about the attempt of `fence` too.
     ranks: dict[int, RankSaves] = {}
@@ -96,7 +97,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     @property
     def has_unpaired_exit(self) -> bool:
         """Whether what an attempt has left at its exit still waits for the rest of its gang."""
-        return bool(self.pending) and self.pending[-1].at_exit
+        return bool(self.pending) and self.pending[-1].at_exit and not self.pending[-1].is_empty
 
     @property
     def all_warnings(self) -> tuple[CommitWarning, ...]:
@@ -109,7 +110,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     @property
     def versions(self) -> list[Version]:
         """All that are kept, the newest first."""
-        return sorted(filter(None, (self.current, self.other, self.third)), key=lambda version: -version.number)
+        return sorted(filter(None, (self.current, self.other, *self.further)), key=lambda version: -version.number)
 
     @property
     def newest(self) -> Version | None:
@@ -117,20 +118,20 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         return next(iter(self.versions), None)
 
     @property
-    def has_committed(self) -> bool:
-        """Whether the program has ever committed a version itself."""
-        return any(version.origin == COMMIT for version in self.versions)
+    def has_planned_version(self) -> bool:
+        """Whether the task has committed, or resumes from an interval. Then a signal leaves no version."""
+        is_of_interval = self.current is not None and self.current.origin == INTERVAL
+        return is_of_interval or any(version.origin == COMMIT for version in self.versions)
 
     def keep(self, current: Version | None, others: Iterable[Version | None]) -> None:
         """Says which version the next attempt gets, and which others stay."""
         rest = [version for version in dict.fromkeys(others) if version not in (None, current)]
-        # A task that has gone back to its start has no commit, and so at most two versions.
-        self.current, self.other, self.third = current, *(*rest, None, None)[:2]
+        self.current, self.other, self.further = current, next(iter(rest), None), tuple(rest[1:])
 
     def add(self, checkpoint: Checkpoint, at: float, left_by: int | None = None) -> None:
-        """Makes a checkpoint the current version. The one that it builds on stays, and so does the last commit.
+        """Makes a checkpoint the current version. The one that it builds on stays, with the newest and the last commit.
 
-        Old rule: with a checkpoint that has no origin, only two versions are kept.
+        Old rule: with a checkpoint that has no origin, only the first of these stays.
         """
         new = Version(
             self.newest.number + 1 if self.newest else 1,
@@ -142,10 +143,10 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
             checkpoint.origin,
             checkpoint.values,
             with_files(checkpoint.ranks),
-            follows_start=bool(checkpoint.origin) and self.current is None,
+            builds_on=(self.current.number if self.current else 0) if checkpoint.origin else None,
         )
-        commits = (version for version in (new, *self.versions) if checkpoint.origin and version.origin == COMMIT)
-        self.keep(new, [self.current, next(commits, None)])
+        commits = (version for version in (new, *self.versions) if version.origin == COMMIT)
+        self.keep(new, [self.current, self.newest, next(commits, None)] if checkpoint.origin else [self.current])
         kept = {version.number for version in self.versions}
         self.failures, self.returns = 0, {one: count for one, count in self.returns.items() if one in kept or not one}
 
@@ -157,8 +158,10 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         current = self.current
         if current is None or current.fence == fence or current.origin in (COMMIT, INHERITED):
             return None
-        older = (version.number for version in self.versions if version.number < current.number)
-        number = next(older, 0 if current.follows_start else None)
+        if current.builds_on == 0:
+            return 0 if self.returns.get(0, 0) < MOST_RETURNS_TO_START else None
+        highest = current.builds_on or current.number - 1  # A version between these two has failed already.
+        number = next((version.number for version in self.versions if version.number <= highest), None)
         return number if number is not None and self.returns.get(number, 0) < MOST_RETURNS else None
 
     def go_back(self, number: int) -> None:

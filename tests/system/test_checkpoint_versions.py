@@ -3,6 +3,7 @@
 import contextlib
 import os
 import random
+import re
 import signal
 import sys
 from pathlib import Path
@@ -39,8 +40,13 @@ def requeue(client, job):
     client.post(f"/v1/jobs/{job.id}/requeue", {"tasks": [0]})
 
 
-def test_a_program_that_only_saves_goes_on_after_the_clusters_signal(client, evict):
-    job = shell(client, f"{SHOW_OR}echo saved >ckpt/a{IDLE}")
+@pytest.mark.parametrize(
+    ("trap", "options"),
+    [("-", {}), ("exit 255", {}), ("-", {"checkpoint_every_s": 600})],
+    ids=["plain", "code", "every"],
+)
+def test_a_program_that_only_saves_goes_on_after_the_clusters_signal(client, evict, trap, options):
+    job = shell(client, f"{SHOW_OR}trap '{trap}' TERM; echo saved >ckpt/a{IDLE}", **options)
     evict(job)
     assert (job.logs(), versions(job), job.view().warnings) == ("saved\n", [(1, "signal")], ())
 
@@ -82,17 +88,25 @@ def test_a_task_goes_back_from_a_bad_version_at_no_cost_and_show_lists_them(ctl,
       good) echo last >ckpt/a;;
     esac"""
     job = shell(client, line, checkpoint_exit_code=85).wait(60)
-    assert (attempts(job), versions(job)) == (["moved", "failed", "succeeded"], [(3, "exit"), (1, "commit")])
+    assert (attempts(job), versions(job)) == (
+        ["moved", "failed", "succeeded"],
+        [(3, "exit"), (2, "exit"), (1, "commit")],
+    )
     shown = ctl("show", str(job.id)).stdout
-    assert ("version 3" in shown, "left at an exit" in shown, "version 1" in shown) == (True, True, True)
+    assert re.findall(r"(?m)^Checkpoint +version (\d), .*, (\w+)", shown) == [
+        ("3", "left"),
+        ("2", "left"),
+        ("1", "committed"),
+    ]
     ctl("result", str(job.id), "--checkpoint-version", "1", "--output", "got")
     assert (tmp_path / "got/a").read_text() == "good\n"
-    assert "these are kept: 3, 1" in ctl("result", str(job.id), "--checkpoint-version", "2", code=5).stderr
+    assert "these are kept: 3, 2, 1" in ctl("result", str(job.id), "--checkpoint-version", "4", code=5).stderr
 
 
 def test_a_program_that_always_fails_after_resuming_comes_to_an_end(client):
     job = shell(client, "[ -e ckpt/a ] && exit 1; echo >ckpt/a; exit 85", checkpoint_exit_code=85).wait(60)
-    assert attempts(job) == ["moved", "failed"] * 4
+    assert attempts(job) == ["moved", "failed"] * 2
+    assert "goes back to its start" in job.tasks()[0].attempts[1].reason
 
 
 def test_an_heir_never_goes_back_and_its_failure_names_the_earlier_versions(client):
@@ -162,6 +176,23 @@ def test_every_rank_finds_what_it_has_saved_and_the_files_of_the_others(client, 
     assert heir.wait(60).logs() == "0\n1.0\n1.1\n"
 
 
+def test_the_failure_of_another_rank_does_not_cost_the_save_of_rank_0(client, wait_until):
+    saves = "if [ $RANK = 0 ]; then echo new >ckpt/a; exit 0; fi; exit 1"
+    line = f"{SHOW_OR}echo old >ckpt/a$RANK; depalmactl checkpoint; trap '{saves}' TERM{IDLE}"
+    job = shell(client, line, hosts=2)
+    wait_until(job.tasks, lambda tasks: all(task.state == "running" and job.logs(task.index) for task in tasks))
+    requeue(client, job)
+    assert (job.wait(60).logs(0), job.view().warnings) == ("new\nold\nold\n", ())
+
+
+@pytest.mark.parametrize("saver", [1, 2])
+def test_the_files_of_another_rank_are_kept_although_rank_0_has_none(client, tmp_path, saver):
+    job = shell(client, f"if [ $RANK = {saver} ]; then echo 1 >ckpt/a; depalmactl checkpoint; fi", hosts=2).wait(60)
+    assert (job.state, job.view().warnings, job.view().checkpoint is None) == ("succeeded", (), saver == 2)
+    if saver == 1:
+        assert os.listdir(job.checkpoint(tmp_path / "got", 1)) == ["a"]
+
+
 # ---------------------------------------------------------------- saves that are killed at any moment
 
 STEPS, PIECES = 6, 4
@@ -189,7 +220,7 @@ def lose_host(cluster, host):
 def test_a_save_that_is_killed_at_any_moment_costs_no_commit(cluster, client, wait_until, tmp_path, case, commits):
     """Each attempt stops within a save, or just after one, and is then ended in one of the ways."""
     chance = random.Random(f"{SEED} {case} {commits}")
-    ways = [WAYS[case], *chance.choices(WAYS, k=2)]
+    ways = [WAYS[case], *chance.choices(WAYS, k=2 * commits)]  # Without a commit, it may go back to its start once.
     plan = [f"{way},{chance.randrange(2 * (PIECES + 1))}" for way in ways]
     job = client.command(
         [sys.executable, str(SAVER), str(tmp_path), str(STEPS), str(PIECES), str(int(commits)), *plan],

@@ -113,10 +113,13 @@ def test_the_owner_gets_the_host_after_the_stopped_task_has_saved(ctl, client, w
         client.unpause_host(host)
 
 
-def saves_when_warned(how, end=""):
+def saves_when_warned(how, end="", commits=False):
     saved = Path(os.environ["DEPALMA_CHECKPOINT"], "a")
     if os.environ["DEPALMA_ATTEMPT"] != "1":
         return saved.read_text() if saved.exists() else "afresh"
+    if commits:
+        saved.write_text("committed")
+        depalma.checkpoint()
     signals = []
     if how == "poll":
         assert not depalma.should_stop()
@@ -153,9 +156,10 @@ def test_a_function_that_ends_well_after_the_warning_goes_on_elsewhere(client, e
     ],
 )
 def test_the_failed_save_of_a_function_is_dropped_with_a_warning(client, evict, end, told, isolate):
-    job = client.map(partial(saves_when_warned, "TERM"), [end], checkpoint="ckpt", grace_s=100, isolate=isolate)
+    function = partial(saves_when_warned, "TERM", commits=True)
+    job = client.map(function, [end], checkpoint="ckpt", grace_s=100, isolate=isolate)
     evict(job)
-    assert list(job.results()) == ["afresh"]
+    assert list(job.results()) == ["committed"]
     assert told in str(job.tasks()[0].warnings)
 
 

@@ -82,7 +82,7 @@ class Committer(AttemptListener):
         except CheckpointFailed as error:
             self.warn(attempt, str(error))  # The program may ignore the answer.
             return printable(str(error))
-        attempt.has_committed = True
+        attempt.has_planned_version = True
         return ""
 
     async def at_exit(self, ref: AttemptRef) -> str:
@@ -111,8 +111,10 @@ class Committer(AttemptListener):
         has_finished = self._core.uploading[attempt.ref].outcome == "succeeded"
         if attempt.follows_rank_0 or not (has_finished or attempt.exit_version == SIGNAL):
             return False
-        if not files or attempt.job.spec.hosts:  # The other ranks may have saved.
-            return not files
+        if attempt.job.spec.hosts > 1 and directory.exists():  # The other ranks may have saved.
+            return not files and self._staging.has_committed_files(attempt.ref)
+        if not files:
+            return True
         is_committed = await asyncio.to_thread(self._staging.is_committed, attempt.ref, directory, files)
         return is_committed and not await asyncio.to_thread(self._staging.has_new_modes, attempt.ref, directory)
 
@@ -128,6 +130,7 @@ class Committer(AttemptListener):
                 return False
             self._staging.note_changed(attempt.ref)
         await self._make_version(attempt, _checkpoint(INTERVAL, _now_ns()))
+        attempt.has_planned_version = True
         return True
 
     async def for_rank_0(self, question: AskRankFiles) -> RankFilesAnswer:
@@ -181,9 +184,10 @@ class Committer(AttemptListener):
             if checkpoint.origin == INTERVAL:
                 await self._check_closed(attempt, directory)
             # Every member of a gang has to commit, even if one of them writes the state of all.
-            if not (files or attempt.follows_rank_0 or (attempt.argument.gang and not spec.hosts)):
+            is_empty = not files and spec.hosts > 1 and has_ended
+            if not (files or is_empty or attempt.follows_rank_0 or (attempt.argument.gang and not spec.hosts)):
                 raise CheckpointFailed(f"the directory {directory.name!r} is empty; write to $DEPALMA_CHECKPOINT")
-            checkpoint = replace(checkpoint, values=self._progress.values_of(attempt))
+            checkpoint = replace(checkpoint, values=self._progress.values_of(attempt), is_empty=is_empty)
             try:
                 outputs = await asyncio.to_thread(
                     self._staging.outputs_so_far, ref, directory.scratch, spec.outputs, directory.name
@@ -203,7 +207,8 @@ class Committer(AttemptListener):
             finally:
                 with contextlib.suppress(OSError):
                     archive.unlink()
-            if not is_for_rank_0:
+            # What another rank leaves at a bad end may become no version, so its host keeps these files too.
+            if not (is_for_rank_0 or (attempt.follows_rank_0 and checkpoint.origin == SIGNAL)):
                 self._staging.note_committed(ref, directory.name, files, packed.hashes, packed.modes)
                 self.warn(attempt, "")
             return checkpoint

@@ -341,9 +341,9 @@ class LocalAttempt:
 
     __slots__ = (
         "announced", "argument", "asked_lease_s", "assigned_s", "executor", "exit_version", "exited_ago_s",
-        "forced_outcome", "gpu_use", "grace_s", "has_committed", "idle_in_gang_s", "is_cancelled", "job", "last_values",
-        "limit_code", "missing_needs", "notice", "outliving", "polls", "ports", "preparation", "reason", "ref", "state",
-        "system_exit", "undisturbed_until_s", "warnings", "was_terminated", "was_used", "worker_key",
+        "forced_outcome", "gpu_use", "grace_s", "has_planned_version", "idle_in_gang_s", "is_cancelled", "job",
+        "last_values", "limit_code", "missing_needs", "notice", "outliving", "polls", "ports", "preparation", "reason",
+        "ref", "state", "system_exit", "undisturbed_until_s", "warnings", "was_terminated", "was_used", "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -381,7 +381,7 @@ class LocalAttempt:
         self.exited_ago_s = 0.0  #: how long after its exit the monitor has told of it; the runner sets it
         self.undisturbed_until_s = 0.0  #: it is known to have been neither warned nor stopped before this time
         self.exit_version = ""  #: once it has ended: the origin of the version that it leaves, if any (`exits.py`)
-        self.has_committed = argument.has_committed  #: as far as this agent knows
+        self.has_planned_version = argument.has_planned_version  #: by a commit or an interval, as far as is known
 
     @property
     def rank(self) -> int:

@@ -31,14 +31,17 @@ def version_at_exit(attempt: LocalAttempt, report: Report) -> tuple[str, str]:
         # Members of a gang finish at different times, and a final state does not go with that of an evicted member.
         is_alone = spec.gang and not spec.hosts and not attempt.is_being_ended
         return "" if is_alone else EXIT, ""
-    if _has_died_of_our_signal(attempt, report, code):
-        # The state decides for the other ranks, since only it knows what rank 0 has committed.
-        if attempt.follows_rank_0 or not (attempt.has_committed or spec.checkpoint_every_s):
-            return SIGNAL, ""
-        ran_out_of_time = report.signal == SIGKILL and not report.error_code and attempt.grace_s
-        return "", "it was killed before it had ended (see --grace and --signal)" if ran_out_of_time else ""
-    if not attempt.is_being_ended or attempt.follows_rank_0:
+    if attempt.follows_rank_0:  # However it has ended, it must not cost what rank 0 saves.
+        return SIGNAL, ""
+    is_killed_by_limit = report.error_code in _KILLING_LIMITS
+    if not (attempt.is_being_ended or is_killed_by_limit) or "scratch_limit" in (attempt.limit_code, report.error_code):
         return "", ""
+    if not attempt.has_planned_version:
+        return SIGNAL, ""
+    if report.signal == SIGKILL and attempt.grace_s and not report.error_code:
+        return "", "it was killed before it had ended (see --grace and --signal)"
+    if is_killed_by_limit or _has_died_of_its_signal(attempt, report.signal or (code or 0) - 128):
+        return "", ""  # It has not tried to save.
     if report.signal:
         return "", f"it died of signal {report.signal} after its warning"
     if code is not None and not report.error_code:
@@ -46,18 +49,10 @@ def version_at_exit(attempt: LocalAttempt, report: Report) -> tuple[str, str]:
     return "", f"it failed after its warning, with {report.error_code or exception_in(report.error) or 'an error'}"
 
 
-def _has_died_of_our_signal(attempt: LocalAttempt, report: Report, code: int | None) -> bool:
-    """Returns whether a limit, a warning or the order to end has killed the task or a program of its script."""
-    if report.error_code in _KILLING_LIMITS:
-        return True
-    if not attempt.is_being_ended or report.error_code or attempt.limit_code == "scratch_limit":
-        return False
-    number = report.signal or (code or 0) - 128  # A shell passes on the death of its program like this.
-    return attempt.was_terminated or number in (SIGTERM, SIGKILL, _warning_number(attempt))
-
-
-def _warning_number(attempt: LocalAttempt) -> int:
-    return Signals[f"SIG{attempt.job.spec.warn_signal.rpartition(':')[2] or 'TERM'}"]
+def _has_died_of_its_signal(attempt: LocalAttempt, number: int) -> bool:
+    """Returns whether a task had no handler for the signal that it was sent. A shell exits with 128 plus `number`."""
+    warning = Signals[f"SIG{attempt.job.spec.warn_signal.rpartition(':')[2] or 'TERM'}"]
+    return attempt.was_terminated or number in (SIGTERM, SIGKILL, warning)
 
 
 def without_version(report: Report, problem: str) -> Report:

@@ -195,6 +195,10 @@ class StagingDirectory:
         """Notes that an ended attempt has no uncommitted files, so that they are not read again. Does not block."""
         self._committed[ref] = self._committed.get(ref, _NOTHING_COMMITTED)._replace(hashes={})
 
+    def has_committed_files(self, ref: AttemptRef) -> bool:
+        """Returns whether the version that an attempt got or made last has files of its own."""
+        return bool(self._committed.get(ref, _NOTHING_COMMITTED).versions)
+
     def looks_committed(self, ref: AttemptRef, name: str, files: Iterable[FileState]) -> bool:
         """Returns whether names, sizes and times are those of the version that an attempt got or committed last."""
         committed = self._committed.get(ref)

@@ -109,11 +109,11 @@ def _not_last_text(task: TaskViewJson, version: int) -> str:
     return f"version {version} is not the last state of task {task['id']}, which went on after that commit ({state})"
 
 
-def checkpoint_text(view: JobViewJson | TaskViewJson) -> str | None:
-    """Returns a line for each kept version of the checkpoint of a job or a task; None if it has none."""
+def checkpoint_rows(label: str, view: JobViewJson | TaskViewJson) -> list[tuple[str, str]]:
+    """Returns a row of `show` for each kept version of the checkpoint of a job or a task."""
     newest = view.get("checkpoint")
     if newest is None:
-        return None
+        return []
     lines = [
         f"version {one['version']}, {size(one['size_bytes'])}, {_ORIGINS[one['origin']]} {ago(one['committed_at'])}"
         for one in newest["versions"]
@@ -126,4 +126,4 @@ def checkpoint_text(view: JobViewJson | TaskViewJson) -> str | None:
     # `show` prints the warnings of the job or task in rows of their own, so these are not repeated.
     in_own_rows = "\n".join(view.get("warnings", ()))
     warnings = [clean(warning) for warning in newest["warnings"] if warning not in in_own_rows]
-    return "\n".join([*lines, *warnings])
+    return [(label, line) for line in (*lines, *warnings)]

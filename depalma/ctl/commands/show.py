@@ -13,7 +13,7 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import report
-from depalma.ctl.commands.checkpoint import checkpoint_text
+from depalma.ctl.commands.checkpoint import checkpoint_rows
 from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render import gpus, working_directories
@@ -323,7 +323,7 @@ def _job_lines(job: JobViewJson, directories: JobDirectoriesJson | None, only_ta
         ("Started", moment(job["started_at"])),
         ("Finished", moment(job["finished_at"])),
         ("Time", running_time(job)),
-        ("Checkpoint" if tasks["total"] == 1 else "First task's checkpoint", checkpoint_text(job)),
+        *checkpoint_rows("Checkpoint" if tasks["total"] == 1 else "First task's checkpoint", job),
         ("Archived", "yes: its results and its output are no longer kept" if job["archived"] else None),
     ]
 
@@ -360,7 +360,7 @@ def _show_task(session: CliSession, task: TaskViewJson) -> None:
         ("Attempt", task["attempt"] or None),
         ("Exit", _how(task)),
         ("Outputs", _outputs(task)),
-        ("Checkpoint", checkpoint_text(task)),
+        *checkpoint_rows("Checkpoint", task),
         ("Memory limit", size(task["memory_bytes"])),
         ("Code index", f"{task['code_index']} {task['code_digest'][:12]}".strip() if task["code_index"] else None),
         ("Started", moment(task["started_at"])),

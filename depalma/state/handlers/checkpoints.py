@@ -50,13 +50,13 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
             own.earlier_warnings += (_UNPAIRED_EXIT,)
         own.fence, own.last_taken_ns, own.pending = command.fence, -1, []
         own.ranks, own.commits, own.turns, own.made = {}, 0, {}, {}
-    if checkpoint.origin == SIGNAL and own.has_committed:  # An agent that has restarted does not know of the commit.
-        return Applied(None, state.version)
     if owner != index:
         if wrong := rank_files.take(own, index - owner, checkpoint):
             return wrong
         rank_files.make_versions(job, owner, command.at, number)
         state.changes.jobs.add(job_id)
+        return Applied(None, state.version)
+    if checkpoint.origin == SIGNAL and own.has_planned_version:  # An agent that has restarted does not know that.
         return Applied(None, state.version)
     if checkpoint.taken_ns >= own.last_taken_ns and not state.replays_before(6):  # Old rule: no warning is kept.
         own.warnings = tuple(
@@ -154,6 +154,12 @@ def go_back(job: Job, index: int, number: int) -> None:
     for member in committing_members(job, index):
         if member in of_job:
             of_job[member].go_back(number)
+
+
+def with_way_back(report: Report, number: int) -> Report:
+    """Adds to the error of an attempt where its task goes back to."""
+    target = f"to version {number} of its checkpoint" if number else "to its start, since its checkpoint may be damaged"
+    return replace(report, error=f"{report.error.rstrip()}; the task goes back {target}", exception=None)
 
 
 def settle(job: Job, index: int, code: int) -> None:

@@ -238,6 +238,7 @@ def _end_attempt(
         job.resumption.requeuing.pop(index, None)
         if decision.back_to is not None:
             checkpoints.go_back(job, index, decision.back_to)
+            report = checkpoints.with_way_back(report, decision.back_to)
         elif decision.code == FAILED and decision.counts and state.replays_before(7):  # Old rule: versions alternate.
             checkpoint_failures.note_failure(job, attempt, report)
         elif decision.code == FAILED and not again:

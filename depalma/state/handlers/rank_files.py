@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from depalma.model.checkpoints import COMMIT, MAX_PENDING, Checkpoint, RankFiles
+from depalma.model.checkpoints import COMMIT, MAX_PENDING, SIGNAL, Checkpoint, RankFiles
 from depalma.state.commands import LogCommandRejected
 from depalma.state.jobs import Job
-from depalma.state.resumption import RankSaves, TaskCheckpoints, with_files
+from depalma.state.resumption import RankSaves, TaskCheckpoints, Version, with_files
 from depalma.state.task_states import SUCCEEDED
 
-#: The turn of a commit is its number within its attempt.
-_EXIT_TURN, _INTERVAL_TURN = -1, 0
+#: The turn of a commit is its number within its attempt. What a rank leaves at a bad end goes with no commit.
+_BAD_END_TURN, _EXIT_TURN, _INTERVAL_TURN = -2, -1, 0
 
 
 def ranks_to_ask(job: Job, first: int, checkpoint: Checkpoint, fence: int) -> list[int]:
@@ -25,7 +25,7 @@ def ranks_to_ask(job: Job, first: int, checkpoint: Checkpoint, fence: int) -> li
     sent = kept.ranks if kept and kept.fence == fence else {}
 
     def sends_own(rank: int) -> bool:
-        return rank in sent and (checkpoint.origin == COMMIT or _EXIT_TURN in sent[rank].by_turn)
+        return rank in sent and (checkpoint.origin == COMMIT or min(sent[rank].by_turn, default=0) < 0)
 
     return [rank for rank in range(1, job.spec.hosts) if first + rank in job.running and not sends_own(rank)]
 
@@ -47,14 +47,15 @@ def take(kept: TaskCheckpoints, rank: int, checkpoint: Checkpoint) -> LogCommand
     saves.last_taken_ns, saves.commits = checkpoint.taken_ns, saves.commits + (checkpoint.origin == COMMIT)
     turn, files = _turn(checkpoint, saves.commits), RankFiles(rank, checkpoint.digest, checkpoint.size_bytes)
     if turn == _EXIT_TURN or turn > kept.commits or turn in kept.turns.values():
-        saves.by_turn[turn] = files
+        saves.by_turn[_BAD_END_TURN if checkpoint.origin == SIGNAL else turn] = files
     # Rank 0 may have been ahead, so that its version has this rank's files from before the save.
-    for slot in ("current", "other", "third"):
-        version = getattr(kept, slot)
-        if version is not None and version.number == kept.made.get(turn):
-            ranks = with_files([files, *(one for one in version.ranks if one.rank != rank)])
-            setattr(kept, slot, replace(version, ranks=ranks))
+    versions = [_with_rank(one, files) if one.number == kept.made.get(turn) else one for one in kept.versions]
+    kept.keep(next((one for one in versions if kept.current and one.number == kept.current.number), None), versions)
     return None
+
+
+def _with_rank(version: Version, files: RankFiles) -> Version:
+    return replace(version, ranks=with_files([files, *(one for one in version.ranks if one.rank != files.rank)]))
 
 
 def make_versions(job: Job, first: int, at: float, attempt: int) -> None:
@@ -65,13 +66,15 @@ def make_versions(job: Job, first: int, at: float, attempt: int) -> None:
         found = [_files_of(job, first, rank, checkpoint, turn) for rank in range(1, job.spec.hosts)]
         if None in found:
             continue
+        if checkpoint.is_empty and not with_files(filter(None, found)):
+            continue  # A rank that had no files when it was asked may still save some.
         kept.add(replace(checkpoint, ranks=tuple(filter(None, found))), at, attempt if checkpoint.at_exit else 0)
         numbers = [version.number for version in kept.versions]
         kept.made = {one: number for one, number in kept.made.items() if number in numbers} | {turn: numbers[0]}
         kept.pending = [later for later in kept.pending if later.taken_ns > checkpoint.taken_ns]
         kept.turns = {taken_ns: one for taken_ns, one in kept.turns.items() if taken_ns > checkpoint.taken_ns}
         for saves in kept.ranks.values():
-            saves.by_turn = {one: files for one, files in saves.by_turn.items() if one == _EXIT_TURN or one > turn}
+            saves.by_turn = {one: files for one, files in saves.by_turn.items() if one < 0 or one > turn}
 
 
 def _turn(checkpoint: Checkpoint, commits: int) -> int:
@@ -87,6 +90,8 @@ def _files_of(job: Job, first: int, rank: int, checkpoint: Checkpoint, turn: int
     brought = next((files for files in checkpoint.ranks if files.rank == rank), None)
     if found := sent.get(turn) or brought or sent.get(_EXIT_TURN):
         return found
+    if _BAD_END_TURN in sent:
+        return None if checkpoint.origin == COMMIT else sent[_BAD_END_TURN]
     if first + rank in job.running:
         return None
     # The rank has ended without sending files. Unless it never had any, they are lost with it.

@@ -39,7 +39,7 @@ def inherit(job: Job, dependency: Dependency, source: Job, *, marks_origin: bool
 
 def as_inherited(version: Version) -> Version:
     """Returns a version as another job has it, which takes over the checkpoint directory and nothing else."""
-    return replace(version, left_by=0, recorded_origin=INHERITED, values=(), follows_start=False)
+    return replace(version, left_by=0, recorded_origin=INHERITED, values=(), builds_on=None)
 
 
 def versions_for(spec: JobSpec, dependency: Dependency, source: Job) -> dict[int, Version]:

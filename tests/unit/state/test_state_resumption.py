@@ -112,6 +112,18 @@ def test_a_failure_with_another_cause_does_not_go_back(bench, fields):
     assert (after_failures(bench, job, 1, **fields), job.state()) == ("a", "failed")
 
 
+def test_the_version_that_a_task_went_back_from_stays_but_is_not_tried_again(bench):
+    job = bench.submit(checkpoint="ckpt")
+    start(bench, job)
+    for letter, origin in (("a", "commit"), ("b", "exit"), ("c", "exit")):
+        bench.ok(commit(bench, job, letter, origin=origin))
+        if letter != "a":
+            end(bench, job, "moved")
+            start(bench, job)
+            assert after_failures(bench, job, 1) == "a"
+    assert blobs_of(bench.state) == {letter * 64 for letter in "abc"}
+
+
 def test_a_success_after_going_back_drops_the_bad_version(bench):
     job = bench.submit(checkpoint="ckpt")
     start(bench, job)
