@@ -34,7 +34,8 @@ BACKENDS = ("depalma", "loky", "dask")
 WORK = {
     "grid_search": "scikit-learn's `GridSearchCV`: 30 fits on a matrix of 32 MB",
     "short_grid_search": "`GridSearchCV` with fits a quarter as long",
-    "shuffles": "Dask's data frames: three shuffles of 100,000 rows in 8 partitions, by an executor",
+    "shuffles": "Dask's data frames by an executor: three shuffles of 1,000 rows in 4 partitions",
+    "large_shuffles": "the same with 100,000 rows in 8 partitions",
     "closure": "100 calls of a function that refers to 10 MB",
     "submissions": "2,000 × `client.submit`, until all are acknowledged",
     "no_ops": "20,000 no-op functions by an executor's `map`",
@@ -62,19 +63,19 @@ def grid_search(backend: str, *, short: bool) -> float:
         return timed(lambda: search.fit(matrix, matrix.sum(axis=1)))
 
 
-def shuffles(scheduler: object, method: str) -> float:
+def shuffles(scheduler: object, method: str, rows: int, parts: int) -> float:
     """A merge, a count of values and a new index, each of which shuffles all rows."""
     import dask.dataframe
     import numpy
 
-    rows, keys = 100_000, 1000
+    keys = rows // 10
     columns = {"key": numpy.random.default_rng().integers(keys, size=rows), "value": numpy.arange(rows)}
-    frame = dask.dataframe.from_dict(columns, npartitions=8)
-    names = dask.dataframe.from_dict({"key": range(keys), "name": range(keys)}, npartitions=8)
+    frame = dask.dataframe.from_dict(columns, npartitions=parts)
+    names = dask.dataframe.from_dict({"key": range(keys), "name": range(keys)}, npartitions=parts)
 
     def work() -> None:
         assert len(frame.merge(names, on="key", broadcast=False).compute()) == rows
-        assert frame.key.value_counts(split_out=8).compute().sum() == rows
+        assert frame.key.value_counts(split_out=parts).compute().sum() == rows
         assert len(frame.set_index("key").compute()) == rows
 
     with dask.config.set({"scheduler": scheduler, "dataframe.shuffle.method": method}):
@@ -133,14 +134,12 @@ def measure(only: list[str], rounds: int) -> None:
         ProcessPoolExecutor(SLOTS, get_context("spawn")) as pool,
     ):
         env = {**os.environ, "DEPALMA_MASTERS": ",".join(cluster.masters), "DEPALMA_TOKEN_FILE": cluster.token_file}
+        shufflers = {"depalma": (executor, "tasks"), "Dask's cluster": (own, "p2p")}  # each with its default method
         measures: dict[str, dict[str, Callable[[], float]]] = {
             "grid_search": {name: partial(grid_search, name, short=False) for name in BACKENDS},
             "short_grid_search": {name: partial(grid_search, name, short=True) for name in BACKENDS},
-            "shuffles": {
-                "depalma": partial(shuffles, executor, "tasks"),
-                "Dask's cluster": partial(shuffles, own, "p2p"),  # its default
-                "the same by tasks": partial(shuffles, own, "tasks"),
-            },
+            "shuffles": {name: partial(shuffles, *how, 1000, 4) for name, how in shufflers.items()},
+            "large_shuffles": {name: partial(shuffles, *how, 100_000, 8) for name, how in shufflers.items()},
             "closure": {"depalma": partial(closure, executor), "loky": partial(closure, loky_pool)},
             "submissions": {"depalma": partial(submissions, client)},
             "no_ops": {"depalma": partial(no_ops, executor), "ProcessPoolExecutor": partial(no_ops, pool)},
