@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-from contextlib import suppress
 from functools import cache, cached_property
 from typing import TYPE_CHECKING
 
@@ -50,11 +49,12 @@ class Surroundings:
 
 def _with_umask(directory: SubmitDirectory) -> SubmitDirectory:
     """Adds this process's umask, on Linux. Asking `os.umask` would change it under the other threads."""
-    with suppress(OSError), open("/proc/self/status", "rb") as status:
-        for line in status:
-            if line.startswith(b"Umask:"):
-                return replace(directory, umask=int(line.split()[1], 8), uid=os.getuid())
-    return directory
+    try:
+        with open("/proc/self/status", "rb") as status:
+            fields = {name: values for name, *values in map(bytes.split, status)}
+        return replace(directory, umask=int(fields[b"Umask:"][0], 8), uid=int(fields[b"Uid:"][0]))
+    except (OSError, KeyError):
+        return directory
 
 
 def _is_of_task(path: str) -> bool:
