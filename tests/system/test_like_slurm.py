@@ -19,7 +19,6 @@ pytestmark = pytest.mark.timeout(600)
 TOLD = Differences("slurm.md", "Differences that give a warning or an error")
 OTHERS = Differences("slurm.md", "Other differences")
 WARNING_OR_ERROR = r"(?m)^(warning: |\w+: error: |srun: )"
-AGENT_WARNINGS = {"scancel_signal_below_a_wrapper": "(?m)^depalma: SIGUSR1 went to 'sh'"}
 
 
 @pytest.fixture(scope="module")
@@ -44,9 +43,7 @@ def test_a_program_prints_the_same_or_is_listed(lab, name):
     table = TOLD if name in TOLD else OTHERS
     table.judge(name, ours, recorded_answers()[name])
     if table is TOLD:
-        assert re.search(AGENT_WARNINGS.get(name, WARNING_OR_ERROR), stderr), (
-            "the manual promises a warning or an error"
-        )
+        assert re.search(WARNING_OR_ERROR, stderr), "the manual promises a warning or an error"
 
 
 @pytest.mark.parametrize("table", [TOLD, OTHERS], ids=["told", "others"])

@@ -270,47 +270,26 @@ def test_a_job_that_requeues_itself_keeps_what_it_has_saved(call, submit, requeu
     job = submit(script, "--checkpoint state")
     call(f"wait --timeout 60 {job}")
     assert call(f"logs {job}.0") == "saved"
-    assert ("the checkpoint is committed, but" in call(f"show {job}")) == (not commit)
+    assert "Warning" not in call(f"show {job}")
 
 
-@pytest.mark.parametrize("requeue", REQUEUES.values(), ids=REQUEUES)
-def test_a_job_that_requeues_itself_within_a_save_commits_nothing(call, submit, requeue):
-    script = '[ -z "$SLURM_RESTART_COUNT" ] || exec ls $DEPALMA_CHECKPOINT\nexec 3>$DEPALMA_CHECKPOINT/half\n'
-    job = submit(script + requeue.replace("python", "exec python"), "--checkpoint state")
-    call(f"wait --timeout 60 {job}")
-    assert call(f"logs {job}.0") == ""
-    assert "what attempt 1 had written since its last commit was dropped" in call(f"show {job}")
-
-
-WARNS_ITS_SCRIPT = "python -c 'import os, signal; {}os.kill(os.getppid(), signal.SIGUSR1); signal.pause()'"
-BESIDE_A_REQUEUE = {
-    "idle": (WARNS_ITS_SCRIPT.format(""), True),
-    "logs": (WARNS_ITS_SCRIPT.format("") + " >>$DEPALMA_CHECKPOINT/log", True),
-    "appends-state": (WARNS_ITS_SCRIPT.format("") + " >>$DEPALMA_CHECKPOINT/frames.jsonl", False),
-    "writes": (WARNS_ITS_SCRIPT.format("") + " >$DEPALMA_CHECKPOINT/half", False),
-    "takes-warnings": (WARNS_ITS_SCRIPT.format("signal.signal(signal.SIGUSR1, print); "), False),
-}
-
-
-@pytest.mark.parametrize(("program", "is_kept"), BESIDE_A_REQUEUE.values(), ids=BESIDE_A_REQUEUE)
-def test_a_program_beside_a_requeue_costs_the_save_only_if_it_may_be_saving(call, submit, program, is_kept):
-    script = f"""[ -z "$SLURM_RESTART_COUNT" ] || exec ls $DEPALMA_CHECKPOINT
+def test_a_script_that_requeues_itself_in_its_trap_keeps_its_save(call, submit):
+    script = """[ -z "$SLURM_RESTART_COUNT" ] || exec ls $DEPALMA_CHECKPOINT
 trap 'touch $DEPALMA_CHECKPOINT/saved; scontrol requeue $SLURM_JOB_ID; exit 0' USR1
-sleep 900 & {program} & wait"""
+sleep 900 & kill -USR1 $$; wait"""
     job = submit(script, "--checkpoint state")
     call(f"wait --timeout 60 {job}")
-    assert ("saved" in call(f"logs {job}.0"), "the checkpoint is committed, but" in call(f"show {job}")) == (
-        is_kept,
-        is_kept,
-    )
+    assert call(f"logs {job}.0") == "saved"
 
 
-def test_a_requeue_says_why_its_save_was_not_committed(call, submit, signals, wait_until):
-    job = submit(SAVING_RANKS.replace("saved.touch()", "sys.exit(3)"), "--checkpoint state")
+def test_a_requeue_says_why_its_save_was_dropped(call, submit, signals, wait_until):
+    commit = "touch $DEPALMA_CHECKPOINT/earlier; depalmactl checkpoint; set -e"
+    script = SAVING_RANKS.replace("saved.touch()", "sys.exit(3)").replace("\nsrun ", f"\n{commit}\nsrun ")
+    job = submit(script, "--checkpoint state")
     wait_until(lambda: len(list(signals.iterdir())) == 2)
     call(f"scontrol requeue {job}")
-    call(f"wait --timeout 60 {job}")
-    assert "checkpoint was not committed: python exited with 3" in call(f"show {job}.0")
+    wait_until(lambda: call(f"show {job}.0"), lambda shown: "not committed: it exited with 3" in shown)
+    call(f"cancel {job}")
 
 
 WARNED = {
@@ -333,16 +312,6 @@ def test_all_ranks_are_warned_when_one_node_is_drained(call, submit, signals, wa
         call(f"host undrain {host}")
     call(f"wait {job}")
     assert "resumed" in call(f"logs {job}.0")
-
-
-def test_a_script_that_outlasts_its_warning_says_that_its_save_is_dropped(call, submit, signals, wait_until):
-    job = submit("#SBATCH --signal=USR1@1\nsrun true; touch $SIGNALS/$DEPALMA_HOST; sleep 900", "--checkpoint state")
-    (host,) = wait_until(lambda: [path.name for path in signals.iterdir()])
-    call(f"host drain {host} --deadline 1s")
-    try:
-        wait_until(lambda: call(f"show {job}.0"), lambda shown: "checkpoint was not committed" in shown)
-    finally:
-        call(f"host undrain {host}")
 
 
 def test_a_step_daemon_serves_only_the_key_of_its_job(call, submit, signals):

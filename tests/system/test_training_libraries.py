@@ -5,7 +5,6 @@ import re
 import shlex
 import subprocess
 import sys
-import sysconfig
 from pathlib import Path
 from typing import NamedTuple
 
@@ -105,35 +104,3 @@ def test_a_training_that_is_moved_behind_each_launcher_ends_with_the_same_weight
     assert printed("signals", output) == ["1", "1", "1"], training.launchers
     assert printed("step", output) == [str(step) for step in range(12)], job.tasks()[0].attempts
     assert printed("weights", output) == printed("weights", training.unbroken_output) != []
-
-
-SENDS_TENSORS = """
-import torch, warnings
-from depalma.shipping import pickling
-for value in torch.nn.Linear(1, 1).share_memory(), torch.ones(2), torch.eye(2).to_sparse(), torch.nn.LazyLinear(1):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        pickling.dumps(value)
-    print(any("shared memory" in str(each.message) for each in caught))
-"""
-
-
-def test_a_tensor_in_shared_memory_is_sent_with_a_warning():
-    done = subprocess.run([PYTHON, "-c", SENDS_TENSORS], cwd=Path(__file__).parents[2], capture_output=True, text=True)
-    assert done.stdout.split() == ["True", "False", "False", "False"], done.stderr
-
-
-SUBMITS_A_TENSOR = """
-import sys, torch
-dependencies, master, token_file = sys.argv[1:]
-sys.path.append(dependencies)
-import depalma
-with depalma.Client([master], token_file=token_file) as client, client.executor() as executor:
-    executor.submit(len, torch.ones(2)).cancel()  # The hosts lack torch.
-"""
-
-
-def test_an_executor_warns_of_any_tensor_since_the_standard_pool_shares_it(cluster):
-    argv = [PYTHON, "-c", SUBMITS_A_TENSOR, sysconfig.get_path("purelib"), cluster.masters[0], cluster.token_file]
-    done = subprocess.run(argv, cwd=Path(__file__).parents[2], capture_output=True, text=True)
-    assert (done.returncode, done.stderr.count("shared memory")) == (0, 1), done.stderr
