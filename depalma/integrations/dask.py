@@ -87,6 +87,8 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         of_workers: dict[str, Any] = dict(options)
         for refused in of_workers.keys() & _REFUSED_OPTIONS:
             raise TypeError(f"{refused!r} is no option of Dask's workers, which are jobs of one task each")
+        if "preload" in options:  # That of a job imports before a fork, and a nanny's process is none.
+            raise TypeError("'preload' is no option of a DepalmaCluster; give Dask's own in worker_options")
         fields = specs.function_fields(options, ("n_workers", "client", "scheduler_host", "worker_options"))
         for idle in sorted(of_workers.keys() & _IDLE_OPTIONS):
             if of_workers.pop(idle):

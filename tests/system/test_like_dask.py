@@ -263,7 +263,8 @@ from depalma.client import specs
 from depalma.client.options import FunctionOptions
 from depalma.integrations import dask
 
-for option in dask._REFUSED_OPTIONS:
+refused = (*dask._REFUSED_OPTIONS, "preload")
+for option in refused:
     try:
         DepalmaCluster(**{option: 1})
     except TypeError as error:
@@ -285,7 +286,7 @@ with DepalmaCluster(1, hold=True, retries=2, tags=["t"], **idle) as cluster:
     assert (worker.state, worker.asked.retries, worker.tags) == ("held", 2, ("t",)), worker
 
 # All others are passed to the job of the scheduler, or to `submit_like`, which takes those of every job.
-rest = FunctionOptions.__annotations__.keys() - {*idle, *dask._REFUSED_OPTIONS, *dask._COMMON_OPTIONS}
+rest = FunctionOptions.__annotations__.keys() - {*idle, *refused, *dask._COMMON_OPTIONS}
 print(*rest - specs.JobOptions.__annotations__.keys(), end="")
 """
 
