@@ -85,7 +85,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     commits: int = 0
     turns: dict[int, int] = {}  #: of the pending checkpoints, by `taken_ns`
     made: dict[int, int] = {}  #: the number of the version that was made of a turn
-    source: str = ""  #: the task whose checkpoint it has inherited, such as `18.0`
+    source: tuple[int, int] | None = None  #: the job and the task whose checkpoint it has inherited
 
     def warnings_before(self, fence: int) -> tuple[CommitWarning, ...]:
         """Returns the warnings about the checkpoints that were committed before the attempt with this fence began.

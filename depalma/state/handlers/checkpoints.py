@@ -85,7 +85,7 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
 def _problem(checkpoint: Checkpoint, *, may_be_empty: bool) -> LogCommandRejected | None:
     """Refuses a malformed checkpoint. Only that of a rank other than 0 may be without an archive."""
     if checkpoint.origin not in ("", COMMIT, EXIT, INTERVAL, SIGNAL):
-        return LogCommandRejected("bad_field", f"no version comes about by {checkpoint.origin[:20]!r}")
+        return LogCommandRejected("bad_field", "origin: no version comes about in this way")
     for files in checkpoint.archives:
         is_empty = not files.digest and (may_be_empty or files.rank > 0)
         wrong = None if is_empty else bad_digest("digest", files.digest)
@@ -181,17 +181,17 @@ def settle(job: Job, index: int, code: int) -> None:
 def with_versions_of_source(state: ClusterState, job: Job, report: Report) -> Report:
     """Adds a hint to the failure of a task that has no version but that of another job, and so never goes back."""
     kept = _kept_for(job, report.task)
-    if kept is None or kept.current is None or kept.current.origin != INHERITED:
+    if kept is None or kept.current is None or kept.current.origin != INHERITED or kept.source is None:
         return report
-    source_id, index = map(int, kept.source.split("."))
+    source_id, index = kept.source
     of_source = _kept_for(state.jobs[source_id], index) if source_id in state.jobs else None
     older = [one for one in of_source.versions if one.number < kept.current.number] if of_source else []
     if not older:
         return report
     names = " and ".join(f"version {version.number} ({version.origin})" for version in older)
     text = (
-        f"it started from version {kept.current.number} of task {kept.source}, which also has {names}: "
-        f"depalmactl result {kept.source} --checkpoint-version {older[0].number}"
+        f"it started from version {kept.current.number} of task {source_id}.{index}, which also has {names}: "
+        f"depalmactl result {source_id}.{index} --checkpoint-version {older[0].number}"
     )
     return replace(report, warnings=(*report.warnings, text))
 

@@ -33,7 +33,7 @@ def inherit(job: Job, dependency: Dependency, source: Job, *, marks_origin: bool
             warnings = source.ensure_resumption().checkpoints[origins[index]].all_warnings
             inherited = TaskCheckpoints(replace(version, left_by=0), earlier_warnings=warnings)
             if marks_origin:
-                inherited.current, inherited.source = as_inherited(version), f"{source.id}.{origins[index]}"
+                inherited.current, inherited.source = as_inherited(version), (source.id, origins[index])
             job.ensure_resumption().checkpoints.setdefault(index, inherited)
 
 
