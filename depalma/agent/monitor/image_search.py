@@ -100,7 +100,7 @@ class ImageSearch:
         pending, left = deque(sorted(filter(self._changes.is_plain_directory, self._searched))), MAX_ENTRIES
         found: list[str] = []
         while pending and left > 0:
-            entries = _first_entries(pending.popleft())
+            entries = _first_entries(last := pending.popleft())
             left -= len(entries)
             for entry in (each for each in entries if self._may_be_result(each, home)):
                 if entry.is_dir(follow_symlinks=False) and entry.path not in self._searched:
@@ -110,7 +110,8 @@ class ImageSearch:
                     found.append(entry.path.removeprefix(self._upper))
                 if len(found) > MOST_NAMED:
                     return sorted(found)
-        return sorted(found) if left > 0 else [*sorted(found), _UNSEARCHED]
+        # A worker's earlier job may have filled that directory, and has been told so.
+        return sorted(found) if left > 0 or not _has_changed(last, since_ns) else [*sorted(found), _UNSEARCHED]
 
     def _may_be_result(self, entry: os.DirEntry[str], home: str = "") -> bool:
         """Returns whether an entry is worth naming. A hidden one is only in the `home` where the process has started.
