@@ -85,6 +85,7 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
     commits: int = 0
     turns: dict[int, int] = {}  #: of the pending checkpoints, by `taken_ns`
     made: dict[int, int] = {}  #: the number of the version that was made of a turn
+    failed_fence: int = 0  #: of the last attempt whose failure made it go back
     source: tuple[int, int] | None = None  #: the job and the task whose checkpoint it has inherited
 
     def warnings_before(self, fence: int) -> tuple[CommitWarning, ...]:
@@ -164,8 +165,9 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         number = next((version.number for version in self.versions if version.number <= highest), None)
         return number if number is not None and self.returns.get(number, 0) < MOST_RETURNS else None
 
-    def go_back(self, number: int) -> None:
+    def go_back(self, number: int, fence: int) -> None:
         """Has the next attempt resume from an older version. The newer one may be good, and can still be fetched."""
+        self.failed_fence, self.pending = fence, []
         self.keep(next((version for version in self.versions if version.number == number), None), self.versions)
         self.returns = self.returns | {number: self.returns.get(number, 0) + 1}
 

@@ -185,6 +185,39 @@ def test_the_failure_of_another_rank_does_not_cost_the_save_of_rank_0(client, wa
     assert (job.wait(60).logs(0), job.view().warnings) == ("new\nold\nold\n", ())
 
 
+def test_the_other_ranks_do_not_bring_back_a_version_from_which_one_has_failed(client, wait_until):
+    line = """
+    case $DEPALMA_ATTEMPT.$RANK in
+      1.*) echo good >ckpt/a$RANK; depalmactl checkpoint; trap 'echo bad >ckpt/a$RANK; exit 0' TERM;;
+      2.0) trap 'exit 0' TERM;;
+      2.1) exit 1;;
+      *) exec cat ckpt/*;;
+    esac"""
+    job = shell(client, line + IDLE, hosts=2)
+    wait_until(job.tasks, lambda tasks: all(task.state == "running" and job.logs(task.index) for task in tasks))
+    requeue(client, job)
+    assert (job.wait(60).state, job.logs(0)) == ("succeeded", "good\ngood\n")
+
+
+def test_a_lost_rank_leaves_no_version_without_its_files(cluster, client, wait_until):
+    line = f"[ $DEPALMA_ATTEMPT = 1 ] || exec ls ckpt; echo 1 >ckpt/a$RANK{IDLE}"
+    job = shell(client, line, hosts=2, survive_s=0)
+    tasks = wait_until(job.tasks, lambda tasks: all(one.state == "running" and job.logs(one.index) for one in tasks))
+    lose_host(cluster, tasks[1].host)
+    assert (job.wait(60).state, job.logs(0)) == ("succeeded", "")
+
+
+def test_a_member_that_has_saved_nothing_does_not_cost_the_save_of_its_gang(client, evict):
+    job = shell(
+        client,
+        f"[ $DEPALMA_ATTEMPT = 1 ] || exec ls ckpt; [ $DEPALMA_GANG_RANK = 1 ] || touch ckpt/a{IDLE}",
+        array=2,
+        gang=2,
+    )
+    evict(job)
+    assert (job.logs(0), job.view().warnings) == ("a\n", ())
+
+
 @pytest.mark.parametrize("saver", [1, 2])
 def test_the_files_of_another_rank_are_kept_although_rank_0_has_none(client, tmp_path, saver):
     job = shell(client, f"if [ $RANK = {saver} ]; then echo 1 >ckpt/a; depalmactl checkpoint; fi", hosts=2).wait(60)

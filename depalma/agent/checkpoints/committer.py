@@ -109,7 +109,8 @@ class Committer(AttemptListener):
     async def _is_needless(self, attempt: LocalAttempt, directory: CheckpointDirectory, files: Listing) -> bool:
         """Returns whether an attempt that has finished, or was killed, has saved nothing since its last version."""
         has_finished = self._core.uploading[attempt.ref].outcome == "succeeded"
-        if attempt.follows_rank_0 or not (has_finished or attempt.exit_version == SIGNAL):
+        is_awaited = attempt.follows_rank_0 or (bool(attempt.argument.gang) and not attempt.job.spec.hosts)
+        if is_awaited or not (has_finished or attempt.exit_version == SIGNAL):
             return False
         if attempt.job.spec.hosts > 1 and directory.exists():  # The other ranks may have saved.
             return not files and self._staging.has_committed_files(attempt.ref)

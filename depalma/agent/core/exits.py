@@ -40,7 +40,7 @@ def version_at_exit(attempt: LocalAttempt, report: Report) -> tuple[str, str]:
         return SIGNAL, ""
     if report.signal == SIGKILL and attempt.grace_s and not report.error_code:
         return "", "it was killed before it had ended (see --grace and --signal)"
-    if is_killed_by_limit or _has_died_of_its_signal(attempt, report.signal or (code or 0) - 128):
+    if is_killed_by_limit or _has_died_of_its_signal(attempt, report):
         return "", ""  # It has not tried to save.
     if report.signal:
         return "", f"it died of signal {report.signal} after its warning"
@@ -49,10 +49,10 @@ def version_at_exit(attempt: LocalAttempt, report: Report) -> tuple[str, str]:
     return "", f"it failed after its warning, with {report.error_code or exception_in(report.error) or 'an error'}"
 
 
-def _has_died_of_its_signal(attempt: LocalAttempt, number: int) -> bool:
-    """Returns whether a task had no handler for the signal that it was sent. A shell exits with 128 plus `number`."""
+def _has_died_of_its_signal(attempt: LocalAttempt, report: Report) -> bool:
+    """Returns whether a task had no handler for the signal that it was sent."""
     warning = Signals[f"SIG{attempt.job.spec.warn_signal.rpartition(':')[2] or 'TERM'}"]
-    return attempt.was_terminated or number in (SIGTERM, SIGKILL, warning)
+    return attempt.was_terminated or report.signal in (SIGTERM, SIGKILL, warning)
 
 
 def without_version(report: Report, problem: str) -> Report:

@@ -58,6 +58,8 @@ def commit_checkpoint(state: ClusterState, command: CommitCheckpoint) -> Applied
         return Applied(None, state.version)
     if checkpoint.origin == SIGNAL and own.has_planned_version:  # An agent that has restarted does not know that.
         return Applied(None, state.version)
+    if command.fence == own.failed_fence and checkpoint.origin != COMMIT:
+        return Applied(None, state.version)  # The rest of a gang that has gone back would bring the bad files again.
     if checkpoint.taken_ns >= own.last_taken_ns and not state.replays_before(6):  # Old rule: no warning is kept.
         own.warnings = tuple(
             replace(one, text=one.text[:_WARNING_CHARACTERS]) for one in command.warnings[:MOST_WARNINGS]
@@ -146,18 +148,17 @@ def way_back(job: Job, attempt: Attempt, report: Report) -> int | None:
     return kept.way_back(attempt.fence)
 
 
-def go_back(job: Job, index: int, number: int) -> None:
-    """Has a task and its gang go back to a version, unless another member has ended the gang already."""
-    if job.gangs and job.gangs[gang_of(job, index)].ending:
-        return
+def go_back(job: Job, attempt: Attempt, report: Report, number: int) -> Report:
+    """Has a task and its gang go back to a version, unless another member has ended the gang already.
+
+    Returns the report with an error that says so.
+    """
+    if job.gangs and job.gangs[gang_of(job, report.task)].ending:
+        return report
     of_job = job.ensure_resumption().checkpoints
-    for member in committing_members(job, index):
+    for member in committing_members(job, report.task):
         if member in of_job:
-            of_job[member].go_back(number)
-
-
-def with_way_back(report: Report, number: int) -> Report:
-    """Adds to the error of an attempt where its task goes back to."""
+            of_job[member].go_back(number, attempt.fence)
     target = f"to version {number} of its checkpoint" if number else "to its start, since its checkpoint may be damaged"
     return replace(report, error=f"{report.error.rstrip()}; the task goes back {target}", exception=None)
 

@@ -237,8 +237,7 @@ def _end_attempt(
     if job.resumption is not None:
         job.resumption.requeuing.pop(index, None)
         if decision.back_to is not None:
-            checkpoints.go_back(job, index, decision.back_to)
-            report = checkpoints.with_way_back(report, decision.back_to)
+            report = checkpoints.go_back(job, attempt, report, decision.back_to)
         elif decision.code == FAILED and decision.counts and state.replays_before(7):  # Old rule: versions alternate.
             checkpoint_failures.note_failure(job, attempt, report)
         elif decision.code == FAILED and not again:
@@ -342,7 +341,7 @@ def end_gang_before_report(state: ClusterState, job: Job, attempt: Attempt, repo
     """Tells a gang to end because of a member that waits for room in the store, whose report may be days away."""
     decision = _decide(state, job, attempt, report)
     if decision.back_to is not None:
-        checkpoints.go_back(job, report.task, decision.back_to)
+        report = checkpoints.go_back(job, attempt, report, decision.back_to)
     _note_first_bad_end(job, attempt, report, decision)
 
 

@@ -68,7 +68,11 @@ def make_versions(job: Job, first: int, at: float, attempt: int) -> None:
             continue
         if checkpoint.is_empty and not with_files(filter(None, found)):
             continue  # A rank that had no files when it was asked may still save some.
-        kept.add(replace(checkpoint, ranks=tuple(filter(None, found))), at, attempt if checkpoint.at_exit else 0)
+        whole = replace(checkpoint, ranks=with_files(filter(None, found)))
+        if whole.origin == SIGNAL and kept.current and kept.current.digests == [one.digest for one in whole.archives]:
+            kept.pending.remove(checkpoint)  # A copy of a bad version would displace the good one before it.
+            continue
+        kept.add(whole, at, attempt if checkpoint.at_exit else 0)
         numbers = [version.number for version in kept.versions]
         kept.made = {one: number for one, number in kept.made.items() if number in numbers} | {turn: numbers[0]}
         kept.pending = [later for later in kept.pending if later.taken_ns > checkpoint.taken_ns]
@@ -94,6 +98,6 @@ def _files_of(job: Job, first: int, rank: int, checkpoint: Checkpoint, turn: int
         return None if checkpoint.origin == COMMIT else sent[_BAD_END_TURN]
     if first + rank in job.running:
         return None
-    # The rank has ended without sending files. Unless it never had any, they are lost with it.
-    had_files = kept.current is not None and kept.current.of_rank(rank) is not None
-    return RankFiles(rank) if job.states[first + rank - job.first] == SUCCEEDED or not had_files else None
+    # The rank has ended without sending files. They are lost with it, unless the last version shows that it saves none.
+    saves_none = kept.current is not None and kept.current.of_rank(rank) is None
+    return RankFiles(rank) if saves_none or job.states[first + rank - job.first] == SUCCEEDED else None
