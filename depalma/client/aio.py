@@ -235,7 +235,8 @@ class AsyncClient(
         """Submits a job and returns its handle, which begins to collect the results at once."""
         await self._await_sources(prepared.pickles)
         session = await self._prepared()
-        submitted = await self._run(submitting.submit(await self._with_project(prepared), session))
+        prepared = await self._with_project(prepared)
+        submitted = await self._run(submitting.submit(prepared, session))
         self._core.submitted.append(submitted.id)
         handle = AsyncJobHandle(self, submitted.id, count=prepared.count, first=prepared.spec.first_index)
         if prepared.spec.kind == "function":

@@ -212,7 +212,8 @@ class Client(
         """
         self._core.check_futures(prepared.pickles)
         session = self._core.stream.prepare() if watch else ""
-        submitted = self._run(submitting.submit(self._core.with_project(prepared), session))
+        prepared = self._core.with_project(prepared)
+        submitted = self._run(submitting.submit(prepared, session))
         results = None
         if watch:
             results = JobResults(submitted.id)

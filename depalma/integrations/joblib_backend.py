@@ -21,6 +21,7 @@ from depalma.client.methods.hosts import HostMethods
 from depalma.client.specs import FunctionOptions, PreparedJob
 from depalma.model.jobs import OPTIONS
 from depalma.shipping.large_data import SteadyArrays, steady_arrays
+from depalma.shipping.versions import edition
 
 _OUTERMOST_ONLY = {name for name, option in OPTIONS.items() if not option.nested}
 _OF_WORKERS = {"initializer", "initargs"}
@@ -37,6 +38,14 @@ class _BatchExecutor(Executor):
 
     _initializer_type = BatchInitializer
     _has_own_workers = False
+
+    def submit_batch(self, batch: Callable[[], Any]) -> Future[Any]:
+        """Submits a batch. No global keeps what an earlier `Parallel` has done to it, since it would not with loky."""
+        before = edition.set(self._workers_name.encode())
+        try:
+            return self.submit(batch)
+        finally:
+            edition.reset(before)
 
     def _for_own_workers(self, prepared: PreparedJob) -> PreparedJob:
         """Gives a job with an initializer workers that live like a client's, and are new if it is another one."""
@@ -78,7 +87,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         self._in_scratch = in_scratch
         self._options: FunctionOptions = specs.with_absolute_paths(options)
         #: By `Parallel`. Several use one backend at a time when they return generators.
-        self._executors: dict[Any, Executor] = {}
+        self._executors: dict[Any, _BatchExecutor] = {}
         # joblib takes calls ahead of sending them, so no program can change their arrays while a `Parallel` runs.
         self._arrays = SteadyArrays()
         self._worker_options: WeakKeyDictionary[Any, ExecutorOptions] = WeakKeyDictionary()  #: by `Parallel`
@@ -115,7 +124,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
         future: Future[Any]
         before = steady_arrays.set(self._arrays)
         try:
-            future = self._executor_of(callback.parallel).submit(func)
+            future = self._executor_of(callback.parallel).submit_batch(func)
         except Exception as error:  # joblib also submits from callbacks, where nobody would see it
             future = Future()
             future.set_exception(error)
@@ -156,7 +165,7 @@ class DepalmaBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mi
     def _chosen_client(self) -> CoreOwner:
         return self._client or newest_open_client() or _client_of_context()
 
-    def _executor_of(self, parallel: Any) -> Executor:
+    def _executor_of(self, parallel: Any) -> _BatchExecutor:
         """Returns the executor of a `Parallel`, which is made at its first batch with `n_jobs` as its limit."""
         if parallel not in self._executors:
             options: ExecutorOptions = {"name": "joblib", **self._options, **self._worker_options.get(parallel, {})}

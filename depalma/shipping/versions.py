@@ -16,6 +16,7 @@ import os
 import pickle
 import sys
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import lru_cache
 from types import BuiltinFunctionType, CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any
@@ -37,16 +38,19 @@ _NOT_COPIED = (ModuleType, FunctionType, BuiltinFunctionType, MappingProxyType, 
 _MOST_MEMO_BYTES = 1 << 20
 _RECENT = 16
 #: By the pickle. An executor pickles its function at each `submit`, and mostly gets the same bytes.
-_recent_prefixes: dict[bytes, bytes] = {}
+_recent_prefixes: dict[tuple[bytes, bytes], bytes] = {}
+#: A part of every version. With a new one, all globals count as changed, as they do for each `Parallel` of joblib.
+edition: ContextVar[bytes] = ContextVar("edition", default=b"")
 
 
 def prefix_for(data: bytes, values: dict[Slot, object], reduce_first: ReduceFirst) -> bytes:
     """Returns what has to stand before the pickle `data`, which holds these values, to give a worker their versions."""
-    prefix = _recent_prefixes.get(data)
+    key = data, edition.get()
+    prefix = _recent_prefixes.get(key)
     if prefix is None:
         if len(_recent_prefixes) >= _RECENT:
             _recent_prefixes.clear()
-        prefix = _recent_prefixes[data] = as_prefix(_versions_of(values, reduce_first))
+        prefix = _recent_prefixes[key] = as_prefix(_versions_of(values, reduce_first))
     return prefix
 
 
@@ -77,7 +81,7 @@ def _versions_of(values: dict[Slot, object], reduce_first: ReduceFirst) -> Versi
             hasher = hashers[slot] = _Hasher()
             hasher.reduce_first = reduce_first
             version = hasher.version_of(value)
-        by_slot[slot] = version
+        by_slot[slot] = version if version == script.ABSENT else version + edition.get()
     return Versions(script.file_name(), by_slot, _sharing(hashers) if len(hashers) > 1 else [], is_of_caller=True)
 
 

@@ -89,6 +89,20 @@ def test_an_option_of_a_job_is_not_ignored_by_parallel(joblib):
         joblib.Parallel(gpus=1)([joblib.delayed(abs)(-1)])
 
 
+def test_no_global_keeps_what_an_earlier_parallel_has_done_to_it(python):
+    program = """
+import joblib, depalma
+def predict():
+    global model
+    model = model or path
+    return model
+for path in "ab":
+    model = None
+    print(*set(joblib.Parallel(2, backend="depalma")(joblib.delayed(predict)() for _ in range(8))))
+"""
+    assert python("-c", program).stdout == "a\nb\n"
+
+
 def test_joblib_has_its_callers_directory_variables_and_stdout(python, tmp_path):
     (tmp_path / "rows").write_text("three")
     program = """

@@ -124,6 +124,24 @@ def test_threads_exit_handlers_and_programs_finish(client, tmp_path, isolate):
     assert {path.name for path in tmp_path.iterdir()} == {"thread", "handler", "program"}
 
 
+def test_closing_one_of_two_clients_ends_its_own_workers(cluster, tmp_path):
+    def at_exit_touch(name):
+        atexit.register((tmp_path / name).touch)
+
+    with cluster.client() as first:
+        first.map(at_exit_touch, ["first"]).wait(60)
+        with cluster.client() as second:
+            second.map(at_exit_touch, ["second"]).wait(60)
+        assert os.listdir(tmp_path) == ["second"]
+    assert (tmp_path / "first").exists()
+
+
+def test_an_exit_handler_that_fails_is_told_of(client, caplog):
+    with client.executor() as executor:
+        executor.submit(lambda: atexit.register(open, "no-such-file") and None).result(60)
+    assert "FileNotFoundError" in caplog.text
+
+
 @pytest.mark.long
 def test_work_that_has_to_be_killed_is_an_error(cluster):
     def hang(_=None):

@@ -137,12 +137,19 @@ class Worker:
         while True:
             data = buffer[: self.sock.recv_into(buffer)]
             if not data:
+                sys.unraisablehook = self._tell_of_failed_handler
                 return
             task, job = marshal.loads(data)
             if job is not None:
                 self._remember_job(*job)
             if not self._run(WorkerTask(*task)):
                 return
+
+    def _tell_of_failed_handler(self, failure: sys.UnraisableHookArgs) -> None:
+        """Passes on the exception of an exit handler. Python only prints it, and no task is left to get that output."""
+        if "atexit" in (failure.err_msg or "") and failure.exc_value is not None:
+            with suppress(OSError):
+                self._say("failed_handler", describe(failure.exc_value).splitlines()[-1][:500])
 
     def _remember_job(self, shared: tuple[Any, ...] | str, rest: tuple[Any, ...]) -> None:
         """Stores a job as `WorkerHandle.job_message` has sent it, and evicts the oldest one if there are too many."""

@@ -181,6 +181,8 @@ class WorkerHandle:
                 text = as_warning(warning)
                 if len(self.sent[ref].warnings) < _MOST_WARNINGS:
                     self.sent[ref].warnings[text] = text
+            case ("failed_handler", str(exception)):
+                self.exit_problem = self.exit_problem or as_warning(f"one has raised {exception}")
             case ("preparing", ref, str(name)):
                 self.sent[ref].preparation = printable(name)
             case _:
