@@ -5,6 +5,8 @@
     benchmarks/isolated_tasks.py --module torch
 
 One host with one slot. The ways take turns, and each figure is the median of the rounds' time for a task.
+
+Run it with the Python of the `.venv` that bin/quickstart makes.
 """
 
 from __future__ import annotations

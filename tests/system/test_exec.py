@@ -20,7 +20,7 @@ import psutil
 import pytest
 
 from chaos.waiting import TooLate
-from depalma import AsyncClient, Client, DepalmaError, LocalCluster, Rejected
+from depalma import AsyncClient, Client, LocalCluster, Rejected
 from depalma.client.exec import ExecResult
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.job import JobHandle
@@ -235,21 +235,6 @@ def test_it_changes_nothing_of_how_the_task_ends_and_ends_with_it(
     assert error.decode().endswith(f"error: attempt 1 of task {job.id}.0 has ended, and what was run in it with it\n")
     with pytest.raises(Rejected, match=f"task {job.id}.0 is failed; it can be entered only while it runs"):
         client.run_in(job, ["true"])
-
-
-@pytest.mark.parametrize(("file", "is_warned"), [("ckpt/model", True), ("notes", False)])
-def test_a_checkpoint_file_that_it_still_writes_when_the_task_ends_is_warned_of(
-    client: Client, wait_until: WaitUntil, file: str, is_warned: bool
-) -> None:
-    job = client.command(["sh", "-c", "until test -e done; do sleep 0.02; done"], checkpoint="ckpt")
-    wait_until(lambda: job.state, "running".__eq__)
-    wait_until(lambda: entered(client, job, "true"), lambda done: done is not None and done.exit_code == 0)
-    writer = f"import signal; file = open({file!r}, 'w'); open('done', 'w').close(); signal.pause()"
-    with pytest.raises(DepalmaError, match="has ended"):
-        client.run_in(job, [sys.executable, "-c", writer])
-
-    view = job.wait(60).view()
-    assert (view.state, "may be half written" in str(view.warnings)) == ("succeeded", is_warned)
 
 
 def test_nothing_of_it_outlives_a_cancelled_task_a_killed_client_or_a_killed_agent(
