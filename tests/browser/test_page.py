@@ -675,13 +675,13 @@ def test_a_task_without_steps_continues_its_curve_from_a_checkpoint(lab: Lab) ->
     assert (line.attempts, [reading.value for reading in line.curves["loss"]]) == ([1, 2], [2, 1])
 
 
-def test_the_files_of_a_resumed_task_are_said_to_be_those_of_its_last_attempt(page: Page, lab: Lab) -> None:
+def test_a_resumed_task_shows_how_its_version_came_about(page: Page, lab: Lab) -> None:
     script = "[ -e saved/model ] || { touch saved/model best; exit 85; }"
     with lab.cluster.client() as client:
         job = client.command(["sh", "-c", script], checkpoint="saved", checkpoint_exit_code=85).wait(60)
     visit(page, f"/jobs/{job.id}")
 
-    expect(page.locator("main")).to_contain_text(f"task {job.id}.0 has only the files of its last attempt")
+    expect(page.locator("main")).to_contain_text("left at an exit")
 
 
 def test_a_failed_job_offers_the_files_that_it_left(page: Page, lab: Lab) -> None:
