@@ -50,7 +50,8 @@ async def commit_checkpoint(
                 await context.blobs.ensure_majority(files.digest)
         command = CommitCheckpoint(session.host, frame.attempt, frame.fence, checkpoint, context.wall(), frame.warnings)
         await context.execute(command)
-        await _note_version(context, command)
+        if not checkpoint.at_exit:  # A program that is told of its commit relies on it, also after a restore.
+            await _note_version(context, command)
         # The answer waits for this, so that the next version does not find a superseded one in its way.
         await context.blobs.freeing.note_checkpoint(frame.checkpoint.digest)
     except (UnknownBlob, BadBlob, NoMajority, OSError) as error:
@@ -61,6 +62,8 @@ async def commit_checkpoint(
     except (Rejected, CheckpointFailed) as refusal:
         problem = str(refusal)
     session.send(CheckpointAnswer(frame.attempt, frame.checkpoint.taken_ns, problem, upload_again))
+    if frame.checkpoint.at_exit and not problem:
+        await _note_version(context, command)
 
 
 async def _with_other_ranks(
