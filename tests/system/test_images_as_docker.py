@@ -440,12 +440,40 @@ def test_an_empty_directory_or_a_link_in_the_place_of_the_checkpoint_gives_no_wa
     assert not re.search("image-files|not kept", job.logs(stream="stderr"))
 
 
-def test_a_save_that_has_missed_the_checkpoint_directory_is_named(client, image, tmp_path):
+def test_a_save_that_has_missed_the_checkpoint_directory_fails_the_task(client, image, tmp_path):
     line = "echo old >$DEPALMA_CHECKPOINT/a; cd /app; echo new >saved/b"
     job = client.command([IMAGE_COMMAND], image=image("workingdir=/app", cmd=shell(line)), checkpoint="saved")
-    with pytest.warns(UserWarning, match="keeps what was there: saved$"):
-        assert files_of(job, tmp_path) == {"saved/a": "old\n", "image-files/saved/b": "new\n"}
+    assert job.wait(100).tasks()[0].state == "failed"
     assert job.logs(stream="stderr").endswith("keeps what was there: saved\n")
+    with pytest.warns(UserWarning, match="has not succeeded"):
+        assert files_of(job, tmp_path) == {"saved/a": "old\n", "image-files/saved/b": "new\n"}
+
+
+def resumed_once(client, image, cwd, rows: str, save: str = "depalmactl checkpoint") -> JobHandle:
+    """Runs a task in two attempts, each of which appends a line to `rows`."""
+    line = f"echo row >>{rows}; touch other; cd $DEPALMA_CHECKPOINT; [ -e step ] || {{ touch step; {save}; exit 85; }}"
+    options = {"checkpoint": "ckpt", "checkpoint_exit_code": 85, "outputs": ["rows", "results"]}
+    command = ["sh", "-ec", f"mkdir -p $DEPALMA_SCRATCH/results; {line}"]
+    return client.command(command, image=image(), cwd=cwd, **options).wait(100)
+
+
+@pytest.mark.parametrize("starts_in_image", [True, False])
+def test_a_resumed_task_finds_its_outputs_wherever_it_starts(client, image, tmp_path, starts_in_image):
+    job = resumed_once(client, image, "/app" if starts_in_image else tmp_path, "$DEPALMA_SCRATCH/rows")
+    assert (job.outputs(tmp_path / "out") / "rows").read_text() == "row\nrow\n"
+
+
+@pytest.mark.parametrize("rows", ["rows", "results/rows"])
+def test_a_commit_that_would_lack_an_output_in_the_image_fails(client, image, rows):
+    job = resumed_once(client, image, "/app", rows)
+    assert (job.tasks()[0].state, job.tasks()[0].checkpoint) == ("failed", None)
+    assert f"the output {rows!r} lies in the image" in job.logs(stream="stderr")
+
+
+def test_a_resumed_task_that_begins_an_output_anew_in_the_image_fails(client, image):
+    task = resumed_once(client, image, "/app", "rows", save="true").tasks()[0]
+    assert task.state == "failed"
+    assert "$DEPALMA_SCRATCH" in task.error
 
 
 @pytest.mark.parametrize("directory", ["/tmp", "/var/lib/app"])

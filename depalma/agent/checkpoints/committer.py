@@ -20,11 +20,14 @@ from depalma.agent.checkpoints.version_store import VersionStore
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AWAITS_ROOM, DROPPED_FILES, LocalAttempt, WarnUser
 from depalma.agent.host.host_facts import printable
+from depalma.agent.monitor.image_changes import ImageChanges
+from depalma.agent.monitor.kept_files import KeptFiles
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.agent.scratch.staging import StagingDirectory, name_of
 from depalma.errors import CheckpointFailed
+from depalma.files.globs import matches
 from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import COMMIT, EXIT, INTERVAL, SIGNAL, Checkpoint, CommitWarning, RankFiles
@@ -184,6 +187,8 @@ class Committer(AttemptListener):
             files = frozenset() if is_gone else await asyncio.to_thread(directory.listing)
             if checkpoint.origin == INTERVAL:
                 await self._check_closed(attempt, directory)
+            if spec.image and spec.outputs and not has_ended:
+                await asyncio.to_thread(_check_no_output_in_image, directory.scratch, spec.outputs)
             # Every member of a gang has to commit, even if one of them writes the state of all.
             is_empty = not files and spec.hosts > 1 and has_ended
             if not (files or is_empty or attempt.follows_rank_0 or (attempt.argument.gang and not spec.hosts)):
@@ -239,6 +244,13 @@ class Committer(AttemptListener):
 def _checkpoint(origin: str, taken_ns: int) -> Checkpoint:
     """Returns a checkpoint that has no archive yet."""
     return Checkpoint("", 0, taken_ns, origin in (EXIT, SIGNAL), origin)
+
+
+def _check_no_output_in_image(scratch: str, globs: tuple[str, ...]) -> None:
+    """Raises CheckpointFailed if a version would lack an output. Files leave the image only when their attempt ends."""
+    for name in KeptFiles(ImageChanges(scratch)).unmoved_files():
+        if any(matches(name, f"{glob}/**") for glob in globs):
+            raise CheckpointFailed(f"the output {name!r} lies in the image; write it to $DEPALMA_SCRATCH")
 
 
 def _warnings_of(attempt: LocalAttempt) -> tuple[CommitWarning, ...]:

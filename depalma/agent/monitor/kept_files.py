@@ -34,10 +34,7 @@ class KeptFiles:
         """Moves what an ended command has written where it started into its scratch directory, one entry a step."""
         changes = self._changes
         kept, linked = changes.kept_directory(), changes.linked_directory()
-        # A directory of the image that has the project's subdirectory stands for the project's top.
-        in_project = changes.project_directory()
-        start = linked or ("" if changes.image_has(f"{kept}/{in_project}") else in_project)
-        written, target = os.path.normpath(changes.upper + kept), os.path.normpath(f"{changes.scratch}/{start}")
+        written, target = self._source_and_target()
         if not kept or not changes.is_plain_directory(target):
             return
         if linked:
@@ -45,26 +42,17 @@ class KeptFiles:
         if not changes.is_plain_directory(written):
             return
         links = yield from _prune(written, os.path.normpath(os.path.realpath(changes.lower) + kept))
-        is_home = kept == changes.home()
-
-        def stays(name: str) -> bool:
-            """Returns whether a top-level entry is left in the image, as a possible secret or a part of the system."""
-            if is_home and name.startswith("."):  # Programs store logins there, as in `.netrc`.
-                return True
-            if kept != "/":
-                return False
-            return name in NOT_OF_APPLICATION or (not linked and os.path.isdir(f"{changes.lower}/{name}"))
 
         def keeps_its_path(path: str) -> bool:
             source, destination = f"{written}/{path}", f"{target}/{path}"
             is_free = self._can_merge(source, destination) or not os.path.lexists(destination)
-            return is_free and not stays(path.partition("/")[0])
+            return is_free and not self._stays(path.partition("/")[0])
 
         for link in links:
             with contextlib.suppress(OSError):
                 _make_relative(link, kept, written, keeps_its_path)
             yield
-        paths = [entry.name for entry in (yield from _listed(written)) if not stays(entry.name)]
+        paths = [entry.name for entry in (yield from _listed(written)) if not self._stays(entry.name)]
         for path in paths:  # The list grows meanwhile.
             if self._can_merge(f"{written}/{path}", f"{target}/{path}"):
                 paths += [f"{path}/{entry.name}" for entry in (yield from _listed(f"{written}/{path}"))]
@@ -72,6 +60,18 @@ class KeptFiles:
                 with contextlib.suppress(OSError):  # The other entries are still moved, and `lost_files` has this one.
                     self._move(path, written, target)
             yield
+
+    def unmoved_files(self) -> Iterator[str]:
+        """Yields the files that a running command has written so far, by the paths that `keep` will give them."""
+        written, target = self._source_and_target()
+        if not (self._changes.kept_directory() and self._changes.is_plain_directory(written)):
+            return
+        entries = [entry for entry in entries_of(written) if not self._stays(entry.name)]
+        for entry in entries:  # The list grows meanwhile.
+            if entry.is_file(follow_symlinks=False):
+                yield os.path.relpath(target + entry.path.removeprefix(written), self._changes.scratch)
+            elif entry.is_dir(follow_symlinks=False) and not entry.path.endswith(_BYTECODE):
+                entries += entries_of(entry.path)
 
     def set_aside_warning(self) -> str:
         """Returns the warning for the files that `keep` could not give their own paths; empty if there are none."""
@@ -82,6 +82,28 @@ class KeptFiles:
             f"the task has written in the image's {directory}, under names that its scratch directory has too; so "
             f"these are in {_REST}/ there, and a checkpoint or --output keeps what was there: {names}"
         )
+
+    def has_split_state(self) -> bool:
+        """Returns whether a task that can resume has set files aside. Its next attempt would get their namesakes."""
+        return bool(self._apart and self._set_aside)
+
+    def _source_and_target(self) -> tuple[str, str]:
+        """Returns the directory that has the written files, and the one of the task to which they move."""
+        changes = self._changes
+        kept, in_project = changes.kept_directory(), changes.project_directory()
+        # A directory of the image that has the project's subdirectory stands for the project's top.
+        start = changes.linked_directory() or ("" if changes.image_has(f"{kept}/{in_project}") else in_project)
+        return os.path.normpath(changes.upper + kept), os.path.normpath(f"{changes.scratch}/{start}")
+
+    def _stays(self, name: str) -> bool:
+        """Returns whether a top-level entry is left in the image, as a possible secret or a part of the system."""
+        changes, kept = self._changes, self._changes.kept_directory()
+        if name.startswith(".") and kept == changes.home():  # Programs store logins there, as in `.netrc`.
+            return True
+        if kept != "/":
+            return False
+        is_of_image = not changes.linked_directory() and os.path.isdir(f"{changes.lower}/{name}")
+        return name in NOT_OF_APPLICATION or is_of_image
 
     def _can_merge(self, written: str, taken: str) -> bool:
         """Returns whether the entries of a written directory can join those of a directory of the task.

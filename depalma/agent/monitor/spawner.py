@@ -77,6 +77,10 @@ SKIPPED_COMMAND = (
     "or give it plain arguments after -- (a single one with spaces or a shell's signs counts as a shell line); "
     "with sbatch and srun, drop --container-entrypoint"
 )
+SPLIT_STATE = (
+    "the task has written files in its image instead of those of the same names that it resumes from; "
+    "write its outputs to $DEPALMA_SCRATCH, and its checkpoint to $DEPALMA_CHECKPOINT"
+)
 
 
 class _OwnPeak:
@@ -315,7 +319,8 @@ class SlotDirectories:
     def leave_image(self, process: SpawnedProcess) -> tuple[str, str]:
         """Saves the files that a command has written into its image, and warns on its stderr of those that are lost.
 
-        It also fails a command that its entry point has not run. Returns an error and a warning; each may be empty.
+        It also fails a command that its entry point has not run, or whose state lies in two places. Returns an error
+        and a warning; each may be empty.
         """
         changes, kept_files = process.image_changes, process.kept_files
         if changes is None or kept_files is None:
@@ -326,9 +331,14 @@ class SlotDirectories:
         for line in warnings:
             output_pipes.add_to_stderr(os.fsencode(f"depalma: {line}\n"), process.pipes)
         warning = "; ".join(warnings)
-        if changes.has_skipped_command() and process.status is not None and os.WIFEXITED(process.status):
+        if process.status is None or not os.WIFEXITED(process.status):
+            return "", warning
+        if changes.has_skipped_command():
             process.status = process.status or 126 << 8
             return SKIPPED_COMMAND, warning
+        if kept_files.has_split_state():
+            process.status = 1 << 8  # Any other code may be the one that asks to run again.
+            return SPLIT_STATE, warning
         return "", warning
 
     def finish(self, process: SpawnedProcess) -> str:

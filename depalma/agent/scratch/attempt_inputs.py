@@ -146,8 +146,7 @@ class AttemptInputs:
             is_own = heir == (attempt.rank if spec.hosts else 0)
             with _errors_about("the checkpoint", files.digest):
                 (own if is_own else foreign).append(await fetched(files.digest))
-        # A command that starts in a directory of its image would not see its outputs, and could not replace them.
-        with_outputs = given.checkpoint_origin != INHERITED and not (spec.image and spec.cwd)
+        with_outputs = given.checkpoint_origin != INHERITED
         with _errors_about("the checkpoint", given.checkpoint):
             return await asyncio.to_thread(
                 self._staging.place_version, own, foreign, attempt.ref, spec.checkpoint, with_outputs=with_outputs
