@@ -305,12 +305,13 @@ def test_all_ranks_are_warned_when_one_node_is_drained(call, submit, signals, wa
     job = submit(script, "--checkpoint state")
     wait_until(lambda: len(list(signals.iterdir())) == 2)
     host = next(signals.glob(f"{rank}-*")).name.removeprefix(f"{rank}-")
+    wait_until(lambda: call("squeue -h -o %t"), "R".__eq__)  # The ranks may start before the leader hears of it.
     call(f"host drain {host} --deadline 1s")
     try:
         wait_until(lambda: call("squeue -h -o %t"), "PD".__eq__)
     finally:
         call(f"host undrain {host}")
-    call(f"wait {job}")
+    call(f"wait --timeout 60 {job}")
     assert "resumed" in call(f"logs {job}.0")
 
 
