@@ -55,9 +55,14 @@ def machine_for(bench_class, fuzzer_class):
             ),
         )
         def submit(self, count, retries, limit, priority, restartable, opened, wide, after) -> None:
-            known = {(one.job, one.each): one for one in after if one.job in self.bench.state.jobs}
+            jobs = self.bench.state.jobs
+            known = {(one.job, one.each): one for one in after if one.job in jobs}
+
+            def can_pair_tasks(job: int) -> bool:
+                return not (opened or jobs[job].spec.gang or jobs[job].spec.indices)
+
             self.bench.submit(
-                after=tuple(one for one in known.values() if not (one.each and opened)),
+                after=tuple(one for one in known.values() if not one.each or can_pair_tasks(one.job)),
                 count=count,
                 retries=retries,
                 max_running=limit,
