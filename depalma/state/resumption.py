@@ -23,7 +23,7 @@ from depalma.model.progress import LastValues
 #: The newest two, and the last commit. After a task has gone back, the one that the newest builds on may be a fourth.
 KEPT_VERSIONS = 3
 #: A program that fails whatever it resumes from must not be run for ever at no cost.
-MOST_RETURNS, MOST_RETURNS_TO_START = 3, 1
+MOST_RETURNS = 3
 MOST_WARNINGS = 5  #: at least one for each topic that agents send
 
 
@@ -159,10 +159,9 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         current = self.current
         if current is None or current.fence == fence or current.origin in (COMMIT, INHERITED):
             return None
-        if current.builds_on == 0:
-            return 0 if self.returns.get(0, 0) < MOST_RETURNS_TO_START else None
         highest = current.builds_on or current.number - 1  # A version between these two has failed already.
-        number = next((version.number for version in self.versions if version.number <= highest), None)
+        earlier = (version.number for version in self.versions if version.number <= highest)
+        number = 0 if current.builds_on == 0 else next(earlier, None)
         return number if number is not None and self.returns.get(number, 0) < MOST_RETURNS else None
 
     def go_back(self, number: int, fence: int) -> None:

@@ -105,7 +105,7 @@ def test_a_task_goes_back_from_a_bad_version_at_no_cost_and_show_lists_them(ctl,
 
 def test_a_program_that_always_fails_after_resuming_comes_to_an_end(client):
     job = shell(client, "[ -e ckpt/a ] && exit 1; echo >ckpt/a; exit 85", checkpoint_exit_code=85).wait(60)
-    assert attempts(job) == ["moved", "failed"] * 2
+    assert attempts(job) == ["moved", "failed"] * 4
     assert "goes back to its start" in job.tasks()[0].attempts[1].reason
 
 
@@ -253,7 +253,7 @@ def lose_host(cluster, host):
 def test_a_save_that_is_killed_at_any_moment_costs_no_commit(cluster, client, wait_until, tmp_path, case, commits):
     """Each attempt stops within a save, or just after one, and is then ended in one of the ways."""
     chance = random.Random(f"{SEED} {case} {commits}")
-    ways = [WAYS[case], *chance.choices(WAYS, k=2 * commits)]  # Without a commit, it may go back to its start once.
+    ways = [WAYS[case], *chance.choices(WAYS, k=2)]
     plan = [f"{way},{chance.randrange(2 * (PIECES + 1))}" for way in ways]
     job = client.command(
         [sys.executable, str(SAVER), str(tmp_path), str(STEPS), str(PIECES), str(int(commits)), *plan],
