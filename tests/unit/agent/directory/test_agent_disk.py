@@ -184,7 +184,9 @@ def test_a_function_may_lock_its_scratch_directory(tmp_path: Path) -> None:
     program = (
         "import os, socket\n"
         "from pathlib import Path\n"
+        "from depalma.agent.workers import child_process\n"
         "from depalma.agent.workers.worker import Worker\n"
+        "child_process.import_ahead()\n"  # Python's own files may lie where only root can read them.
         f"if os.geteuid() == 0: os.setresuid({NOBODY}, {NOBODY}, {NOBODY})\n"
         "for name in ('spool', 'scratch', 'trash'): Path(name).mkdir()\n"
         "worker = Worker(socket.socketpair()[0], '.', '1', 1000, 1000)\n"
