@@ -32,7 +32,7 @@ install_suite() {
     projects) install_package_managers; install_old_packages ;;
     training) install_pytorch ;;
     slurm) install_pytorch; install_mpi ;;
-    pythons) install_other_pythons ;;
+    pythons) install_python 3.15; install_tests_of_cpython ;;
   esac
 }
 
@@ -62,56 +62,49 @@ install_programs() {
   apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null || go_without "${missing[*]}"
 }
 
-# find_version VERSION [CODE]: prints an interpreter of that version that can run the code, or nothing.
+# find_version VERSION: prints an interpreter of that version, or nothing.
 find_version() {
   local candidate
   for candidate in "/usr/bin/python$1" "$root/.venv-python$1/bin/python" "python$1" \
     "${PYENV_ROOT:-$HOME/.pyenv}"/versions/"$1".*/bin/python; do
-    if "$candidate" -c "import venv, ensurepip; ${2:-}" >/dev/null 2>&1; then printf '%s' "$candidate"; return; fi
+    if "$candidate" -c "import venv, ensurepip" >/dev/null 2>&1; then printf '%s' "$candidate"; return; fi
   done
 }
 
-# The builds of a distribution or of conda-forge are optimised: tests take a third less time than with pyenv's.
-fetch_python() {
-  [ -x "/usr/bin/python$1" ] || [ -d "$root/.venv-python$1" ] || ! command -v micromamba >/dev/null ||
+# provide_python VERSION: as find_version, but takes a version that the machine lacks from conda-forge.
+provide_python() {
+  [ -n "$(find_version "$1")" ] || ! command -v micromamba >/dev/null ||
     micromamba create -q -y --no-pyc -p "$root/.venv-python$1" -c conda-forge "python=$1" >/dev/null ||
     say "conda-forge gave no Python $1"
+  find_version "$1"
 }
 
 # install_python VERSION: makes .venv-VERSION, with the checkout and the extra `test`.
 install_python() {
   local python
   ! is_current "$root/.venv-$1" test || return 0
-  fetch_python "$1"
-  python=$(find_version "$1")
+  python=$(provide_python "$1")
   if [ -n "$python" ]; then ensure_venv "$root/.venv-$1" test "$python"; else go_without "Python $1"; fi
 }
 
-install_other_pythons() {
-  local version constraints="$venv/oldest-releases.txt"
-  oldest_releases >"$constraints"
-  DEPALMA_CONSTRAINTS=$constraints install_python 3.12
-  for version in 3.13 3.14 3.15; do install_python "$version"; done
-  install_python_with_its_tests
-}
-
-# Makes .venv-cpython from a Python that has its own tests of executors. Many builds come without them.
-install_python_with_its_tests() {
-  local version python
-  for version in 3.13 3.12 3.11; do
-    python=$(find_version "$version" 'import test.test_concurrent_futures.util')
-    [ -n "$python" ] || continue
-    ensure_venv "$root/.venv-cpython" test "$python"
+# Links .venv-cpython to the package `test` of a Python that has its tests of executors. Many builds come without them.
+install_tests_of_cpython() {
+  local version python place='import test.test_concurrent_futures.util; print(*test.__path__)' tests
+  for version in 3.14 3.13; do
+    python=$(find_version "$version")
+    tests=$("$python" -I -c "$place" 2>/dev/null) || continue
+    mkdir -p "$root/.venv-cpython"
+    ln -sfn "$tests" "$root/.venv-cpython/test"
     return
   done
-  go_without "a Python from 3.11 to 3.13 with the package test.test_concurrent_futures"
+  go_without "Python 3.13 or 3.14 with the package test.test_concurrent_futures"
 }
 
 # For the tests of training. The build of conda-forge for the CPU comes without PyPI's gigabytes for CUDA.
 install_pytorch() {
   local python=.venv-torch/bin/python libraries=(deepspeed lightning transformers accelerate)
   "$python" -c 'import torch, msgspec' 2>/dev/null ||
-    micromamba create -q -y --no-pyc -p "$root/.venv-torch" -c conda-forge python=3.11 pytorch-cpu nomkl msgspec ||
+    micromamba create -q -y --no-pyc -p "$root/.venv-torch" -c conda-forge python=3.14 pytorch-cpu nomkl msgspec ||
     { make_venv "$venv/bin/python" "$root/.venv-torch" && .venv-torch/bin/pip install --quiet torch numpy msgspec; }
   "$DEPALMA_UV" pip install --quiet --python "$python" "${libraries[@]}" ||
     "$python" -m pip install --quiet --no-compile "${libraries[@]}"
@@ -124,7 +117,7 @@ install_mpi() {
   local mpi
   for mpi in mpich openmpi; do
     [ -x ".venv-$mpi/bin/mpirun" ] ||
-      micromamba create -q -y --no-pyc -p "$root/.venv-$mpi" -c conda-forge python=3.11 "$mpi" mpi4py ||
+      micromamba create -q -y --no-pyc -p "$root/.venv-$mpi" -c conda-forge python=3.14 "$mpi" mpi4py ||
       { make_venv "$venv/bin/python" "$root/.venv-$mpi" && ".venv-$mpi/bin/pip" install --quiet "$mpi" mpi4py; }
   done
 }
@@ -145,17 +138,4 @@ install_package_managers() {
       xargs "$venv/bin/python" -m pip --python "$directory" install --quiet --no-compile <<<"$wanted"
   done
   [ -x .venv-pixi/bin/pixi ] || micromamba create -q -y -p "$root/.venv-pixi" -c conda-forge pixi || go_without pixi
-}
-
-# Prints the oldest releases that pyproject.toml allows, as constraints of pip.
-oldest_releases() {
-  "$venv/bin/python" - <<'END'
-import re
-import tomllib
-from pathlib import Path
-
-project = tomllib.loads(Path("pyproject.toml").read_text())["project"]
-for wanted in (*project["dependencies"], *project["optional-dependencies"]["fast"]):
-    print(re.sub(">=([^,]+).*", r"==\1", wanted))
-END
 }

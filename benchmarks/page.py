@@ -329,7 +329,7 @@ def crowd(lab: Lab) -> None:
     calls, working = in_turns(lab.options.turns, lambda: sum(map(lab.done, jobs)), partial(workers_cpu_s, lab.cluster))
     lab.ask("POST", "/v1/jobs/cancel", {"jobs": jobs[1:]})
     assert not lab.ask("GET", f"/v1/jobs/{job}")["finished_at"], "the load has ended meanwhile: take fewer turns"
-    calls_per_s, costs = round(statistics.median(calls[::2])), list(map(truediv, working, calls))
+    calls_per_s, costs = round(statistics.median(calls[::2])), list(map(truediv, working, calls, strict=False))
     for name, (ratio, error) in (("", plain_ratio(calls)), ("_at_equal_speed", ratio_at_equal_speed(calls, costs))):
         say(f"crowd_calls{name}", 100 * ratio, "%", error=round(100 * error, 1), calls_per_s=calls_per_s)
 

@@ -25,7 +25,6 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from rows import print_row
 
@@ -34,7 +33,6 @@ from depalma import Client, LocalCluster, __version__  # bin/quickstart makes a 
 Measure = Callable[[LocalCluster, Client, float], None]
 MEASURES: dict[str, Measure] = {}
 KILLS = 10
-T = TypeVar("T")
 
 
 def measure(function: Measure) -> Measure:
@@ -173,7 +171,7 @@ def timed(work: Callable[[], object]) -> float:
     return time.perf_counter() - started
 
 
-def wait_for(look: Callable[[], T], until: Callable[[T], bool], timeout_s: float = 60.0) -> T:
+def wait_for[T](look: Callable[[], T], until: Callable[[T], bool], timeout_s: float = 60.0) -> T:
     """Returns what was seen when it was so. Errors: TimeoutError with what was last seen."""
     deadline = time.monotonic() + timeout_s
     while True:

@@ -199,7 +199,7 @@ class Load:
                 connection.request("POST", "/v1/jobs/cancel", self._body, headers)
                 answer = connection.getresponse()
                 answer.read()
-            except (OSError, http.client.HTTPException):
+            except OSError, http.client.HTTPException:
                 connection.close()
                 time.sleep(0.05)
                 continue

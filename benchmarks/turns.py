@@ -26,7 +26,7 @@ def rates_of_turn(cluster: LocalCluster, counters: Sequence[Callable[[], float]]
             yield None if writes else [counter() for counter in (*counters, time.monotonic)]
             time.sleep(1)
 
-    steps = (list(map(sub, new, old)) for old, new in pairwise(samples()) if old and new)
+    steps = (list(map(sub, new, old, strict=False)) for old, new in pairwise(samples()) if old and new)
     *grown, took_s = map(sum, zip(*islice(steps, seconds), strict=True))
     return [each / took_s for each in grown]
 

@@ -91,7 +91,7 @@ class Lab:
         specs = [await self._spec(number, first + place) for place in range(self.jobs_a_day)]
         origins = [Origin(spec.user, False, "shared", "10.0.0.7") for spec in specs]
         commands = [SubmitJob(uuid.uuid4().hex, spec, time.time()) for spec in specs]
-        await asyncio.gather(*map(master.execute, commands, origins))
+        await asyncio.gather(*map(master.execute, commands, origins, strict=False))
         await self._be_clients(first)
         async with asyncio.timeout(600):
             for job in map(master.state.jobs.__getitem__, range(first, master.state.next_job)):

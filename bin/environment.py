@@ -35,6 +35,6 @@ def _suffices() -> bool:
         import depalma.ctl.main
         import depalma.master
         import depalma.remote  # noqa: F401
-    except (ImportError, SyntaxError):
+    except ImportError, SyntaxError:
         return False
     return True

@@ -1,5 +1,5 @@
 # Sourced by bin/quickstart, bin/test and .ci/run: finds a Python and keeps the checkout's virtual environment.
-# Sets `root` (the checkout). Needs bash, python3 >= 3.11 and a package index; writes only below the checkout.
+# Sets `root` (the checkout). Needs bash, python3 >= 3.14 and a package index; writes only below the checkout.
 # shellcheck shell=bash
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
@@ -13,13 +13,13 @@ die() { say "error: $*"; exit 1; }
 # Prints the first interpreter that runs and is new enough. A name on PATH may be a shim that does not run, so each is tried.
 find_python() {
   local name
-  for name in python3 python3.13 python3.12 python3.11 python3.14 python3.15; do
-    if "$name" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1 </dev/null; then
+  for name in "python$(cat "$root/.python-version")" python3 python3.15; do
+    if "$name" -c 'import sys; sys.exit(sys.version_info < (3, 14))' >/dev/null 2>&1 </dev/null; then
       command -v "$name"
       return
     fi
   done
-  die "Python 3.11 or newer is needed; tried python3, python3.11 to python3.15 (python3 is: $(python3 -V 2>&1 || true))"
+  die "Python 3.14 or newer is needed; tried python3, python3.14 and python3.15 (python3 is: $(python3 -V 2>&1 || true))"
 }
 
 # make_venv PYTHON DIRECTORY: a virtual environment with pip, or one clear line.
@@ -34,11 +34,11 @@ make_venv() {
   die "$python -m venv $directory failed (see above)"
 }
 
-# install_checkout PYTHON EXTRAS: within the constraints of the file DEPALMA_CONSTRAINTS, if that is set. With DEPALMA_UV,
-# the place of `uv` in the first environment, that is tried first: it is five times as fast, but reads no pip.conf.
+# install_checkout PYTHON EXTRAS: with DEPALMA_UV, the place of `uv` in the first environment, that is tried first. It is
+# five times as fast, but reads no pip.conf.
 install_checkout() {
   local pip=("$1" -m pip install --quiet --disable-pip-version-check --no-input)
-  local wanted=(${DEPALMA_CONSTRAINTS:+--constraint "$DEPALMA_CONSTRAINTS"} --editable "$root${2:+[$2]}")
+  local wanted=(--editable "$root${2:+[$2]}")
   if [ -n "${DEPALMA_UV:-}" ] && { [ -x "$DEPALMA_UV" ] || "${pip[@]}" uv; }; then
     "$DEPALMA_UV" pip install --quiet --python "$1" "${wanted[@]}" && return
   fi

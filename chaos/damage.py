@@ -152,7 +152,7 @@ def _detects(directory: Path) -> bool:
     try:
         SnapshotStore(disk).open()
         journal.open()
-    except (JournalDamaged, SnapshotDamaged):
+    except JournalDamaged, SnapshotDamaged:
         return True
     else:
         return False

@@ -40,7 +40,7 @@ def _started(pid: int) -> int:
     """Returns when a process started, in clock ticks since boot; a zombie counts as ended."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         raise ProcessLookupError(pid) from None
     if fields[0] in "ZX":
         raise ProcessLookupError(pid)

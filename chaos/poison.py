@@ -49,7 +49,7 @@ def is_refused(data: bytes) -> bool:
     of an unknown kind either."""
     try:
         commands.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         try:
             outcome = ClusterStateMachine().apply(data, 1)
             return isinstance(outcome, LogCommandRejected) and outcome.code == "bad_command"

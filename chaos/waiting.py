@@ -5,11 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 from depalma.local.polling import pause_s
-
-T = TypeVar("T")
 
 
 class TooLate(AssertionError):
@@ -25,7 +22,7 @@ def guarantee() -> Iterator[None]:
         raise AssertionError(f"a guarantee is broken: {late}") from late
 
 
-def wait_until(
+def wait_until[T](
     look: Callable[[], T], until: Callable[[T], object] = bool, *, within_s: float, what: str, every_s: float = 0.01
 ) -> T:
     """Calls `look` until `until` accepts its value, and returns that. Errors: TooLate, which shows the last value."""

@@ -5,9 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Generator
-from typing import TypeVar
-
-T = TypeVar("T")
 
 #: The shortest period of the loops of a master that sleep here. Longer ones are multiples of it.
 IDLE_PERIOD_S = 0.2
@@ -29,7 +26,7 @@ async def sleep_aligned(every_s: float = IDLE_PERIOD_S) -> None:
     await asyncio.sleep(until_multiple_s(every_s))
 
 
-async def in_slices(work: Generator[None, None, T]) -> T:
+async def in_slices[T](work: Generator[None, None, T]) -> T:
     """Runs a generator to its end and returns its value, without blocking the event loop for long.
 
     At the first `yield` after each SLICE_S, other coroutines get a turn.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import re
 import time
@@ -96,6 +95,4 @@ class HttpServerConnections:
 def abort(transport: asyncio.Transport | None) -> None:
     """Ends a connection at once, unless it has ended."""
     if transport is not None:
-        # Python 3.11.2, which Debian 12 has, raises this for a TLS transport that was closed twice.
-        with contextlib.suppress(AttributeError):
-            transport.abort()
+        transport.abort()

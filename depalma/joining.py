@@ -64,7 +64,7 @@ class JoinString(Struct, frozen=True, array_like=True):
         try:
             raw = base64.b64decode(data + "=" * (-len(data) % 4), altchars=b"-_", validate=True)
             found = msgspec.msgpack.decode(raw, type=cls)
-        except (binascii.Error, msgspec.MsgspecError, UnicodeDecodeError, ValueError):
+        except binascii.Error, msgspec.MsgspecError, UnicodeDecodeError, ValueError:
             raise ConfigError("--join: the string is damaged: was all of it copied?") from None
         if not (_NAME.fullmatch(found.host) and found.masters):  # the host's name becomes the name of a directory
             raise ConfigError("--join: the string names no host, or no masters")
@@ -206,7 +206,7 @@ def trusted_context(bundle: bytes, join_string: JoinString) -> ssl.SSLContext:
                 context.check_hostname = False  # masters have ids, not DNS names (check_master)
                 context.load_verify_locations(cadata=pem.decode())
                 return context
-        except (ValueError, ssl.SSLError):
+        except ValueError, ssl.SSLError:
             continue
     raise UnauthenticatedMaster("its CA is not the one that the join string names")
 

@@ -22,7 +22,6 @@ import weakref
 from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -85,7 +84,6 @@ from depalma.state.steps import Steps
 from depalma.web.app import make_app
 
 log = logging.getLogger("depalma.master")
-T = TypeVar("T")
 
 #: How far back the history of hosts and leaders goes, unless the cluster file states `archive_days`.
 _CHART_DAYS = 365.0
@@ -309,7 +307,7 @@ class Master:
             raise NotLeader(self.replica.leader_id)
         await self.replica.confirm_leadership()
 
-    async def compute(self, work: Steps[T]) -> T:
+    async def compute[T](self, work: Steps[T]) -> T:
         """Runs stepwise work during which the state does not change, and returns its result.
 
         Short work runs at once. Longer work goes on in slices, while the replica applies nothing and other readers
@@ -371,7 +369,7 @@ class Master:
         """
         try:
             await self.execute(ForgetJobs((), self.wall()))  # This log command changes nothing.
-        except (NotLeader, OutcomeUnknown, Rejected):
+        except NotLeader, OutcomeUnknown, Rejected:
             return False
         return True
 

@@ -25,7 +25,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
-from typing import TypeVar
 
 import wordstats
 from rich.console import Console  # bin/quickstart makes a .venv with it
@@ -37,7 +36,6 @@ from depalma import Client, LocalCluster
 HERE = Path(__file__).resolve().parent
 #: Installed packages and Python's own tests. Only some builds have the tests, which are twice as large as the library.
 NOT_THE_LIBRARY = {"site-packages", "test", "tests", "idle_test"}
-T = TypeVar("T")
 console = Console()
 
 
@@ -156,7 +154,7 @@ def kill(cluster: LocalCluster, name: str) -> None:
     say(f"[red]SIGKILL[/] to {name} (pid {pid})")
 
 
-def with_progress(items: Iterable[T], title: str, total: int) -> Iterator[T]:
+def with_progress[T](items: Iterable[T], title: str, total: int) -> Iterator[T]:
     """Yields the items while a bar shows how many there were."""
     columns = (TextColumn("{task.description:>14}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(*columns, console=console) as progress:

@@ -82,7 +82,7 @@ def _children() -> list[psutil.Process]:
     try:
         lists = [Path(f"/proc/self/task/{thread}/children").read_text() for thread in os.listdir("/proc/self/task")]
         return [psutil.Process(int(pid)) for pids in lists for pid in pids.split()]
-    except (OSError, psutil.NoSuchProcess):  # one has just ended, or the kernel has no such lists
+    except OSError, psutil.NoSuchProcess:  # one has just ended, or the kernel has no such lists
         return psutil.Process().children()
 
 

@@ -7,6 +7,7 @@ import graphlib
 import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -49,7 +50,6 @@ HOMES = {
     "uv": ("files/package_files.py",),
     "packaging": ("files/package_files.py", "files/package_builds.py", "client/project/", "agent/images/"),
     "tomli_w": ("files/code_archive.py", "client/project/", "files/package_builds.py"),
-    **dict.fromkeys(("backports", "compression"), ("agent/images/layers.py",)),
     "urllib3": ("files/http_downloads.py",),
     "pyfastcdc": ("files/chunking.py",),
     "distributed": ("integrations/dask.py", "integrations/dask_processes.py"),
@@ -244,6 +244,27 @@ def test_no_modules_import_each_other_in_a_circle(within: str, with_annotations:
         graph.prepare()
     except graphlib.CycleError as error:
         pytest.fail(" imports ".join(reversed(error.args[1])))
+
+
+def test_what_runs_on_the_python_of_a_job_keeps_the_syntax_of_3_11() -> None:
+    """Ruff refuses newer syntax only in the files that pyproject.toml lists, so they may import no others."""
+    listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["per-file-target-version"]
+    parts = {part for pattern in listed for names in re.findall("{(.*)}", pattern) for part in names.split(",")}
+    paths = {module_name(path): path for path in MODULES}
+    programs = (
+        "depalma.client",
+        "depalma.integrations",
+        "depalma.agent.workers.worker",
+        "depalma.agent.workers.forkserver",
+    )
+    waiting, reached = [module for module in paths if module.startswith(programs)], set()
+    while waiting:
+        if (module := waiting.pop()) not in reached:
+            reached.add(module)
+            names = (name if name in paths else name.rpartition(".")[0] for _, name in imports_of(paths[module]))
+            waiting += filter(paths.__contains__, names)
+
+    assert {part_of(paths[module]) for module in reached} <= parts
 
 
 def test_a_master_loads_nothing_of_the_client() -> None:

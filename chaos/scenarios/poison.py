@@ -103,7 +103,7 @@ def _hostile_bodies(trial: Trial, count: int) -> None:
 def _is_unreadable(codec: object, body: bytes, kind: object) -> bool:
     try:
         codec.decode(body, type=kind)  # type: ignore[attr-defined]
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return True
     return False
 
@@ -114,7 +114,7 @@ def _post(address: str, path: str, body: bytes, form: str, token: str) -> int:
     try:
         connection.request("POST", path, body, {"Content-Type": form, "Authorization": f"Bearer {token}"})
         return connection.getresponse().status
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0
     finally:
         connection.close()

@@ -75,6 +75,6 @@ async def _send(digest: str, headers: Mapping[str, str], size_bytes: int, read: 
         if request.method != "HEAD":
             async for data in read(begin, end):
                 await Pieces(data).write(response)
-    except (UnknownBlob, BadBlob, OSError):
+    except UnknownBlob, BadBlob, OSError:
         abort(request.transport)  # it is too late for an error response
     return response

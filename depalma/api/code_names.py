@@ -90,7 +90,7 @@ class CodeNames:
             if entry.kind == "wheel" and entry.digest not in self._in_wheel:
                 try:
                     self._in_wheel[entry.digest] = await self._members(entry.blob)
-                except (ArchiveError, UnknownBlob):
+                except ArchiveError, UnknownBlob:
                     self._in_wheel[entry.digest] = frozenset()  # no host can unpack it either
             for name in _importable([entry.name]).union(self._in_wheel[entry.digest] if entry.kind == "wheel" else ()):
                 owners.setdefault(name, entry.added_by)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from depalma.api.services import Services
     from depalma.state.jobs import Job
 
-T = TypeVar("T")
 LEADER_WAIT_S = 2.0
 POLL_S = 0.02
 _json = msgspec.json.Encoder()
@@ -142,7 +141,7 @@ class Api:
             value = await self.in_thread(lambda: decoder.decode(request, data))
         return upgraded(value) if is_previous_client(request.headers) else value
 
-    async def in_thread(self, work: Callable[[], T]) -> T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         """Runs a long computation that cannot be sliced in a thread, one at a time. `work` must not touch the state."""
         async with self._thread_in_use:  # Each further thread would make the event loop wait longer for the GIL.
             return await asyncio.to_thread(work)
@@ -209,7 +208,7 @@ class Api:
         # An empty ForgetJobs carries the entry: it changes nothing.
         await self.services.execute(ForgetJobs((), now()), self.origin(None, action, target[:2000]))
 
-    def visible(self, value: T) -> T:
+    def visible[T](self, value: T) -> T:
         """Returns `value` with everything redacted that the caller may not see."""
         kind: Any = type(value)
         return Redaction(CALLER.get(), self._shown_job).of(value) if may_hold(kind) else value

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import cache, partial
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from msgspec import NODEFAULT, Struct, structs
 
@@ -13,7 +13,6 @@ from depalma.model.jobs import Dependency
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import VARIABLES, Audience, audience_of
 
-S = TypeVar("S", bound=Struct)
 #: Returns what is shown instead of a field's value.
 _Filter = Callable[[Any], Any]
 
@@ -27,7 +26,7 @@ _MASKED: dict[type, tuple[str, ...]] = {
 }
 
 
-def shown_to(audience: Audience, view: S) -> S:
+def shown_to[S: Struct](audience: Audience, view: S) -> S:
     """Returns `view` with every field, at any depth, replaced that the audience may not see."""
     changes = {}
     kind: type = type(view)

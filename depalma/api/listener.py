@@ -207,7 +207,7 @@ class Listener:
         for _ in range(BACKLOG):
             try:
                 connection, address = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError as error:
                 if error.errno not in _SHORTAGES:
@@ -314,7 +314,7 @@ async def _first_bytes(connection: socket.socket) -> bytes:
     while True:
         try:
             return connection.recv(HELLO_BYTES, socket.MSG_PEEK)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             readable = loop.create_future()
             loop.add_reader(connection, _set, readable)
             try:

@@ -69,5 +69,5 @@ async def ask_status(api: Api, master: MasterAddress, within_s: float = ASK_MAST
             url, headers=headers, timeout=timeout, allow_redirects=False, ssl=verifying(api.services.trust)
         ) as answer:
             return _status.decode(await answer.read()) if answer.status == 200 else None
-    except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
+    except aiohttp.ClientError, TimeoutError, msgspec.MsgspecError:
         return None

@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from depalma.model.blob_protocol import POLL_S
 
 _SHORTEST_SHARE = 0.8
-T = TypeVar("T")
 
 
-async def within_one_poll(work: Awaitable[T]) -> T:
+async def within_one_poll[T](work: Awaitable[T]) -> T:
     """Returns the result of `work`, or raises TimeoutError after at most POLL_S.
 
     Nobody hears of a failure between two requests, and the second one starts the work anew. With a fixed wait, work

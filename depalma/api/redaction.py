@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache, cached_property
-from typing import Any, TypeVar, cast, get_args
+from typing import Any, cast, get_args
 
 from msgspec import Struct, structs
 from msgspec.structs import replace
@@ -30,8 +30,6 @@ from depalma.model.users import HIDDEN
 from depalma.model.visibility import AUDIENCES, Audience
 from depalma.state.jobs import Job
 
-T = TypeVar("T")
-
 
 def _hidden(text: str) -> str:
     """Returns the placeholder for a hidden text. An empty text stays empty."""
@@ -46,7 +44,7 @@ class Redaction:
         self._find_job = find_job
         self._kinds = _hidden_kinds(caller.reads_all)
 
-    def of(self, value: T) -> T:
+    def of[T](self, value: T) -> T:
         """Returns `value` with every view in it, at any depth, redacted for the caller."""
         kind: Any = type(value)
         if kind in self._kinds:

@@ -9,7 +9,7 @@ import uuid
 from collections.abc import Sequence
 from datetime import UTC
 from itertools import compress, islice
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from aiohttp import web
@@ -21,8 +21,6 @@ from depalma.model.quantities import Ambiguous, parse_duration
 from depalma.model.times import is_compact_date, parse_past
 from depalma.model.users import HIDDEN
 from depalma.state.request_dedup import with_seen
-
-T = TypeVar("T")
 
 BODY_TIMEOUT_S = 30.0
 MAX_WAIT_S = 600.0
@@ -86,7 +84,7 @@ def check_encoding(request: web.Request) -> None:
 class BodyDecoder:
     """Decodes request bodies to one type, from JSON or msgpack by their Content-Type."""
 
-    def __init__(self, type_: type[T], *, many_jobs: bool = False) -> None:
+    def __init__[T](self, type_: type[T], *, many_jobs: bool = False) -> None:
         self._many_jobs = many_jobs  #: it may have more entries than any single job
         self._type = type_
         self._json: msgspec.json.Decoder[Any] = msgspec.json.Decoder(type_)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.audit.log import AuditArchive
@@ -21,8 +21,6 @@ from depalma.state.commands import AnyLogCommand, Applied
 from depalma.state.commands.origin import Origin
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps
-
-T = TypeVar("T")
 
 
 class Services(Protocol):
@@ -61,7 +59,7 @@ class Services(Protocol):
         Errors: Rejected (by the state), NotLeader (not proposed), OutcomeUnknown (ask again, same request id).
         """
 
-    async def compute(self, work: Steps[T]) -> T:
+    async def compute[T](self, work: Steps[T]) -> T:
         """Runs sliced work while the state does not change, and returns its result. Heartbeats go on between slices."""
 
     async def barrier(self) -> None:

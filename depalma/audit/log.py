@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -26,7 +25,6 @@ from depalma.model.users import AuditPage, AuditView
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.printable_text import moment
 
-T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 FILES_PATH = "/internal/audit/files"
@@ -201,7 +199,7 @@ class AuditArchive:
             else:
                 self._compare_at = min(self._compare_at, time.monotonic() + next(retries_s))
 
-    async def _with_files(self, work: Callable[[AuditFiles], T]) -> T:
+    async def _with_files[T](self, work: Callable[[AuditFiles], T]) -> T:
         """Runs `work` in the audit log's thread, and opens the directory at the first use."""
 
         def run() -> T:

@@ -35,7 +35,7 @@ def _mount_points(table: Path) -> set[str]:
     """Returns the mount points in a table of fstab's format, with their octal escapes decoded."""
     try:
         rows = [line.split() for line in os.fsdecode(table.read_bytes()).splitlines()]
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return set()
     escaped = (row[1] for row in rows if len(row) > 1 and not row[0].startswith("#"))
     return {os.path.normpath(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), each)) for each in escaped}

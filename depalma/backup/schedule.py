@@ -183,7 +183,7 @@ class BackupSchedule:
         """Returns the state of each place as it was saved before the master's restart, by directory."""
         try:
             return {place.folder: place for place in msgspec.json.decode(self._file.read_bytes(), type=list[_Place])}
-        except (OSError, msgspec.MsgspecError, UnicodeDecodeError):
+        except OSError, msgspec.MsgspecError, UnicodeDecodeError:
             return {}
 
     async def _note(self, place: _Place, outcome: Outcome) -> None:

@@ -85,7 +85,7 @@ def _add(request: Request, directory: BackupDirectory, make: Callable[[], Manife
                 raise
             directory.keep_only(indispensable(directory.manifests()))
             made = make()
-    except (OSError, DepalmaError):
+    except OSError, DepalmaError:
         # Delete the files of this attempt, so that failures do not fill the disk.
         directory.keep_only(directory.manifests())
         raise

@@ -566,7 +566,7 @@ def _chunks_in(blob: Path, wanted: set[bytes]) -> Iterator[Reuse | None]:
     try:
         offsets = read_manifest(blob).offsets_of(wanted)
         file = blob.open("rb", buffering=0)
-    except (BadBlob, OSError):  # it has just been deleted, or is damaged
+    except BadBlob, OSError:  # it has just been deleted, or is damaged
         yield None
         return
 

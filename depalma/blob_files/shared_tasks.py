@@ -6,13 +6,12 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Hashable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from depalma.blob_files.errors import BadBlob, NoMajority, UnknownBlob
 from depalma.errors import DepalmaError
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 
 class SharedTasks:
@@ -27,14 +26,14 @@ class SharedTasks:
     def __len__(self) -> int:
         return len(self._tasks)
 
-    def start(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
+    def start[T](self, key: Hashable, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         """Returns the running task of a key, after starting one if there is none."""
         if key not in self._tasks:
             self._tasks[key] = asyncio.create_task(work())
             self._tasks[key].add_done_callback(partial(self._ended, key))
         return self._tasks[key]
 
-    async def run(self, key: Hashable, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    async def run[T](self, key: Hashable, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Returns the result of the key's task, which is started if none runs.
 
         Cancelling the caller does not cancel the task.

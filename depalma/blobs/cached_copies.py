@@ -57,7 +57,7 @@ class CachedCopies:
         for link in links:
             at_risk.append(self._review_host(link, named, unused))
             await slices.pause_if_due()
-        await asyncio.gather(*map(self._tell, links, at_risk))
+        await asyncio.gather(*map(self._tell, links, at_risk, strict=False))
 
     def _review_host(self, link: HostLink, named: set[str], unused: list[CommitNote]) -> set[str]:
         """Returns the cached blobs that a host must not evict, and starts to make its unused checkpoints durable.
@@ -81,7 +81,7 @@ class CachedCopies:
         for note in notes:
             try:
                 await link.call(Keep(note.digest, note.size_bytes))
-            except (NoRoom, UnknownBlob):
+            except NoRoom, UnknownBlob:
                 self._refused.add((link.host, note.digest))
 
     async def _tell(self, link: HostLink, digests: set[str]) -> None:

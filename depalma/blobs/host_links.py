@@ -391,7 +391,7 @@ class HostLinks:
         try:
             holder_peer, reader_peer = await asyncio.gather(holder.peer(), reader.peer())
             await holder.call(Allow(digest, reader_peer.certificate), _ANSWER_S)
-        except (UnknownBlob, BadBlob):
+        except UnknownBlob, BadBlob:
             self._stop_fetching(holder, digest)
             return None
         return holder_peer

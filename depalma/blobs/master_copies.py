@@ -149,7 +149,7 @@ class MasterCopies:
         with contextlib.suppress(Unreachable):  # Without a majority, this master is about to stop leading.
             await self.review(await self._blobs.on_no_master(large))
 
-    def _review(self, referenced: set[str], lacking: set[str]) -> Generator[None, None, None]:
+    def _review(self, referenced: set[str], lacking: set[str]) -> Generator[None]:
         """Derives anew which blobs rest on hosts, queues those that the masters can take, and repairs the rest.
 
         `lacking` are the referenced blobs that no master is known to have.

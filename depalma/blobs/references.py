@@ -217,7 +217,7 @@ class ReferencedBlobs:
                 if needed.stated is None and payload.digest and not self._blobs.has(payload.digest):
                     raise UnknownBlob(payload.digest)
                 found |= needed.digests(await self._blobs.attachments(payload, needed.stated))
-            except (UnknownBlob, BadBlob, OSError):
+            except UnknownBlob, BadBlob, OSError:
                 unread.add(payload.digest)
             if place % _AT_ONCE == 0:
                 await asyncio.sleep(0)

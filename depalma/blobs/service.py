@@ -17,7 +17,6 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, C
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import aiohttp
 import msgspec
@@ -73,7 +72,6 @@ _HEAD_TIMEOUT = aiohttp.ClientTimeout(total=2.0, sock_connect=1.0)
 _TABLES = 4096
 #: Where a master says which of some blobs it has.
 HELD_PATH = "/internal/held-blobs"
-T = TypeVar("T")
 
 
 class BlobService:
@@ -418,7 +416,7 @@ class BlobService:
         try:
             async with self._head(peer, digest) as answer:
                 return answer.status == 200
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return False
 
     def _head(self, peer: str, digest: str) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
@@ -433,7 +431,7 @@ class BlobService:
             # Every response has the version in a header, so a digest of no blob will do.
             async with self._head(peer, "0" * 64) as answer:
                 return int(answer.headers.get("Depalma-Index", ""))
-        except (aiohttp.ClientError, TimeoutError, ValueError):
+        except aiohttp.ClientError, TimeoutError, ValueError:
             return None
 
     def peers(self) -> Collection[str]:
@@ -551,7 +549,7 @@ class BlobService:
             jobs = self.referenced.jobs(digest)
             raise UnknownBlob(digest, f"data of job {jobs[0].id}: {error}" if jobs else str(error)) from None
 
-    async def read_chunked(self, digest: str, read: Callable[[Holder], Awaitable[T]]) -> T:
+    async def read_chunked[T](self, digest: str, read: Callable[[Holder], Awaitable[T]]) -> T:
         """Reads from this master's copy, or relays from another machine. Errors: UnknownBlob, BadBlob."""
         if self.has(digest):
             with contextlib.suppress(UnknownBlob):  # damaged

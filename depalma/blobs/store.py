@@ -16,7 +16,6 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from io import BufferedReader
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 
 from depalma.blob_files.chunked_files import ChunkedFiles
 from depalma.files.durable import sync_to_disk
@@ -32,8 +31,6 @@ _RESERVE_BYTES, _RESERVE_PART = 4 * 1024**3, 20
 #: Pages that were written this far before the end of a file have usually reached the disk, and can leave the cache.
 _UNWRITTEN_BYTES = 16 * CHUNK_BYTES
 _CHUNKED = "chunked"
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 def blob_path(directory: Path, digest: str) -> Path:
@@ -86,7 +83,7 @@ class BlobStore:
             return None
         try:
             return self.path(digest).stat().st_size
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return None
 
     async def digests(self) -> list[str]:
@@ -172,7 +169,7 @@ class BlobStore:
             return hashlib.sha256(data).hexdigest()
         return await self._run(lambda: hashlib.sha256(data).hexdigest())
 
-    async def _run(self, function: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    async def _run[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._executor, lambda: function(*args, **kwargs))
 
     def _read(self, digest: str) -> bytes:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.blob_files.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
 from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
@@ -33,7 +33,6 @@ _ROOM_TRIES = 3
 _BEGIN_S, _SLOWEST_DISK_BYTES_PER_S = 15.0, 10_000_000
 #: An earlier version is searched by its size among so many blobs on all hosts together.
 _COMPARED_BLOBS = 20_000
-T = TypeVar("T")
 
 
 class Sender(NamedTuple):
@@ -255,7 +254,7 @@ class Uploads:
                 if task not in done or not task.result():
                     self._late_s[peer] = time.monotonic()
 
-    async def _with_room(self, step: Callable[[], Awaitable[T]], make_room: Callable[[], Awaitable[bool]]) -> T:
+    async def _with_room[T](self, step: Callable[[], Awaitable[T]], make_room: Callable[[], Awaitable[bool]]) -> T:
         """Runs a step of an upload, and retries it after making room if the store is full.
 
         Absent hosts, and blobs that can never fit, give other errors, which are not retried.

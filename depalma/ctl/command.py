@@ -265,7 +265,7 @@ class Root(SubGroup):
                 code = super().main(arguments, *main_args, **extra)
         except BrokenPipeError:
             code = 0  # the reader of our output went away (`| head`)
-        except (KeyboardInterrupt, click.Abort):
+        except KeyboardInterrupt, click.Abort:
             code = 130
         except Exception as error:
             failure = error

@@ -6,7 +6,7 @@ import json
 import socket
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from depalma.client.http.transport import Request, Response
     from depalma.client.routes.blobs import MakeBody
 
-T = TypeVar("T")
 FORMATS = ("table", "wide", "json", "jsonl", "yaml", "name")
 #: When no master accepts a connection for this long, the call fails without waiting for --timeout.
 NOBODY_S = 1.5
@@ -171,7 +170,7 @@ class CliSession:
             self.narrate(f"no master answers; trying for up to {left_s:.0f} s")
         return left_s
 
-    def run(self, call: ApiCall[T]) -> T:
+    def run[T](self, call: ApiCall[T]) -> T:
         """Performs the HTTP requests of an API call of the client, retrying as `call` does, and returns its result.
 
         Errors: NoLeader, Rejected.
@@ -180,13 +179,13 @@ class CliSession:
 
         return api_call.run(call, self.call)
 
-    def upload(self, store: Callable[[], T]) -> T:
+    def upload[T](self, store: Callable[[], T]) -> T:
         """Returns the result of `store`, which uploads blobs, and keeps `store` for the next `post_with_uploads`."""
         stored = store()
         self._uploads.append(store)
         return stored
 
-    def post_with_uploads(self, route: Callable[[MakeBody], ApiCall[T]], value: object) -> T:
+    def post_with_uploads[T](self, route: Callable[[MakeBody], ApiCall[T]], value: object) -> T:
         """Sends `value` as JSON to a route whose body names blobs, and returns the route's result.
 
         A subcommand uploads its blobs one by one while it builds the value. If the cluster has freed any of them by

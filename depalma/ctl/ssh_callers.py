@@ -25,7 +25,7 @@ def callers() -> dict[str, list[str]]:
     for _ in range(_GENERATIONS if os.name == "posix" else 0):
         try:
             pid, (program, *arguments) = _parent_and_words(pid)
-        except (OSError, ValueError, subprocess.CalledProcessError):  # There is no such process, or it is hidden.
+        except OSError, ValueError, subprocess.CalledProcessError:  # There is no such process, or it is hidden.
             break
         found.setdefault(os.path.basename(program), arguments)
     return found

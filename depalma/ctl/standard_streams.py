@@ -94,7 +94,7 @@ def has_unread_input() -> bool:
         import termios
 
         waiting_bytes = fcntl.ioctl(sys.stdin, termios.FIONREAD, bytes(4))
-    except (OSError, ImportError):  # neither /dev/null nor Windows can tell
+    except OSError, ImportError:  # neither /dev/null nor Windows can tell
         return False
     return int.from_bytes(waiting_bytes, sys.byteorder, signed=True) > 0
 

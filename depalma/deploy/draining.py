@@ -23,7 +23,7 @@ def emptied(
     limit_s: float,
     tell: Callable[[str], None],
     handing_over: Collection[str] = (),
-) -> Generator[dict[str, int], None, None]:
+) -> Generator[dict[str, int]]:
     """Drains the named hosts, and yields them in batches as they become empty.
 
     A batch maps each host to its number of running tasks, which is 0 unless `limit_s` has passed since its drain. Each

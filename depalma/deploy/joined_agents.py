@@ -62,7 +62,7 @@ def running(cluster: str) -> Iterator[JoinedAgent]:
             # The pid may be from before a reboot, or from another machine.
             if config.cluster == cluster and any(opened.path == str(lock) for opened in process.open_files()):
                 yield JoinedAgent(host, file, _interpreter(process), process)
-        except (OSError, ValueError, IndexError, ConfigError, psutil.Error):
+        except OSError, ValueError, IndexError, ConfigError, psutil.Error:
             continue  # This agent does not run on this machine.
 
 

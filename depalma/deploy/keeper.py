@@ -82,7 +82,7 @@ class RecordedDaemon:
         """Returns the record of the daemon's process, or None if there is none from this boot of this machine."""
         try:
             record = msgspec.json.decode(self._service.record_file.read_bytes(), type=DaemonRecord)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
         return record if record.boot == launch.boot_id() else None
 

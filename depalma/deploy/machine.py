@@ -87,7 +87,7 @@ def _records(directory: Path) -> dict[str, tuple[list[str], str]]:
     for file in directory.glob("*/process.json"):
         try:
             record = json.loads(file.read_bytes())
-        except (OSError, ValueError):  # a power cut may leave it empty
+        except OSError, ValueError:  # a power cut may leave it empty
             continue
         found[file.parent.name] = record["argv"], record["fingerprint"]
     return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from typing import Literal, TypeVar
+from typing import Literal
 
 import msgspec
 from msgspec import Struct
@@ -11,7 +11,6 @@ from msgspec import Struct
 Role = Literal["master", "agent"]
 #: verify: wait until masters serve steadily; prune: remove the releases that nothing uses.
 Action = Literal["look", "start", "stop", "kill", "verify", "prune"]
-Reply = TypeVar("Reply", bound=Struct)
 #: Marks the line with the reply, as login scripts may print other lines.
 REPLY_MARK = "depalma-answer "
 
@@ -134,7 +133,7 @@ def decode_request(data: bytes) -> HelperRequest:
     return msgspec.json.decode(data, type=HelperRequest)
 
 
-def decode_reply(output: bytes, kind: type[Reply]) -> Reply | None:
+def decode_reply[Reply: Struct](output: bytes, kind: type[Reply]) -> Reply | None:
     """Finds the reply in the output of a machine; returns None if there is none."""
     for line in reversed(output.splitlines()):
         if line.startswith(REPLY_MARK.encode()):

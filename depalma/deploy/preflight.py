@@ -82,7 +82,7 @@ def _names(masters: list[str]) -> Iterator[str]:
     for name in masters:
         try:
             socket.getaddrinfo(name, None)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             continue
         return
     if masters:

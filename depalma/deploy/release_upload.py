@@ -24,9 +24,9 @@ NOT_INSTALLED, NO_PYTHON, ORPHANED = 90, 91, 92
 #: with the minor version of their client.
 _PYTHONS = (
     f'"$D"/*/bin/python python3.{sys.version_info.minor} python3 '
-    "python3.15 python3.14 python3.13 python3.12 python3.11 "
-    '"$HOME"/.local/bin/python3.1[1-9] "$HOME"/.pyenv/versions/3.1[1-9]*/bin/python '
-    '"$HOME"/.local/share/uv/python/cpython-3.1[1-9]*/bin/python3 '
+    "python3.15 python3.14 "
+    '"$HOME"/.local/bin/python3.1[4-9] "$HOME"/.pyenv/versions/3.1[4-9]*/bin/python '
+    '"$HOME"/.local/share/uv/python/cpython-3.1[4-9]*/bin/python3 '
     '"$HOME"/*conda*/bin/python3 "$HOME"/miniforge3/bin/python3 /opt/*conda*/bin/python3'
 )
 #: Shell script that runs machine.py, or reports the machine's Python if the release is not installed there. `$1`: the
@@ -40,7 +40,7 @@ KEEPER = (
     'if [ "$3" ]; then for E in $(ls -t "$D" 2>/dev/null); do case $E in *-"$A"*) run "$D/$E";; esac; done; '
     f'if ls "$S"/clusters/*/*/process.json >/dev/null 2>&1; then exit {ORPHANED}; fi; fi; '
     f'for P in "$2" "$HOME/${{2#"~/"}}" {_PYTHONS}; do '
-    'F=$("$P" -I -c "import os,platform,sys,sysconfig; assert sys.version_info >= (3,11); '
+    'F=$("$P" -I -c "import os,platform,sys,sysconfig; assert sys.version_info >= (3,14); '
     "print(sys.implementation.cache_tag + sys.abiflags, sysconfig.get_platform(), os.path.realpath(sys.executable)); "
     'print(*platform.libc_ver())" 2>/dev/null </dev/null) '
     f'&& {{ echo "{dependencies.PYTHON_MARK}$F"; exit {NOT_INSTALLED}; }}; done; python3 -V; exit {NO_PYTHON}'
@@ -60,8 +60,8 @@ def bare_python(done: SshResult) -> RemotePython | None:
     if done.code == NO_PYTHON:
         found = done.output.decode("utf-8", "replace").strip()
         raise HostFailed(
-            f"found no Python 3.11 or newer{f', only {found}' if found else ''}: install one (Ubuntu 22.04: "
-            "apt install python3.11; without root: uv, pyenv or conda), or name it with --python"
+            f"found no Python 3.14 or newer{f', only {found}' if found else ''}: install one (without root: "
+            "`uv python install 3.14`, pyenv or conda), or name it with --python"
         )
     if done.code == ORPHANED:
         raise HostFailed("daemons were started, but the installed release is gone; `cluster up` installs it again")

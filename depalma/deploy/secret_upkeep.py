@@ -85,7 +85,7 @@ def _ask(config: ClusterConfig, directory: Path) -> TrustView | None:
         pool = ConnectionPool(endpoints, read_secret(directory / "token"), deadline_s=_ASK_S, trust=trust)
         with contextlib.closing(pool):
             answer = api_call.run(trust_routes.trust(), partial(pool.call_once, deadline_s=_ASK_S))
-    except (DepalmaError, BadCA):  # The cluster does not run yet, or has an older release.
+    except DepalmaError, BadCA:  # The cluster does not run yet, or has an older release.
         return None
     return decoded(answer, TrustView)
 

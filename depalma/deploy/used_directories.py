@@ -57,5 +57,5 @@ def _read(file: Path) -> _Use | None:
     """Returns the record in a file, or None if it is missing or damaged."""
     try:
         return msgspec.json.decode(file.read_bytes(), type=_Use)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 from msgspec import Struct
@@ -22,7 +22,6 @@ from depalma.jobarchive.files import BALLAST_BYTES, ArchiveFile, ArchivePaused
 from depalma.jobarchive.peers import Peers, ask
 from depalma.state.cluster_state import ClusterState
 
-T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 ROWS_PATH = "/internal/history"
@@ -98,7 +97,7 @@ class ClusterHistory:
         await in_slices(recorder.count_tasks())
         return {"queued": recorder.queued, "running": recorder.running}
 
-    async def read(self, work: Callable[[HistoryDatabase], T]) -> T:
+    async def read[T](self, work: Callable[[HistoryDatabase], T]) -> T:
         """Records and writes everything up to now, and then runs a query on the database in a thread.
 
         Errors: ArchivePaused.

@@ -101,7 +101,7 @@ class HistoryRecorder:
         if host.state == "up":
             self._slots[name] = host.slots
 
-    def count_tasks(self) -> Generator[None, None, None]:
+    def count_tasks(self) -> Generator[None]:
         """Updates `queued` and `running` by recounting only the jobs that have changed. Yields between slices."""
         self._counting += self.stale
         self.stale.clear()

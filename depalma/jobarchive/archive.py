@@ -20,7 +20,6 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec import Struct
 
@@ -49,7 +48,6 @@ from depalma.state.queries.job_matches import JobSearch
 
 __all__ = ["ArchiveLimits", "ArchivePaused", "JobArchive", "JobQuery"]
 
-T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 DAY_S = 86_400.0
@@ -434,7 +432,7 @@ class JobArchive:
         ids = await self._file.read(lambda database: database.unfinished_at(at, limit))
         return [job for each in ids if (job := await self.job(each)) is not None]
 
-    async def _search(
+    async def _search[T](
         self, wanted: JobQuery, before: int, limit: int, show: Callable[[Record], T]
     ) -> tuple[list[T], int]:
         """Returns matching jobs as `show` converts them, and the lowest id that was searched. Drops damaged records."""
@@ -528,7 +526,7 @@ def _remove_from(job: int, database: Database) -> None:
     database.remove(job)
 
 
-def _shown(found: Sequence[Record], show: Callable[[Record], T], bad: dict[int, Exception]) -> Iterator[T]:
+def _shown[T](found: Sequence[Record], show: Callable[[Record], T], bad: dict[int, Exception]) -> Iterator[T]:
     """Yields what `show` makes of each record, and puts the errors of damaged records into `bad`."""
     for each in found:
         try:

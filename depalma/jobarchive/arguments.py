@@ -58,7 +58,7 @@ class ArgumentReader:
         else:
             try:
                 data = items.read(payload.inline, position, _READ_BYTES)
-            except (items.BadItems, IndexError):
+            except items.BadItems, IndexError:
                 return None
         if data is None:
             self.unread_jobs.add(job.id)

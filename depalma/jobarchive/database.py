@@ -172,7 +172,7 @@ class Database(Connection):
         with self._change() as db:
             _remove(db, ids)
             self._note(db, Dropped(max(ids), old[-1][1], reason))
-        # As a script, which runs to its end: on Python 3.11 `execute` stops this pragma after the first page.
+        # As a script, which runs to its end: each step of this pragma frees only one page.
         self._db.executescript("PRAGMA incremental_vacuum(2000)")
         return True
 

@@ -14,13 +14,10 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from depalma.errors import DepalmaError
 from depalma.jobarchive.database import Connection, Database, NewerFormat, is_damage
 
-T = TypeVar("T")
-C = TypeVar("C", bound=Connection)
 log = logging.getLogger(__name__)
 
 FILE = Database.FILE
@@ -35,7 +32,7 @@ class ArchivePaused(DepalmaError):
     """The archive cannot be used at the moment; the message says why. Nothing was written."""
 
 
-class ArchiveFile(Generic[C]):
+class ArchiveFile[C: Connection]:
     """The file with its connections, opened at the first use. `on_new` is called when a damaged file was replaced."""
 
     def __init__(
@@ -53,15 +50,15 @@ class ArchiveFile(Generic[C]):
         self._opening = asyncio.Lock()
         self._retry_at = self._aside_until = 0.0  #: no reopening, and no second replacement, before these times
 
-    async def write(self, work: Callable[[C], T]) -> T:
+    async def write[T](self, work: Callable[[C], T]) -> T:
         """Runs `work` with the connection for writing, and returns its result. Errors: ArchivePaused."""
         return await self._use(self._writing, lambda: self._writer, work, check_room=True)
 
-    async def tidy(self, work: Callable[[C], T]) -> T:
+    async def tidy[T](self, work: Callable[[C], T]) -> T:
         """Like `write`, for work that needs no disk space, such as deleting."""
         return await self._use(self._writing, lambda: self._writer, work, check_room=False)
 
-    async def read(self, work: Callable[[C], T]) -> T:
+    async def read[T](self, work: Callable[[C], T]) -> T:
         """Runs `work` with the connection for reading, and returns its result. Errors: ArchivePaused."""
         return await self._use(self._reading, lambda: self._reader, work, check_room=False)
 
@@ -76,7 +73,7 @@ class ArchiveFile(Generic[C]):
 
     # ------------------------------------------------------------ inside
 
-    async def _use(
+    async def _use[T](
         self,
         executor: ThreadPoolExecutor,
         connection: Callable[[], C | None],

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 from msgspec import Struct
@@ -14,7 +14,6 @@ from msgspec import Struct
 from depalma.jobarchive.ranges import Range
 from depalma.jobarchive.record import Record
 
-T = TypeVar("T")
 log = logging.getLogger(__name__)
 
 KEEP_PATH = "/internal/archive/keep"
@@ -67,7 +66,7 @@ async def records_of(peers: Peers, peer: str, ranges: Sequence[Range]) -> list[R
     return await ask(peers, peer, RECORDS_PATH, body, list[Record])
 
 
-async def ask(peers: Peers, peer: str, path: str, body: bytes, kind: type[T]) -> T | None:
+async def ask[T](peers: Peers, peer: str, path: str, body: bytes, kind: type[T]) -> T | None:
     """Returns the decoded response of a peer; None if there is none that can be read."""
     answer = await peers.ask_peer(peer, path, body)
     try:

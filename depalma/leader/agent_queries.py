@@ -227,5 +227,5 @@ class AgentQueries:
         try:
             async with asyncio.timeout(timeout_s):
                 return await session.ask(question)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             return None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from depalma.blobs.service import BlobService
 from depalma.config import ClusterConfig, Secrets
@@ -11,8 +11,6 @@ from depalma.leader.rates import Rates
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AnyLogCommand, Applied
 from depalma.state.steps import Steps
-
-T = TypeVar("T")
 
 
 class ArchiveOfJobs(Protocol):
@@ -56,7 +54,7 @@ class LeaderContext(Protocol):
     async def execute(self, command: AnyLogCommand) -> Applied:
         """Proposes the log command and waits until it is applied. Errors: Rejected, NotLeader, OutcomeUnknown."""
 
-    async def compute(self, work: Steps[T]) -> T:
+    async def compute[T](self, work: Steps[T]) -> T:
         """Runs stepwise work during which the state does not change, and returns its result.
 
         Long work yields to the event loop between its steps, so that heartbeats go on.

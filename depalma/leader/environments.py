@@ -309,7 +309,7 @@ class EnvironmentService:
             return None
         try:
             return await asyncio.wait_for(session.ask(question), timeout_s)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             return None
 
     # ------------------------------------------------------------ for clients

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -22,7 +21,6 @@ from depalma.state.jobs import Job
 from depalma.state.queries.views import command_of, task_cause
 from depalma.upgrades.commands import with_columns_in
 
-View = TypeVar("View", JobView, TaskView, EventView)
 _BAD_STATES = frozenset({"failed", "timed_out", "lost"})
 _STDERR_LINES = 10
 _TEXT_BYTES = 2000
@@ -31,7 +29,9 @@ _PATIENCE_S = 0.5
 _UNREADABLE = (UnknownBlob, BadBlob, OSError, ValueError, IndexError)  # OSError includes TimeoutError
 
 
-async def with_failures(state: ClusterState, blobs: BlobService, views: Sequence[View]) -> list[View]:
+async def with_failures[View: (JobView, TaskView, EventView)](
+    state: ClusterState, blobs: BlobService, views: Sequence[View]
+) -> list[View]:
     """Returns the views, with `failure` filled in for each failed job, task or event whose task the state still has."""
     found = list(views)
     reader = FailureReader(blobs)

@@ -99,7 +99,7 @@ def retry_after_s(headers: Mapping[str, str], now: float) -> float:
     try:
         at = parsedate_to_datetime(text) if text else None
         seconds = 0.0 if at is None else (at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp() - now
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0
     return min(max(0.0, seconds), MAX_RETRY_AFTER_S)
 

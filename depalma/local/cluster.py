@@ -216,7 +216,7 @@ class LocalCluster:
             up = {
                 host.name for host in client.hosts() if (host.state in there or host.problems) and self._is_heard(host)
             }
-        except (NoLeader, Rejected):
+        except NoLeader, Rejected:
             return [entry.id for entry in wanted]
         return [entry.id for entry in wanted if entry.role == "agent" and entry.id not in up]
 

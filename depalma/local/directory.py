@@ -191,7 +191,7 @@ def _ephemeral_begin() -> int:
     """Returns the lowest port that the kernel assigns to outgoing connections."""
     try:
         return int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 32_768
 
 

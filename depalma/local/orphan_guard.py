@@ -22,7 +22,7 @@ def started(pid: int) -> int:
     try:
         with open(f"/proc/{pid}/stat") as file:
             fields = file.read().rpartition(")")[2].split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     return 0 if fields[0] in "ZX" else int(fields[19])
 

@@ -38,7 +38,7 @@ def stat(pid: int) -> Stat | None:
     """Returns parent, start time and state of a process; None if there is none."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     fields = text[text.rindex(")") + 2 :].split()  # the name may contain brackets
     return Stat(parent=int(fields[1]), started=int(fields[19]), state=fields[0])

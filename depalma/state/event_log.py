@@ -9,15 +9,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
-from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
 from depalma.model import AttemptRef, EventView
 from depalma.state.task_states import WORDS
-
-K = TypeVar("K")
 
 #: Events that are kept at least (whole records are dropped, so it may be a few more).
 KEEP_EVENTS = 50_000
@@ -70,7 +67,7 @@ class EventRecord(Struct, frozen=True, array_like=True, gc=False):
         return EventRecord(self.first, self.kind, self.at, self.job, self.host, refs, words, self.detail)
 
 
-def from_place(kept: deque[K], start: int) -> Iterator[K]:
+def from_place[K](kept: deque[K], start: int) -> Iterator[K]:
     """Yields the items of a deque from `start` on, walking there from the nearer end.
 
     Followers of the log read its newest items at each commit, and must not pay for a walk through all older ones.

@@ -268,7 +268,7 @@ class ClusterStateMachine:
         is_of_this_release = data.startswith(commands.ENTRY_START)
         try:
             entry = commands.decode(data) if is_of_this_release else log_entries.decode(data)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError, TypeError:
             self.state.version += 1
             return _malformed(data, index)
         if is_of_this_release:

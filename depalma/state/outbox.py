@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
@@ -25,7 +25,6 @@ from depalma.state.steps import Steps
 if TYPE_CHECKING:
     from depalma.state.cluster_state import ClusterState
 
-K = TypeVar("K")
 
 #: Events about webhooks go to none: two targets that fail would tell each other so for ever.
 OWN_KINDS = "webhook."
@@ -143,7 +142,7 @@ class _Routes:
         return found if len(found) < 2 else list(dict.fromkeys(found))
 
 
-def _file(index: dict[K, list[str]], keys: Iterable[K], name: str) -> None:
+def _file[K](index: dict[K, list[str]], keys: Iterable[K], name: str) -> None:
     """Lists a webhook's name in an index under each of the keys."""
     for key in keys:
         index.setdefault(key, []).append(name)

@@ -7,21 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
-from typing import ParamSpec, TypeAlias, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: Work that returns a T. Nothing happens until it is run: by `yield from`, `at_once` or `event_loop.in_slices`.
 #: mypy reports a call that is never run (.ci/unrun_steps.py).
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 #: So many tasks, or things that are as cheap, make one step of a few milliseconds. Tasks that are cancelled in one
 #: batch share a stored outcome, so another number would make snapshots of the same log differ in their bytes.
 BATCH = 1_000
 
 
-def at_once(steps: Steps[T]) -> T:
+def at_once[T](steps: Steps[T]) -> T:
     """Does all of the work without a pause, and returns its result."""
     try:
         while True:
@@ -31,19 +27,19 @@ def at_once(steps: Steps[T]) -> T:
         return result
 
 
-def without_pauses(work: Callable[P, Steps[T]]) -> Callable[P, T]:
+def without_pauses[**P, T](work: Callable[P, Steps[T]]) -> Callable[P, T]:
     """Returns a plain function that does the same work at once."""
     return lambda *arguments, **options: at_once(work(*arguments, **options))
 
 
-def batches(values: Iterable[T]) -> Iterator[list[T]]:
+def batches[T](values: Iterable[T]) -> Iterator[list[T]]:
     """Yields the values in lists of `BATCH`, each of which is small enough to handle between two pauses."""
     remaining = iter(values)
     while batch := list(islice(remaining, BATCH)):
         yield batch
 
 
-def listed(values: Iterable[T]) -> Steps[list[T]]:
+def listed[T](values: Iterable[T]) -> Steps[list[T]]:
     """Collects a lazy iterable into a list, and allows a pause after each value."""
     found = []
     for value in values:

@@ -19,7 +19,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Generic
 
 from depalma.consensus.core import Core
 from depalma.consensus.errors import (
@@ -38,7 +37,7 @@ from depalma.consensus.tick_schedule import TICK_S
 from depalma.testing.clock import ManualClock, SkewedClock, Timeline
 from depalma.testing.disk import SimDisk
 from depalma.testing.network import SimNetwork, Weather
-from depalma.testing.node import MachineT, SimNode
+from depalma.testing.node import SimNode
 
 
 class Violation(AssertionError):
@@ -70,7 +69,7 @@ class Answer:
             self._listeners.append(listener)
 
 
-class SimCluster(Generic[MachineT]):
+class SimCluster[MachineT: StateMachine]:
     """Replicas m1, m2, … of a state machine, with continuous checks of Raft's guarantees.
 
     The first `size` replicas are the cluster's first members; the next `spares` can be added later. Raises Violation as

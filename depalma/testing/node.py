@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from depalma.consensus.core import Core
 from depalma.consensus.errors import JournalDamaged, OutcomeUnknown, Removed, SnapshotDamaged
@@ -16,13 +16,12 @@ from depalma.testing.disk import PowerCut, SimDisk
 if TYPE_CHECKING:
     from depalma.testing.cluster import SimCluster
 
-MachineT = TypeVar("MachineT", bound=StateMachine)
 
 #: a tick follows this long after an event, and handles all events until then
 REACTION_S = 0.0003
 
 
-class SimNode(Generic[MachineT]):
+class SimNode[MachineT: StateMachine]:
     """Runs a replica, which can be killed, frozen and restarted."""
 
     def __init__(self, cluster: SimCluster[MachineT], name: str, disk: SimDisk, clock: SkewedClock) -> None:

@@ -262,7 +262,7 @@ async def _next(socket: web.WebSocketResponse) -> _Message | None:
         return None
     try:
         return _decode(message.data)
-    except (msgspec.MsgspecError, UnicodeError):
+    except msgspec.MsgspecError, UnicodeError:
         raise Problem("bad_json", 'allowed messages: {"token": TOKEN}, {"watch": PATH}, {"unwatch": PATH}') from None
 
 
@@ -295,7 +295,7 @@ async def watch(api: Api, request: web.Request) -> web.StreamResponse:
             if problem is not None:
                 await socket.send_frame(b"[%s]" % problem_message(api, "", problem), WSMsgType.TEXT)
             await socket.close(code=4000 + problem.status if problem else WSCloseCode.GOING_AWAY)
-    except (ConnectionError, TimeoutError):
+    except ConnectionError, TimeoutError:
         abort(request.transport)  # it does not read
     return socket
 

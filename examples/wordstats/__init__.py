@@ -37,7 +37,7 @@ def count(path: str) -> Stats:
     try:
         with tokenize.open(path) as source:
             words = Counter((token[0], token[1]) for token in tokenize.generate_tokens(source.readline))
-    except (SyntaxError, UnicodeDecodeError, tokenize.TokenError):
+    except SyntaxError, UnicodeDecodeError, tokenize.TokenError:
         stats["unreadable"] = 1
         return stats
     for (kind, word), times in words.items():

@@ -6,6 +6,7 @@ import contextlib
 import json
 import signal
 import socket
+import urllib.error
 import urllib.request
 from functools import partial
 from pathlib import Path
@@ -162,7 +163,10 @@ class MixedCluster:
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[name]}/{page}", timeout=2) as answer:
                 return bool(answer.status == 200)
-        except OSError:  # also HTTPError: 503 while it is not
+        except urllib.error.HTTPError as refusal:  # 503 while it is not
+            refusal.close()
+            return False
+        except OSError:
             return False
 
     def _agent_is_up(self, name: str) -> bool:

@@ -34,7 +34,12 @@ class Load:
     def goes_on(self) -> None:
         """Waits until the client has submitted more, and the counter has committed."""
         before = self._progress()
-        wait_until(self._progress, lambda now: all(map(int.__gt__, now, before)), within_s=90, what="the load goes on")
+        wait_until(
+            self._progress,
+            lambda now: all(map(int.__gt__, now, before, strict=False)),
+            within_s=90,
+            what="the load goes on",
+        )
 
     def _progress(self) -> tuple[int, int]:
         assert self.program.poll() is None, self.program.communicate()

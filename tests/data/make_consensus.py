@@ -87,7 +87,7 @@ class Cluster:
         while True:
             try:
                 outcome = await (await self.leader()).propose(c.encode(command))
-            except (NotLeader, OutcomeUnknown):
+            except NotLeader, OutcomeUnknown:
                 continue
             assert isinstance(outcome, c.Applied), outcome
             return outcome.value

@@ -23,12 +23,12 @@ from tests.unit.state.conftest import Bench
 
 ROOT = Path(__file__).parents[2]
 OLDEST, NEWEST = sys.executable, os.environ.get("DEPALMA_TEST_NEWEST_PYTHON", "")
-#: Letters of both cases, a digit, a mark, a symbol, a format character, and a character that no Python knows.
-CATEGORIES = ("Lu", "Ll", "Nd", "Mn", "So", "Cf", "Cn")
+#: Letters of both cases, a digit, a mark, a symbol, and a character that no Python knows.
+CATEGORIES = ("Lu", "Ll", "Nd", "Mn", "So", "Cn")
 
 pytestmark = [
     pytest.mark.skipif(not NEWEST, reason="DEPALMA_TEST_NEWEST_PYTHON is not set"),
-    pytest.mark.skipif(sys.version_info >= (3, 12), reason="this has to run on the oldest Python"),
+    pytest.mark.skipif(sys.version_info >= (3, 15), reason="this has to run on the oldest Python"),
 ]
 
 

@@ -28,7 +28,10 @@ def wait_ready(port: int, process: subprocess.Popen[bytes], timeout_s: float = 6
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{port}/readyz", timeout=5):
                 return
-        except (OSError, urllib.error.HTTPError) as error:
+        except urllib.error.HTTPError as refusal:
+            with refusal:
+                seen = refusal
+        except OSError as error:
             seen = error
         time.sleep(0.05)
     raise TooLate(f"not ready after {timeout_s} s, last: {seen}")

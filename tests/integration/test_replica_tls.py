@@ -111,7 +111,7 @@ async def is_let_in(cluster: Replicas, name: str, context: ssl.SSLContext | None
                 return bool(await reader.read(1))
             finally:
                 writer.transport.abort()
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return False
 
 

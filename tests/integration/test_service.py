@@ -9,15 +9,13 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
 from chaos.waiting import wait_until
 from depalma.service import control, installation, launch, log_file, status
 from depalma.service.directory import Definition, Ending, ServiceDirectory
-
-T = TypeVar("T")
 
 
 @pytest.fixture
@@ -37,7 +35,7 @@ def service(directory: ServiceDirectory, verb: str) -> int:
     return subprocess.call(["sh", directory.script, verb], timeout=120)
 
 
-def soon(look: Callable[[], T]) -> T:
+def soon[T](look: Callable[[], T]) -> T:
     return wait_until(look, within_s=60, what="the service")
 
 

@@ -18,7 +18,7 @@ def write_files(root: Path, files: dict[str, bytes]) -> Path:
 
 
 def paths_below(root: Path) -> list[Path]:
-    """Lists a tree that is in use. `rglob` of Python 3.11 fails if a directory is removed meanwhile."""
+    """Lists a tree that is in use, in which directories may be removed meanwhile."""
     return [Path(top, name) for top, directories, files in os.walk(root) for name in directories + files]
 
 

@@ -24,7 +24,7 @@ AT = 4e9
 TERM = 1
 
 #: The words are empty for a command that only prepares another one.
-Commands = Generator[tuple[str, c.AnyLogCommand], Any, None]
+Commands = Generator[tuple[str, c.AnyLogCommand], Any]
 Shape = Callable[[float], Commands]
 
 

@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import aiohttp
 
@@ -24,7 +23,6 @@ from depalma.model.protocol import FromAgent, Heartbeat, Hello, ToAgent
 from depalma.state.commands import SubmitJob
 from tests.support.certificates import throwaway_secrets
 
-F = TypeVar("F")
 FACTS = HostFacts(slots=2, cpus=2, memory_bytes=1, gpus=0, version=__version__, python="3.11", address="127.0.0.1")
 COMMAND = JobSpec(kind="command", argv=("true",))
 
@@ -73,7 +71,7 @@ class ManualAgent:
         """Sends a frame."""
         await self.websocket.send_bytes(protocol.encode(frame))
 
-    async def next(self, kind: type[F], timeout_s: float = 30) -> F:
+    async def next[F](self, kind: type[F], timeout_s: float = 30) -> F:
         """Returns the next frame of a kind and keeps the others."""
         async with asyncio.timeout(timeout_s):
             while True:
@@ -128,7 +126,7 @@ def succeeded(ref: AttemptRef) -> Report:
     return Report(*ref, "succeeded", exit_code=0, started_at=1.0, finished_at=1.5)
 
 
-async def beating_until(one: ManualAgent, kind: type[F]) -> F:
+async def beating_until[F](one: ManualAgent, kind: type[F]) -> F:
     """Sends heartbeats until a frame of a kind arrives, and returns that."""
     waiting = asyncio.create_task(one.next(kind))
     sequence = 0

@@ -89,7 +89,7 @@ class Replicas:
             leader = await self.wait_for_leader()
             try:
                 return await leader.propose(command, timeout_s=2.0)
-            except (NotLeader, OutcomeUnknown):
+            except NotLeader, OutcomeUnknown:
                 pass
             if time.monotonic() > deadline:
                 raise TooLate(self.describe())

@@ -9,13 +9,12 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from types import CoroutineType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from depalma.testing.clock import Timeline
 
 #: how often a frozen process is checked
 _LOOK_S = 0.002
-ResultT = TypeVar("ResultT")
 
 
 class SimLoop(asyncio.AbstractEventLoop):
@@ -72,7 +71,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         """See asyncio."""
         return asyncio.Future(loop=self)
 
-    def create_task(self, coro: Coroutine[Any, Any, ResultT], **options: Any) -> asyncio.Task[ResultT]:  # type: ignore[override]
+    def create_task[ResultT](self, coro: Coroutine[Any, Any, ResultT], **options: Any) -> asyncio.Task[ResultT]:
         """See asyncio."""
         task = asyncio.Task(coro, loop=self, **options)
         task._log_destroy_pending = False  # type: ignore[attr-defined]  # the process may die before it

@@ -206,7 +206,7 @@ class SimMaster:
         async def do() -> None:
             try:
                 await work()
-            except (NotLeader, OutcomeUnknown, Rejected):
+            except NotLeader, OutcomeUnknown, Rejected:
                 answered(False)
             else:
                 answered(True)

@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -23,12 +23,11 @@ from depalma.local.forked_daemons import DaemonForkServer
 from depalma.local.polling import pause_s
 from tests.system.calm import CALM, START_S, STEADY
 
-T = TypeVar("T")
 Done = subprocess.CompletedProcess[str]
 Ctl = Callable[..., Done]
 
 
-def _wait_until(look: Callable[[], T], until: Callable[[T], object] = bool, timeout_s: float = 60.0) -> T:
+def _wait_until[T](look: Callable[[], T], until: Callable[[T], object] = bool, timeout_s: float = 60.0) -> T:
     """Returns what `look` sees once `until` accepts it; fails with what was last seen."""
     began = time.monotonic()
     deadline = began + timeout_s

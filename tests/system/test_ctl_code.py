@@ -93,7 +93,7 @@ def test_a_user_at_a_terminal_sees_who_is_waited_for(
         def look() -> str:
             try:
                 seen.extend(os.read(main, 65536))
-            except (BlockingIOError, OSError):
+            except BlockingIOError, OSError:
                 pass
             return re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", seen.decode(errors="replace"))
 

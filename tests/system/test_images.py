@@ -62,6 +62,8 @@ UPPER = tar_of(
     member("app/short cut/größe", b"through a link"),
     member("app/pipe", type=tarfile.FIFOTYPE),
 )
+#: This small image lacks the directory in /usr/local through which Debian's Python would get Depalma.
+LENT = {"PYTHONPATH": "/.depalma/tools/site-packages"}
 
 
 @pytest.fixture(scope="module")
@@ -92,6 +94,17 @@ def registry(top):
 @pytest.fixture(scope="module")
 def app(registry, layout) -> str:
     return registry.push(layout, "app")
+
+
+@pytest.fixture(scope="module")
+def app_with_client(registry, layout, top) -> str:
+    """Has what a `Client` needs on the image's Python 3.11. The agent lends such packages only to its own version."""
+    site, layer = "usr/lib/python3/dist-packages", top / "client.tar"
+    wanted = "--python-version", "3.11", "--only-binary", ":all:", "msgspec", "blake3", "pyfastcdc", "pathspec"
+    run(sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target", top / "client" / site, *wanted)
+    run("tar", "-c", "-f", layer, "-C", top / "client", site)
+    layout.add("app-with-client", layer, base="app")
+    return registry.push(layout, "app-with-client")
 
 
 @contextmanager
@@ -420,9 +433,8 @@ def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):
     ann.map("os:system", ["mkdir /many; cd /many; seq 2100 | xargs touch"], image=app).wait(100)
     temporary = ann.map("os:system", ["mkdir /tmp/work; echo 1 >/tmp/work/part"], image=app)
     assert "not kept" not in temporary.wait(100).logs(stream="stderr")
-    if sys.version_info[:2] == (3, 11):
-        large = ann.map(lambda name: Path(name).read_bytes() * 10**6, ["/app/data"], image=app)
-        assert list(large.results(100)) == [b"data" * 10**6]
+    large = ann.map("operator:mul", [b"data"], [10**6], image=app)
+    assert list(large.results(100)) == [b"data" * 10**6]
     with pytest.raises(JobFailed, match="has no working python3, which functions need"):
         list(ann.map(abs, [1], image=registry.push(layout, "bare")).results(100))
     layout.add("old", base="bare", config=("env=PYTHON_VERSION=3.9.2",))
@@ -478,12 +490,8 @@ def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until
         'python3 -c \'import depalma; depalma.Client().command(["true"], cwd=".").wait(60)\'',
     ],
 )
-def test_a_task_is_told_that_its_jobs_do_not_share_a_directory_of_its_image(ann, app, submission):
-    if submission.startswith("python3") and sys.version_info[:2] != (3, 11):
-        pytest.skip("only a Python of the agent's version can submit jobs")
-    # This small image lacks the directory in /usr/local through which Debian's Python would get these.
-    lent = {"PYTHONPATH": "/.depalma/tools/python3.11/site-packages"}
-    job = ann.command(shell(f"cd /etc; {submission}"), image=app, env=lent)
+def test_a_task_is_told_that_its_jobs_do_not_share_a_directory_of_its_image(ann, app_with_client, submission):
+    job = ann.command(shell(f"cd /etc; {submission}"), image=app_with_client, env=LENT)
     output_of(job)
     assert "/etc is a directory of this task's image" in job.logs(stream="stderr")
 
@@ -502,9 +510,7 @@ def test_a_task_is_told_that_its_jobs_do_not_share_a_directory_of_its_image(ann,
         ("cd inner; python3 ../submit.py 'dict(project=\".\"), {}'", "red extra within"),
     ],
 )
-def test_a_job_of_a_task_keeps_the_image_whatever_it_adds(ann, app, tmp_path, submission, found):
-    if "submit.py" in submission and sys.version_info[:2] != (3, 11):
-        pytest.skip("only a Python of the agent's version can submit jobs")
+def test_a_job_of_a_task_keeps_the_image_whatever_it_adds(ann, app_with_client, tmp_path, submission, found):
     show = (
         "import importlib.util, os, sys; sys.path.append(os.getcwd()); "
         "print(os.getenv('COLOUR'), *filter(importlib.util.find_spec, ['extra', 'more', 'outer', 'within']))"
@@ -523,7 +529,7 @@ def test_a_job_of_a_task_keeps_the_image_whatever_it_adds(ann, app, tmp_path, su
             f"    print(client.command(['python3', '-c', {show!r}], **of_job).wait(60).logs())\n"
         )
         variables = {"MORE": more, "SHOW": show}
-        job = ann.command(shell(submission), image=app, packages=[extra], project=tmp_path, env=variables)
+        job = ann.command(shell(submission), image=app_with_client, packages=[extra], project=tmp_path, env=variables)
         assert output_of(job) == found
 
 

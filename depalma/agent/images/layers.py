@@ -7,22 +7,18 @@ import json
 import os
 import re
 import shutil
-import sys
 import tarfile
 import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import IO, Literal, NamedTuple, cast
 
+from compression import zstd
+
 from depalma.images.errors import ImageError
 from depalma.images.manifests import PIECE_BYTES
 from depalma.model.amounts import size_text
 from depalma.model.images import MAX_LAYER_BYTES
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 MAX_ENTRIES = 2_000_000
 _ENTRIES = "entries"

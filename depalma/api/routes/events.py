@@ -75,7 +75,7 @@ async def _stream(api: Api, request: web.Request, after: int) -> web.StreamRespo
             await asyncio.sleep(0)
             await hub.wait_until(partial(_moved, api, after, led), (ANY,), KEEP_ALIVE_S)
         await response.write_eof()
-    except (ConnectionError, TimeoutError):
+    except ConnectionError, TimeoutError:
         pass  # the reader went away or stopped reading; it can resume after the last index that it has
     return response
 

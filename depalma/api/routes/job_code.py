@@ -8,7 +8,7 @@ from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import Any
 
 from aiohttp import web
 
@@ -26,7 +26,6 @@ from depalma.http_server import abort
 from depalma.model.manifests import Chunk, Manifest
 from depalma.state.jobs import Job
 
-T = TypeVar("T")
 log = logging.getLogger(__name__)
 #: The packing thread waits at most this long for a read, so that it cannot keep a stopped master from exiting.
 _READ_S = 60.0
@@ -131,7 +130,7 @@ class _BlockingStore:
         """Returns the bytes of a blob that is not chunked, and blocks until the event loop has read them."""
         return self._wait(self._blobs.read(digest))
 
-    def _wait(self, reading: Coroutine[Any, Any, T]) -> T:
+    def _wait[T](self, reading: Coroutine[Any, Any, T]) -> T:
         """Runs a read on the event loop, and blocks the packing thread until it is done or _READ_S has passed."""
         return asyncio.run_coroutine_threadsafe(reading, self._loop).result(_READ_S)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from aiohttp import web
 from msgspec import Struct
 from msgspec.structs import replace
@@ -72,7 +70,6 @@ class JobsChanged(Struct, frozen=True, omit_defaults=True):
     function_jobs: list[FunctionJob] = []  #: of a retry: those among the changed jobs that call a function
 
 
-T = TypeVar("T", JobsToControl, JobsToSuspend, JobsToSet, JobsToRetry)
 _CONTROL = BodyDecoder(JobsToControl)
 _SUSPEND = BodyDecoder(JobsToSuspend)
 _RETRY = BodyDecoder(JobsToRetry)
@@ -161,7 +158,7 @@ def _as_stored(api: Api, changes: JobChanges | None) -> JobChanges | None:
     return replace(changes, labels=spec_as_stored(JobSpec(kind="command", labels=changes.labels), api.state).labels)
 
 
-def checked(wanted: T) -> T:
+def checked[T: (JobsToControl, JobsToSuspend, JobsToSet, JobsToRetry)](wanted: T) -> T:
     """Returns a request body unchanged, after checking the number of jobs and the length of `by`.
 
     Errors: Problem bad_field.

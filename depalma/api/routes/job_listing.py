@@ -10,7 +10,7 @@ import asyncio
 import time
 from bisect import bisect_left
 from collections.abc import Callable
-from typing import TypeVar, get_args
+from typing import get_args
 
 from aiohttp import web
 
@@ -28,7 +28,6 @@ from depalma.state.jobs import Job
 from depalma.state.queries.views import job_view
 from depalma.state.steps import Steps
 
-T = TypeVar("T")
 STATES: tuple[str, ...] = get_args(TaskState)
 #: Without `all` or `since`, jobs that ended longer ago are not listed.
 RECENT_S = 3600.0
@@ -88,7 +87,7 @@ async def accounting(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, AccountingPage(rows, following, notes, api.services.master_id))
 
 
-def _merged(
+def _merged[T](
     live: list[T], archived: list[T], looked_to: int, limit: int, id_of: Callable[[T], int]
 ) -> tuple[list[T], int | None]:
     """Merges live and archived rows into a page. Returns it, and the `before` of the next page or None.
@@ -105,7 +104,7 @@ def _merged(
     return rows, low or None
 
 
-async def _live(api: Api, wanted: JobQuery, before: int, limit: int, show: Callable[[Job], T]) -> list[T]:
+async def _live[T](api: Api, wanted: JobQuery, before: int, limit: int, show: Callable[[Job], T]) -> list[T]:
     """Returns up to `limit` matching jobs of the state with ids below `before`, newest first, converted by `show`."""
     is_long = len(wanted.name or "") > _SHORT_PATTERN
     fits = await api.in_thread(wanted.predicate) if is_long else wanted.predicate()

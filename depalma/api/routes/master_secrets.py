@@ -53,7 +53,7 @@ async def certificate_of(api: Api, master: MasterAddress) -> MasterCertificate |
             services.config.url(master) + _PATH, headers=headers, timeout=_TIMEOUT, ssl=verifying(services.trust)
         ) as answer:
             return msgspec.json.decode(await answer.read(), type=MasterCertificate)
-    except (aiohttp.ClientError, TimeoutError, msgspec.MsgspecError):
+    except aiohttp.ClientError, TimeoutError, msgspec.MsgspecError:
         return None
 
 
@@ -67,7 +67,7 @@ def _own_certificate(api: Api) -> MasterCertificate:
             preissued_certificates.lasts_until(files.member.read_bytes()),
             cas_in(files.ca_pem()),
         )
-    except (OSError, ValueError):
+    except OSError, ValueError:
         until, cas = 0.0, []
     hashes = tuple(hashlib.sha256(each).hexdigest() for each in cas)
     return MasterCertificate(services.master_id, expires_at, max(until, expires_at), hashes)

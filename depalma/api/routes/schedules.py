@@ -60,7 +60,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
         first_at = parse(wanted.cron).next_after(at, zone_of(wanted.zone))
     except BadCron as error:
         raise Problem("bad_field", str(error)) from None
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise bad_field(
             "zone", wanted.zone, "UTC, or a time zone such as Europe/Berlin that this master knows"
         ) from None

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -24,8 +24,6 @@ from depalma.state.queries.job_matches import JobMatches, JobSearch
 from depalma.state.queries.job_statistics import JobFigures
 from depalma.state.steps import Steps, batches
 
-K = TypeVar("K")
-V = TypeVar("V")
 KEEP_S = 30.0
 _MAX_ENTRIES = 100
 _MAX_DEPENDENTS = 1_000
@@ -34,7 +32,7 @@ _MAX_JOBS = 600_000
 _MAX_TASKS = 4_000_000
 
 
-class _Recent(Generic[K, V]):
+class _Recent[K, V]:
     """An LRU cache, bounded by its entries and their total size. An entry expires KEEP_S after its last use."""
 
     def __init__(self, size_of: Callable[[V], int], most: int) -> None:

@@ -98,4 +98,4 @@ def _hunks(old: list[bytes], new: list[bytes]) -> Iterator[bytes]:
 
 def _beyond_context(old: list[bytes], new: list[bytes]) -> int:
     """Returns how many equal lines at the start no hunk shows."""
-    return max(0, sum(takewhile(bool, map(bytes.__eq__, old, new))) - _CONTEXT)
+    return max(0, sum(takewhile(bool, map(bytes.__eq__, old, new, strict=False))) - _CONTEXT)

@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from math import ceil, log2
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -36,7 +35,6 @@ from depalma.state.jobs import Job
 from depalma.state.printable_text import moment as in_words
 from depalma.state.queries.job_statistics import ROWS, ran_at
 
-T = TypeVar("T")
 _MOST = 200
 _MAX_ARCHIVED_JOBS = 10_000
 #: When a period has more marks than are shown, these come first.
@@ -44,7 +42,7 @@ _NOTABLE = ("host.lost", "cluster.", "code.added")
 _ROWS = BodyDecoder(RowsRequest)
 
 
-async def _read(api: Api, work: Callable[[HistoryDatabase], T]) -> T:
+async def _read[T](api: Api, work: Callable[[HistoryDatabase], T]) -> T:
     """Runs a query on the history's database. Errors: Problem events_gone if the history is paused."""
     try:
         return await api.services.history.read(work)

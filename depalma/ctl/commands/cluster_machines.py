@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -19,7 +19,6 @@ from depalma.security.certificates import CA_FILE
 if TYPE_CHECKING:
     from depalma.deploy.cluster import Deployment, MachineOutcome
 
-Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 FILE = click.option(
     "-f",
@@ -65,7 +64,7 @@ _COLUMNS: Sequence[Column[Row]] = (
     help="Take all dependencies from the wheels in this directory, for machines without a package index.",
 )
 @click.option("--offline", is_flag=True, help="Send all dependencies from here; no machine uses a package index.")
-@click.option("--python", default="", metavar="PATH", help="Try this Python first on the machines (3.11 or newer).")
+@click.option("--python", default="", metavar="PATH", help="Try this Python first on the machines (3.14 or newer).")
 @click.option(
     "--wait", "wait_s", type=Seconds(min=0), default=60.0, metavar="S", show_default=True,
     help="Wait this many seconds for masters and agents to join.",

@@ -137,7 +137,7 @@ def _detail(body: bytes) -> str:
     """Returns why a master is not ready, given its answer, or the start of that answer if it is not JSON."""
     try:
         return str(json.loads(body).get("detail", ""))
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return body[:100].decode("utf-8", "replace")
 
 

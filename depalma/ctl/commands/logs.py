@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
@@ -27,9 +27,6 @@ from depalma.errors import Rejected
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson
-
-
-T = TypeVar("T")
 
 
 @command(
@@ -220,7 +217,7 @@ class _JobOutput:
             for lines in _until_empty(self._session, lambda: output.find(search)):
                 yield from lines
 
-    def _unless_unavailable(self, task: str, items: Iterable[T]) -> Iterator[T]:
+    def _unless_unavailable[T](self, task: str, items: Iterable[T]) -> Iterator[T]:
         """Yields a task's output. In a whole job, output that is gone is only a warning, so other tasks are printed."""
         try:
             yield from items
@@ -244,7 +241,7 @@ class _JobOutput:
             sys.stdout.buffer.flush()
 
 
-def _until_empty(session: CliSession, read: Callable[[], ApiCall[T]]) -> Iterator[T]:
+def _until_empty[T](session: CliSession, read: Callable[[], ApiCall[T]]) -> Iterator[T]:
     """Runs the API call that `read` makes again and again, and yields each result until one is empty."""
     while piece := session.run(read()):
         yield piece

@@ -256,7 +256,7 @@ def _jsonable(value: Any) -> Any:
     """Returns the value after a round trip through strict JSON (without NaN), or None if JSON cannot hold it."""
     try:
         return json.loads(json.dumps(value, allow_nan=False))
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return None
 
 

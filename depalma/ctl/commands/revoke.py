@@ -176,7 +176,7 @@ def _addresses(name: str) -> set[str]:
 
     try:
         return {name, *(str(found[4][0]) for found in socket.getaddrinfo(name, None))} if name else set()
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return {name}
 
 

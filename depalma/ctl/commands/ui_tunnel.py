@@ -21,8 +21,7 @@ def serve(masters: list[str], trust: Trust | None, port: int, on_ready: Callable
     """
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # Python 3.11 logs a traceback for each connection that ends as cancelled.
-        with contextlib.closing(writer), contextlib.suppress(asyncio.CancelledError):
+        with contextlib.closing(writer):
             if master := await _connect(masters, trust):
                 await asyncio.gather(_copy(reader, master[1]), _copy(master[0], writer))
 

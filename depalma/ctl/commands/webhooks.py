@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -18,8 +18,6 @@ from depalma.ctl.standard_streams import protect_stdout
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import WebhookSavedJson, WebhookViewJson
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 def _state(webhook: WebhookViewJson) -> str:
@@ -73,7 +71,7 @@ def webhook() -> None:
     """
 
 
-def _filters(function: F) -> F:
+def _filters[F: Callable[..., Any]](function: F) -> F:
     """Adds the options that select the events of a webhook."""
     for option in (
         click.option("--keep", type=Whole(1), metavar="N", help="Keep the latest N events, delivered or not."),

@@ -46,7 +46,7 @@ def _names(root: Path) -> list[str]:
     """Returns the files that `remember` has noted for a directory, as far as they still exist."""
     try:
         names = json.loads(_record_of(root).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     return [name for name in names if (root / name).is_file()]
 

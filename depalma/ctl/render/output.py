@@ -20,6 +20,7 @@ from depalma.ctl.session import CliSession
 
 Row = Mapping[str, Any]
 #: A row as JSON, mostly of a type in client/routes/json_types.py.
+# Not a type parameter, for which mypy would infer no variance: a column of any mapping serves each kind of row.
 R = TypeVar("R", bound=Mapping[str, object], contravariant=True)
 
 #: Colours of states on a terminal; everything else is the terminal's own colour.
@@ -129,7 +130,7 @@ def plain_table(
     widths = [max(cell_width(line[position]) for line in lines) for position in range(len(headings))]
     made = []
     for line in lines:
-        filled = list(map(_filled, line, widths, right))
+        filled = list(map(_filled, line, widths, right, strict=False))
         for place, colors in (styles or {}).items():
             if line[place] in colors:
                 filled[place] = click.style(filled[place], fg=colors[line[place]])
@@ -191,7 +192,7 @@ def _terminal_width() -> int:
     wanted = os.environ.get("COLUMNS", "")
     try:
         return int(wanted) if wanted.isdigit() else os.get_terminal_size(sys.stdout.fileno()).columns or 80
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 80
 
 

@@ -93,7 +93,7 @@ def _why_not_imported(module: str) -> str:
         )
     try:
         is_sent = any(found.name == path for found in ProjectSnapshot(Path.cwd()).files)
-    except (ConfigError, OSError):
+    except ConfigError, OSError:
         return f"check that {path} is part of the project"
     if is_sent:
         return f"{path} was sent, but is not on Python's path; make it a package in pyproject.toml, or set PYTHONPATH"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 from rich.cells import cell_len, chop_cells, set_cell_size
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
     )
 
 
-R = TypeVar("R")
 #: From this width on, machines stand beside jobs.
 TWO_COLUMNS = 150
 _GAP = 3
@@ -73,7 +72,7 @@ class ClusterPicture(NamedTuple):
     gpus: GpuPageJson | None = None  #: the first page of the cluster's GPUs
 
 
-class Section(NamedTuple, Generic[R]):
+class Section[R](NamedTuple):
     """A heading and its rows; rows that do not fit are left out, and the heading says how many there are."""
 
     title: str

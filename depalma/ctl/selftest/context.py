@@ -5,14 +5,13 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 
 from depalma.client.client import Client
 from depalma.client.job import JobHandle
 from depalma.errors import DepalmaError
 from depalma.model import TaskView
 
-T = TypeVar("T")
 TAG = "selftest"
 _LOWEST_PRIORITY = -1_000_000
 #: The time limit of jobs, as a multiple of `wait_s`. They outlast every check, but end by themselves if this program is
@@ -62,7 +61,7 @@ class Selftest:
         for job in left:
             self.client.job(job).wait(self.wait_s)
 
-    def wait_for(self, what: str, look: Callable[[], T | None]) -> T:
+    def wait_for[T](self, what: str, look: Callable[[], T | None]) -> T:
         """Polls `look` for up to `wait_s`, and returns its first true value.
 
         `what` is for the error message. Errors: Failed.

@@ -7,21 +7,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from depalma.ctl.render.text_format import clean
 
-T = TypeVar("T")
 _PLACE = re.compile(r"%(\.?)([-#]?[0-9]{0,4})(.?)")
 
 
-class Column(NamedTuple, Generic[T]):
+class Column[T](NamedTuple):
     name: str  #: for -O
     title: str
     value: Callable[[T], object]
 
 
-def from_names(text: str, columns: Mapping[str, Column[T]]) -> str:
+def from_names[T](text: str, columns: Mapping[str, Column[T]]) -> str:
     """Translates a format of -O, such as `jobid:10,name`, into that of -o, such as `%10A%20j`. Errors: ValueError."""
     if text.lower() == "all":
         return "%all"
@@ -36,12 +35,12 @@ def from_names(text: str, columns: Mapping[str, Column[T]]) -> str:
     return "".join(parts)
 
 
-def expanded(form: str, columns: Mapping[str, Column[T]]) -> str:
+def expanded[T](form: str, columns: Mapping[str, Column[T]]) -> str:
     """Returns a format with all letters in the place of `%all`."""
     return "|".join(f"%{letter}" for letter in sorted(columns, key=str.swapcase)) if form == "%all" else form
 
 
-def letters_of(form: str, columns: Mapping[str, Column[T]]) -> list[str]:
+def letters_of[T](form: str, columns: Mapping[str, Column[T]]) -> list[str]:
     """Returns the letters of a format. Errors: ValueError."""
     letters = [match[3] for match in _PLACE.finditer(form)]
     for letter in letters:
@@ -50,7 +49,7 @@ def letters_of(form: str, columns: Mapping[str, Column[T]]) -> list[str]:
     return letters
 
 
-def sort(rows: list[T], keys: str, columns: Mapping[str, Column[T]]) -> None:
+def sort[T](rows: list[T], keys: str, columns: Mapping[str, Column[T]]) -> None:
     """Sorts rows in place by the format letters in `keys`, such as `-t,i`, where `-` reverses. Errors: ValueError."""
     for key in reversed(keys.split(",")):
         value = columns[letters_of(f"%{key.lstrip('+-')}", columns)[0]].value
@@ -64,7 +63,7 @@ def _sortable(value: object) -> tuple[int, str]:
     return str(value).count(":"), re.sub("[0-9]+", lambda digits: digits[0].zfill(20), str(value))
 
 
-def lines(rows: Sequence[T], form: str, columns: Mapping[str, Column[T]], *, header: bool) -> Iterator[str]:
+def lines[T](rows: Sequence[T], form: str, columns: Mapping[str, Column[T]], *, header: bool) -> Iterator[str]:
     """Yields the lines of a table. Values are cut to their widths; `#` is the width of the longest."""
     chosen = [columns[letter] for letter in letters_of(form, columns)]
     table = [[column.title for column in chosen]] * header
@@ -113,7 +112,7 @@ def accounting_lines(
         if is_parsable:
             yield options.get("delimiter", "|").join(cells if "parsable2" in options else [*cells, ""])
         else:
-            yield "".join(map(_fitted, cells, widths))
+            yield "".join(map(_fitted, cells, widths, strict=False))
 
 
 def _fitted(text: str, width: int) -> str:

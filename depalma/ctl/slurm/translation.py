@@ -21,7 +21,7 @@ import shlex
 import time
 from collections.abc import Callable, Mapping
 from math import ceil
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.host_lists import parse_hosts
@@ -36,7 +36,6 @@ from depalma.model.times import parse_moment
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson
 
-T = TypeVar("T")
 #: The fields of a host's view that say how much it offers.
 _Amount = Literal["slots", "memory_bytes", "gpus"]
 #: The line of options that come from the command line or the environment: they follow all of the script.
@@ -174,7 +173,7 @@ class Translation:
         target = "main" if self.signal.is_for_script else "steps"
         return {"warn_signal": f"{target}:{name}", "warn_before_s": max(1, self.signal.before_s)}
 
-    def _read(self, name: str, parse: Callable[[str], T]) -> T | None:
+    def _read[T](self, name: str, parse: Callable[[str], T]) -> T | None:
         """Returns the parsed value of an option, or None if it is not given or the setting `slurm` has translated it.
 
         A wrong value also gives None, and is added to `errors`.

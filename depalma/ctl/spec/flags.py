@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -18,7 +18,6 @@ from depalma.model.options import GROUPS, Option
 from depalma.model.quantities import parse_duration, parse_size_range
 from depalma.model.signals import parse_signal_option
 
-F = TypeVar("F", bound=Callable[..., Any])
 #: A job as other options name it: by its id, or by `last` or a name, which have a letter.
 JOB = r"[1-9][0-9]{0,17}|(?=[^:]*[^\W\d_])[^:]+"
 _WITH_FLAGS = [option for option in OPTIONS.values() if option.usage]
@@ -73,7 +72,7 @@ def main_change_options(*further: str) -> dict[str, str]:
     return {"--timeout": _NEW_TIME_LIMIT, "--cpus": OPTIONS["cpus"].help} | {flag: _SHORT_TEXTS[flag] for flag in flags}
 
 
-def spec_options(command: str) -> Callable[[F], F]:
+def spec_options[F: Callable[..., Any]](command: str) -> Callable[[F], F]:
     """Returns the decorator that gives a command its options of a job."""
 
     def settings_of(option: Option) -> dict[str, Any]:
@@ -83,7 +82,7 @@ def spec_options(command: str) -> Callable[[F], F]:
     return _decorator((option for option in _WITH_FLAGS if command not in option.not_in), settings_of)
 
 
-def change_options() -> Callable[[F], F]:
+def change_options[F: Callable[..., Any]]() -> Callable[[F], F]:
     """Returns the decorator for `set` and `retry`. Their help names no defaults, since what is not given stays."""
 
     def settings_of(option: Option) -> dict[str, Any]:
@@ -110,7 +109,9 @@ def _parameter_name(option: Option) -> str:
     return f"not_{option.keyword}" if option.default is True else option.keyword
 
 
-def _decorator(options: Iterable[Option], settings_of: Callable[[Option], dict[str, Any]]) -> Callable[[F], F]:
+def _decorator[F: Callable[..., Any]](
+    options: Iterable[Option], settings_of: Callable[[Option], dict[str, Any]]
+) -> Callable[[F], F]:
     """Returns a decorator that adds these job options to a subcommand, each with click's keywords from `settings_of`.
 
     They are added in reverse, as stacked decorators would be, so that the help lists them in their order.

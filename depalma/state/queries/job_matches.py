@@ -85,7 +85,7 @@ class JobMatches:
     def __len__(self) -> int:
         return len(self._places) + len(self.stale)
 
-    def update(self) -> Generator[None, None, None]:
+    def update(self) -> Generator[None]:
         """Matches the stale jobs again, and moves them in the sorted lists. Yields regularly, so that other work can
         run.
         """

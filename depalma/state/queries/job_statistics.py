@@ -150,7 +150,7 @@ class JobFigures:
         """
         return job is self.job and self._withdrawn == len(job.done) - job.done.ended
 
-    def update(self) -> Generator[None, None, None]:
+    def update(self) -> Generator[None]:
         """Adds the tasks that have ended since the last update, in slices of `ROWS` rows."""
         rows = self.job.done.rows
         while self.rows < rows:
@@ -180,7 +180,7 @@ class JobFigures:
         if not (rows := columns()).tasks:
             return
         job, started, finished = self.job, list(rows.started), list(rows.finished)
-        self._run_s.add(rows.tasks, list(map(sub, finished, started)))
+        self._run_s.add(rows.tasks, list(map(sub, finished, started, strict=False)))
         self._cpu_s.add(rows.tasks, rows.cpu_s)
         self._memory.add(rows.tasks, rows.peak_memory_bytes)
         states, lowest, others = job.states, job.first, []

@@ -574,15 +574,15 @@ def check_ctypes():
     return bytes(Header(1, (2, 3)))
 
 
-NEWER = {}
-if sys.version_info >= (3, 12):
-    exec(
-        "type Tree = list[Tree] | int\n"
-        "type Both[K] = tuple[K, K]\n"
-        "class Stack[V: int]:\n"
-        "    def top[W](self, other: W) -> V: ...\n"
-        "NEWER.update(tree=Tree, both=Both, stack=Stack)"
-    )
+type Tree = list[Tree] | int
+type Both[K] = tuple[K, K]
+
+
+class Stack[V: int]:
+    def top[W](self, other: W) -> V: ...
+
+
+NEWER = {"tree": Tree, "both": Both, "stack": Stack}
 if sys.version_info >= (3, 15):
     exec("ABSENT = NEWER['absent'] = sentinel('ABSENT')")
     exec("lazy import colorsys\ndef check_lazy_import(): return colorsys.ONE_THIRD")

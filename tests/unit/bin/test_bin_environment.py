@@ -20,6 +20,7 @@ def checkout(tmp_path: Path) -> Path:
     (tmp_path / "bin").mkdir()
     (tmp_path / "path").mkdir()
     shutil.copy(SCRIPT, tmp_path / "bin")
+    shutil.copy(SCRIPT.parents[1] / ".python-version", tmp_path)
     (tmp_path / "pyproject.toml").write_text("[project]\nname = 'x'\n")
     for tool in ("bash", "dirname", "cksum", "cat", "rm", "grep", "tee", "mkdir", "chmod"):
         (tmp_path / "path" / tool).symlink_to(shutil.which(tool) or pytest.skip(f"no {tool} here"))
@@ -46,13 +47,12 @@ def run(checkout: Path, command: str) -> subprocess.CompletedProcess[str]:
 
 def test_the_first_python_that_is_new_enough_is_taken(checkout: Path) -> None:
     program(checkout, "python3", "exit 1")  # too old
-    program(checkout, "python3.13", "echo 'a shim without its program' >&2; exit 127")
-    program(checkout, "python3.12", "exit 0")
-    program(checkout, "python3.11", "exit 0")
+    program(checkout, "python3.14", "echo 'a shim without its program' >&2; exit 127")
+    program(checkout, "python3.15", "exit 0")
 
     done = run(checkout, "find_python")
 
-    assert done.stdout.strip() == str(checkout / "path" / "python3.12")
+    assert done.stdout.strip() == str(checkout / "path" / "python3.15")
 
 
 def test_no_python_is_said_in_one_line(checkout: Path) -> None:
@@ -62,7 +62,7 @@ def test_no_python_is_said_in_one_line(checkout: Path) -> None:
 
     assert done.returncode == 1
     assert done.stderr.count("\n") == 1
-    assert "Python 3.11 or newer is needed" in done.stderr
+    assert "Python 3.14 or newer is needed" in done.stderr
     assert "3.9.2" in done.stderr
 
 
@@ -120,7 +120,7 @@ def test_a_failed_install_is_not_remembered(checkout: Path) -> None:
 def test_a_users_installation_stays_even_where_the_scripts_made_the_environment(checkout: Path) -> None:
     fake_pip(checkout, 0)
     assert run(checkout, 'use_venv test; echo "$venv"').stdout == f"{checkout}/.venv\n"
-    package = checkout / ".venv/lib/python3.11/site-packages/depalma"
+    package = checkout / ".venv/lib/python3.14/site-packages/depalma"
     package.mkdir(parents=True)
     (package / "__init__.py").touch()
 
@@ -143,7 +143,7 @@ def test_an_environment_from_which_a_process_runs_is_used_but_not_changed(checko
 
 def test_the_real_thing_has_a_python() -> None:
     done = subprocess.run(
-        ["bash", "-c", f". {SCRIPT}; $(find_python) -c 'import sys; print(sys.version_info >= (3, 11))'"],
+        ["bash", "-c", f". {SCRIPT}; $(find_python) -c 'import sys; print(sys.version_info >= (3, 14))'"],
         env={**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"},
         capture_output=True,
         text=True,

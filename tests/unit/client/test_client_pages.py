@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import msgspec
@@ -11,8 +11,6 @@ import msgspec
 from depalma.client import calls
 from depalma.client.http.transport import Request, Response
 from depalma.model import JobView, TaskCounts
-
-T = TypeVar("T")
 
 
 def job(number: int) -> JobView:
@@ -22,7 +20,9 @@ def job(number: int) -> JobView:
     )  # fmt: skip
 
 
-def played(call: Generator[Request, Response, T], pages: list[dict[str, Any]]) -> tuple[T, list[dict[str, list[str]]]]:
+def played[T](
+    call: Generator[Request, Response, T], pages: list[dict[str, Any]]
+) -> tuple[T, list[dict[str, list[str]]]]:
     """Returns what the call returns, and the queries that it made, when the master answers with these pages."""
     asked = []
     request = next(call)

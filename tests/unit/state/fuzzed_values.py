@@ -22,7 +22,7 @@ def fuzzed(command: c.AnyLogCommand, rng: random.Random) -> c.AnyLogCommand:
         changed = msgspec.structs.replace(command, **{name: _other(getattr(command, name), rng)})
         try:
             c.decode(c.encode(changed))
-        except (msgspec.MsgspecError, OverflowError):
+        except msgspec.MsgspecError, OverflowError:
             continue  # not of the field's type: no command at all (test_damaged_bytes_are_refused_alike)
         command = changed
     return command

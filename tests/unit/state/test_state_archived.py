@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import zlib
 from collections.abc import Generator
-from typing import TypeVar
 
 import msgspec
 import pytest
@@ -30,11 +29,10 @@ from depalma.state.queries.views import job_view, task_views
 from depalma.state.snapshot.records import JobRecord
 from depalma.state.task_states import SUCCEEDED
 
-T = TypeVar("T")
 AT = 1_795_000_000.0
 
 
-def result_of(work: Generator[None, None, T]) -> T:
+def result_of[T](work: Generator[None, None, T]) -> T:
     while True:
         try:
             next(work)

@@ -62,7 +62,7 @@ class Channel:
         try:
             kind, rank, length = _HEADER.unpack(await self._reader.readexactly(_HEADER.size))
             return Frame(Kind(kind), rank, await self._reader.readexactly(length))
-        except (asyncio.IncompleteReadError, OSError):
+        except asyncio.IncompleteReadError, OSError:
             return None
 
     async def receive_value(self) -> Any:

@@ -9,7 +9,7 @@ import os
 import signal
 from collections.abc import Coroutine, Mapping, Sequence
 from errno import ENOEXEC
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from depalma.ctl.slurm.steps.limits import adopt
 
@@ -17,9 +17,6 @@ _PR_SET_PDEATHSIG = 1
 _NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as in a shell
 #: All signals that a process can handle.
 SIGNALS = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
-
-
-T = TypeVar("T")
 
 
 class _QuietLoop(asyncio.SelectorEventLoop):
@@ -30,7 +27,7 @@ class _QuietLoop(asyncio.SelectorEventLoop):
         super().close()
 
 
-def run_with_children(main: Coroutine[Any, Any, T]) -> T:
+def run_with_children[T](main: Coroutine[Any, Any, T]) -> T:
     """Does what `asyncio.run` does, for a process whose children may end at any moment."""
     with asyncio.Runner(loop_factory=_QuietLoop) as runner:
         return runner.run(main)

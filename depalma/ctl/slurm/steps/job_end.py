@@ -20,5 +20,5 @@ def is_being_ended() -> bool:
             agent.connect(f"\0{os.environ['DEPALMA_AGENT_SOCKET']}-checkpoints")
             agent.sendall(b'{"type": "ending"}\n', socket.MSG_NOSIGNAL)
             return bool(json.loads(answer.read())["should_stop"])
-    except (KeyError, OSError, ValueError):
+    except KeyError, OSError, ValueError:
         return False
