@@ -80,7 +80,6 @@ def _files(directory: Path) -> Iterator[Path]:
 def unpack(stored: Path, condition: str, directory: Path) -> None:
     """Makes the directory of the cluster, in which each master has its log in this condition."""
     with tarfile.open(stored / ARCHIVE) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has none
         archive.extractall(directory)
     for agent in AGENTS:
         (directory / agent / "lock").touch()

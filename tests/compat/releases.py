@@ -110,7 +110,6 @@ def _unpack(archive: bytes, source: Path) -> None:
     """It appears as a whole: another worker may do the same at this moment, and one of the two is kept."""
     unpacked = Path(tempfile.mkdtemp(dir=source.parent))
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has none
         files.extractall(unpacked)
     try:
         unpacked.rename(source)

@@ -44,7 +44,6 @@ def test_a_backup_is_restored(name: str, kind: str, tmp_path: Path, fork_server:
     for master in MASTERS:
         shutil.rmtree(tmp_path / master)
     with tarfile.open(stored_by(name) / BACKUPS) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12 has none
         archive.extractall(tmp_path)
     file = tmp_path / CLUSTER_FILE
     config = json.loads(file.read_text())

@@ -36,7 +36,7 @@ class Load:
         before = self._progress()
         wait_until(
             self._progress,
-            lambda now: all(map(int.__gt__, now, before, strict=False)),
+            lambda now: all(map(int.__gt__, now, before, strict=True)),
             within_s=90,
             what="the load goes on",
         )

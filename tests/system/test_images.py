@@ -421,6 +421,21 @@ def test_a_private_image_is_only_its_users(ann, cluster, tokens, layout, top):
     assert not any(secret in stored for secret in (LOGIN[4:].encode(), base64.b64encode(LOGIN.encode())))
 
 
+@pytest.mark.parametrize("options", [{}, {"isolate": True, "preload": ["json"]}], ids=["pooled", "isolated"])
+def test_a_worker_runs_on_the_oldest_python(ann, app, tmp_path, options):
+    (tmp_path / "steps.py").write_text(
+        "import depalma, pathlib, sys\n"
+        "def step(text):\n"
+        "    pathlib.Path('ckpt/state').write_text(text)\n"
+        "    depalma.report(loss=0.5)\n"
+        "    depalma.checkpoint()\n"
+        "    return sys.version_info[:2], depalma.should_stop()\n"
+    )
+    job = ann.map("steps:step", ["saved"], image=app, project=tmp_path, checkpoint="ckpt", **options)
+    assert list(job.results(100)) == [((3, 11), False)]
+    assert (job.checkpoint() / "state").read_text() == "saved"
+
+
 def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):
     assert list(ann.map("os:getenv", ["COLOUR", "CLOUD_KEY"], image=app).results(100)) == ["red", None]
     assert list(ann.map("os:listdir", ["."], image=app, memory="1G", cwd="/app/old").results(100)) == [["b"]]
