@@ -251,13 +251,9 @@ def test_what_runs_on_the_python_of_a_job_keeps_the_syntax_of_3_11() -> None:
     listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["per-file-target-version"]
     parts = {part for pattern in listed for names in re.findall("{(.*)}", pattern) for part in names.split(",")}
     paths = {module_name(path): path for path in MODULES}
-    programs = (
-        "depalma.client",
-        "depalma.integrations",
-        "depalma.agent.workers.worker",
-        "depalma.agent.workers.forkserver",
-    )
-    waiting, reached = [module for module in paths if module.startswith(programs)], set()
+    waiting = [module for module in paths if module.startswith(("depalma.client", "depalma.integrations"))]
+    waiting += ["depalma.agent.workers.worker", "depalma.agent.workers.forkserver"]
+    reached = set()
     while waiting:
         if (module := waiting.pop()) not in reached:
             reached.add(module)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from depalma import items
+from depalma.ctl.map.command import _SHELL_OPERATOR
 from depalma.errors import Rejected
 from depalma.model.arrays import indices_of
 from depalma.model.images import IMAGE_COMMAND
@@ -287,6 +288,8 @@ async def test_whatever_is_typed_comes_back_and_its_copy_runs_the_same(lab: Lab,
         line = f"{rng.choice(['echo', 'exec echo', 'A=1 env', ' cd .;'])} {' '.join(words).replace('<<', '')}"
         typed = rng.choice([[line], ["t.sh", *words], [rng.choice(["echo", "A=1", "sh"]), "-c", *words]])
         verb, rows = rng.choice([("submit", ""), ("map", "::: a 'b c'"), ("map --header :", '::: lr 1 ::: n "\'" 3')])
+        if typed[0] == "t.sh" and verb != "submit" and any(map(_SHELL_OPERATOR.fullmatch, words)):
+            continue  # Without `--`, a map refuses a word that may be meant for a shell.
         await ctl(f"{verb} {'--' * (typed[0] != 't.sh')} {shlex.join(typed)} {rows}")
         job, ran = await bench.get("/v1/jobs/last"), what_runs(lab)
         (listed,) = (one for one in (await bench.get("/v1/jobs?limit=1000"))["jobs"] if one["id"] == job["id"])
