@@ -23,6 +23,8 @@ No cluster yet? `with LocalCluster() as cluster, cluster.client() as client:` st
 
 from __future__ import annotations
 
+import _thread
+import os
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -135,10 +137,16 @@ __all__ = [
 ]
 
 
+#: Before Python 3.15, an import fails with a deadlock if one thread begins with a package and another with its module.
+_importing = _thread.RLock()
+os.register_at_fork(after_in_child=lambda: globals().update(_importing=_thread.RLock()))
+
+
 def __getattr__(name: str) -> object:
     """Imports a public name at its first use, so that `import depalma` stays fast."""
     if name in _HOME:
-        value = getattr(import_module(_HOME[name]), name)
+        with _importing:
+            value = getattr(import_module(_HOME[name]), name)
         globals()[name] = value
         return value
     raise AttributeError(f"module 'depalma' has no attribute {name!r}")

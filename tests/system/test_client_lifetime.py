@@ -90,6 +90,19 @@ def test_ctrl_c_also_in_the_moment_in_which_a_wait_lets_its_lock_go(start: Start
     assert job.wait(60).state == "cancelled"
 
 
+def test_threads_may_be_the_first_to_use_different_names(start: Start) -> None:
+    """Without a lock, their imports cross in one program of three."""
+    for _ in range(10):
+        program = start("""
+            import depalma, sys, threading
+            sys.setswitchinterval(1e-5)
+            barrier = threading.Barrier(8)
+            for name in ["Executor", "Client"] * 4:
+                threading.Thread(target=lambda name=name: (barrier.wait(), getattr(depalma, name))).start()
+        """)
+        assert output(program) == ""
+
+
 def test_the_first_calls_come_from_many_threads_and_forks_meanwhile_work(start: Start) -> None:
     program = start("""
         import multiprocessing, sys, threading, time

@@ -85,7 +85,8 @@ def test_a_closed_client_holds_no_memory(cluster, client, wait_until):
 
 @pytest.mark.parametrize("way", ["executor", "map", "single calls", "graph", "isolated", "limited"])
 def test_a_file_that_a_module_keeps_open_is_whole_at_the_end(cluster, module, tmp_path, way):
-    source = "import functools, gzip\nopened = functools.cache(lambda path: gzip.open(path, 'at'))\n"
+    # Not gzip: on Python 3.14, a plain program loses such a file too.
+    source = "import functools, bz2\nopened = functools.cache(lambda path: bz2.open(path, 'at'))\n"
     journal = module("open_journal", f"{source}def record(path): print('line', file=opened(path))")
     paths = [str(tmp_path / "lines")] * 4
     with cluster.client() as client:
@@ -103,8 +104,8 @@ def test_a_file_that_a_module_keeps_open_is_whole_at_the_end(cluster, module, tm
             options = {"isolated": {"isolate": True}, "limited": {"memory": "300M"}}.get(way, {})
             client.map(journal.record, paths, max_running=1, **options).wait(60)
         if way in ("executor", "isolated"):  # These do not wait for the client's end.
-            assert journal.gzip.open(paths[0], "rt").read() == "line\n" * 4
-    with journal.gzip.open(paths[0], "rt") as file:
+            assert journal.bz2.open(paths[0], "rt").read() == "line\n" * 4
+    with journal.bz2.open(paths[0], "rt") as file:
         assert file.read() == "line\n" * 4
 
 
