@@ -17,6 +17,7 @@ from depalma.agent.monitor import attempt_packages
 from depalma.agent.monitor.fork_exec import ChildMessages, Program, SpawnError, append_to, enter
 from depalma.agent.monitor.messages import SENT_TERMINAL
 from depalma.agent.monitor.mounts import MayHang, Mounts
+from depalma.agent.monitor.task_limits import with_dropped_variables
 
 _RESOLVED_FOR_S = 2.0
 
@@ -70,7 +71,7 @@ class ProgramResolver:
         argv = request.argv
         path = self._find(argv[0], request.environment.get(b"PATH", os.defpath.encode()), request.cwd, messages)
         if request.limited is not None:
-            argv = request.limited([path, *argv[1:]], streams[1:3])
+            argv = request.limited(with_dropped_variables([path, *argv[1:]], request.environment), streams[1:3])
             path = argv[0]
         environment = {b"PWD": os.getcwdb(), **request.environment}  # A Makefile's `$(PWD)` relies on it.
         return Program(path, argv, environment, streams)

@@ -49,7 +49,6 @@ from depalma.agent.monitor.task_limits import (
     TaskLimits,
     shim,
     watched,
-    with_dropped_variables,
 )
 from depalma.agent.monitor.task_processes import TaskProcess
 
@@ -466,7 +465,7 @@ class Spawner:
                 streams = (stdin, fd, streams[2])
             limited = None
             if request.limits:
-                limited = partial(self._under_limits, process, TaskLimits(*request.limits), environment)
+                limited = partial(self._under_limits, process, TaskLimits(*request.limits))
             program = ProgramRequest(request.argv, environment, cwd or scratch, bool(cwd), streams, "", limited)
             self._begin(process, program, opened, pipes=not request.has_descriptor)
             if len(process.pipes) == 2 and all(process.output_paths):  # Both streams go to the slot's spools.
@@ -482,7 +481,7 @@ class Spawner:
         """Starts what a user runs inside a task, on its terminal, or with three descriptors as standard input, output
         and error. `limited` puts a command line under the limits of the task. Errors: SpawnError."""
         argv, environment, cwd, terminal = request.argv, self._environment(request), request.cwd, request.terminal
-        under_limits = None if limited is None else lambda argv, _: limited(with_dropped_variables(argv, environment))
+        under_limits = None if limited is None else lambda argv, _: limited(argv)
         opened: list[int] = []
         with told(), closed(opened):
             program = ProgramRequest(argv, environment, cwd, True, tuple(fds), terminal, under_limits)
@@ -569,18 +568,13 @@ class Spawner:
             return program
 
     def _under_limits(
-        self,
-        process: SpawnedProcess,
-        limits: TaskLimits,
-        variables: dict[bytes, bytes],
-        argv: list[bytes],
-        files: list[int],
+        self, process: SpawnedProcess, limits: TaskLimits, argv: list[bytes], files: list[int]
     ) -> list[bytes]:
         """Returns the command line that runs `argv` under limits, and watches them; `files`: where it writes."""
         watch = process.limit_watch = self._watch_limits(process, limits, files)
         if process.slot < 0:  # The kernel would add up the CPU time of all calls of a worker.
             limits = limits._replace(cpu_s=0.0)
-        return shim(limits, watch.group, with_dropped_variables(argv, variables))
+        return shim(limits, watch.group, argv)
 
     def _watch_limits(self, process: SpawnedProcess, limits: TaskLimits, files: list[int]) -> LimitWatch:
         """Makes the control groups and the watch for a task's limits. Only new output in `files` counts."""
