@@ -275,14 +275,14 @@ def test_a_silent_entry_point_that_skips_the_line_is_not_run_again(ann, layout, 
 
 def test_an_older_copy_of_the_project_in_the_image_is_named(ctl, ann, layout, registry, tmp_path, caplog):
     modules = "model.py", "src/lab.py"
-    older = tar_of(*(member(f"code/{path}", b"def age(): return 'old'") for path in modules))
+    older = tar_of(*(member(f"code/{path}", b"def age(*_): return 'old'") for path in modules))
     installed = "usr/local/lib/python3.11/dist-packages/tool.py"
     layout.add("copy", older, tar_of(member(installed)), base="debian", config=("env=PYTHONPATH=/code:/code/src",))
     image = registry.push(layout, "copy")
     for directory in ("src", "scripts"):
         (tmp_path / directory).mkdir()
     for path in modules:
-        (tmp_path / path).write_text("def age(): return 'new'")
+        (tmp_path / path).write_text("def age(*_): return 'new'")
     (tmp_path / "scripts/tool.py").touch()
     (tmp_path / "scripts/train.py").write_text("import lab, model; print(lab.age(), model.age())")
 
@@ -296,15 +296,14 @@ def test_an_older_copy_of_the_project_in_the_image_is_named(ctl, ann, layout, re
     assert (done.stdout, "in place of" in done.stderr) == ("new new\n", False)
     for env, age in [({}, "old"), ({"PYTHONPATH": ".:src:/code"}, "new")]:
         caplog.clear()
-        with ann.executor(image=image, project=str(tmp_path), env=env) as executor:
-            assert executor.submit("lab:age").result(120) == age
+        assert list(ann.map("lab:age", [None], image=image, project=str(tmp_path), env=env).results(120)) == [age]
         assert (rivals in caplog.text) is (age == "old")
         assert ("still imports from the image's PYTHONPATH" in caplog.text) is bool(env)
     assert installed in caplog.text
 
     caplog.clear()
-    with ann.executor(image=image, project=str(tmp_path), env={"PYTHONPATH": ":/code:/code/src"}) as executor:
-        assert executor.submit("model:age").result(120) == "new"
+    job = ann.map("model:age", [None], image=image, project=str(tmp_path), env={"PYTHONPATH": ":/code:/code/src"})
+    assert list(job.results(120)) == ["new"]
     assert "for model.py" not in caplog.text
 
 
@@ -448,8 +447,8 @@ def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):
     ann.map("os:system", ["mkdir /many; cd /many; seq 2100 | xargs touch"], image=app).wait(100)
     temporary = ann.map("os:system", ["mkdir /tmp/work; echo 1 >/tmp/work/part"], image=app)
     assert "not kept" not in temporary.wait(100).logs(stream="stderr")
-    large = ann.map("operator:mul", [b"data"], [10**6], image=app)
-    assert list(large.results(100)) == [b"data" * 10**6]
+    large = ann.map("builtins:bytes", [4 * 10**6], image=app)
+    assert list(large.results(100)) == [bytes(4 * 10**6)]
     with pytest.raises(JobFailed, match="has no working python3, which functions need"):
         list(ann.map(abs, [1], image=registry.push(layout, "bare")).results(100))
     layout.add("old", base="bare", config=("env=PYTHON_VERSION=3.9.2",))
