@@ -24,7 +24,7 @@ from depalma.client.job import JobHandle
 from depalma.client.options import FunctionOptions
 from depalma.errors import DepalmaError, Rejected
 from depalma.integrations import dask_caller
-from depalma.integrations.dask_processes import CREDENTIALS, HOLD, SCHEDULER, SETTINGS, WORKER
+from depalma.integrations.dask_processes import CREDENTIALS, HOLD, SCHEDULER, SETTINGS, WORKER, MutualTls
 from depalma.model import FINAL_STATES, JobView
 
 log = logging.getLogger(__name__)
@@ -99,7 +99,7 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         size = {"nthreads": max(1, int(fields.get("cpus", 1))), "memory_limit": fields.get("memory_bytes") or "auto"}
         size |= {key: value for key, value in (worker_options or {}).items() if key in size}
         common = {option: of_workers.pop(option) for option in _COMMON_OPTIONS if option in of_workers}
-        security = Security.temporary()
+        security = MutualTls.temporary()
         common |= {"name": f"{options.get('name', 'dask')}-scheduler", "on_host": scheduler_host}
         scheduler = _SchedulerJob(self, client, security, common, size | dict(worker_options or {}), n_workers)
         if not asynchronous:

@@ -14,9 +14,11 @@ import os
 import pickle
 import signal
 import socket
+import ssl
 import sys
 import tempfile
 import zlib
+from collections.abc import Callable
 from functools import partial
 from ipaddress import ip_address
 from typing import Any
@@ -52,11 +54,50 @@ _CONNECT_S = 15.0
 _TEARDOWN_S = 40.0
 
 
+def _clearing_errors(method: Callable[..., Any]) -> Callable[..., Any]:
+    def call(*arguments: Any, **options: Any) -> Any:
+        try:
+            return method(*arguments, **options)
+        except OSError as error:
+            if not isinstance(error, ssl.SSLError):
+                with contextlib.suppress(ssl.SSLError):  # Python clears the queue only when it raises an SSLError.
+                    ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).set_ciphers("none of them")
+            raise
+
+    return call
+
+
+class _TlsSocket(ssl.SSLSocket):
+    """Python leaves a broken pipe in OpenSSL's queue of errors, which all connections of a thread share. Their next
+    reads would fail too, so Dask would lose all its peers when one leaves (CPython's issue 148594)."""
+
+    read = _clearing_errors(ssl.SSLSocket.read)
+    send = _clearing_errors(ssl.SSLSocket.send)
+    do_handshake = _clearing_errors(ssl.SSLSocket.do_handshake)
+
+
+class MutualTls(Security):  # type: ignore[misc]
+    """Dask's TLS, with sockets that fail one by one."""
+
+    def get_connection_args(self, role: str) -> dict[str, Any]:
+        """Returns the arguments with which Dask connects."""
+        return _with_own_sockets(super().get_connection_args(role))
+
+    def get_listen_args(self, role: str) -> dict[str, Any]:
+        """Returns the arguments with which Dask listens."""
+        return _with_own_sockets(super().get_listen_args(role))
+
+
+def _with_own_sockets(arguments: dict[str, Any]) -> dict[str, Any]:
+    arguments["ssl_context"].sslsocket_class = _TlsSocket
+    return arguments
+
+
 def security_of(certificate: str, key: str) -> Security:
     """Returns mutual TLS among all who have this key."""
     roles = ("client", "scheduler", "worker")
     fields = {f"tls_{role}_cert": certificate for role in roles} | {f"tls_{role}_key": key for role in roles}
-    return Security(require_encryption=True, tls_ca_file=certificate, **fields)
+    return MutualTls(require_encryption=True, tls_ca_file=certificate, **fields)
 
 
 def main(worker_options: dict[str, Any]) -> None:

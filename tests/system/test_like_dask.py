@@ -125,6 +125,33 @@ def python(environment, tmp_path):
     return call
 
 
+ONE_CONNECTION_BREAKS = """
+import socket, ssl, threading
+from depalma.integrations.dask_processes import MutualTls
+security = MutualTls.temporary()
+def connected():
+    near, far = socket.socketpair()
+    far = security.get_listen_args("scheduler")["ssl_context"].wrap_socket(far, True, False)
+    threading.Thread(target=far.send, args=(b"x",)).start()
+    near = security.get_connection_args("client")["ssl_context"].wrap_socket(near)
+    near.recv(1)
+    return near, far
+(broken, peer), (healthy, _) = connected(), connected()
+peer.close()
+healthy.setblocking(False)
+for use in (lambda: broken.send(b"x"), lambda: healthy.recv(1)):
+    try:
+        use()
+    except OSError as error:
+        print(type(error).__name__)
+"""
+
+
+def test_a_broken_connection_does_not_break_the_others(python) -> None:
+    _, of_healthy = python(ONE_CONNECTION_BREAKS).stdout.split()
+    assert of_healthy == "SSLWantReadError"
+
+
 ON_A_LOCAL_CLUSTER = """
 import os, threading, dask, depalma, distributed, psutil
 dask.config.set({"mine.password": "open sesame", "mine.lock": threading.Lock(), "mine.large": os.urandom(200_000)})
