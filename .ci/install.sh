@@ -100,12 +100,10 @@ install_tests_of_cpython() {
   go_without "Python 3.13 or 3.14 with the package test.test_concurrent_futures"
 }
 
-# For the tests of training. The build of conda-forge for the CPU comes without PyPI's gigabytes for CUDA.
+# For the tests of training. With the libraries of CUDA, that takes 6 GiB.
 install_pytorch() {
-  local python=.venv-torch/bin/python libraries=(deepspeed lightning transformers accelerate)
-  "$python" -c 'import torch, msgspec' 2>/dev/null ||
-    micromamba create -q -y --no-pyc -p "$root/.venv-torch" -c conda-forge python=3.14 pytorch-cpu nomkl msgspec ||
-    { make_venv "$venv/bin/python" "$root/.venv-torch" && .venv-torch/bin/pip install --quiet torch numpy msgspec; }
+  local python=.venv-torch/bin/python libraries=(torch numpy msgspec deepspeed lightning transformers accelerate)
+  [ -x "$python" ] || make_venv "$venv/bin/python" "$root/.venv-torch"
   "$DEPALMA_UV" pip install --quiet --python "$python" "${libraries[@]}" ||
     "$python" -m pip install --quiet --no-compile "${libraries[@]}"
   # The members of a job start at the same moment, and each would compile all these modules.

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -12,8 +14,9 @@ import pytest
 
 from chaos.waiting import wait_until
 from depalma import __version__
+from depalma.files.package_files import uv_program
 from tests.chaos.test_cluster_over_ssh import ROOT, Lab, actions, joined, lab, pids, states
-from tests.compat.releases import PREVIOUS, released
+from tests.compat.releases import COMMITS, PREVIOUS, released
 from tests.compat.upgrade_load import under_load
 
 pytestmark = pytest.mark.timeout(900)
@@ -198,16 +201,19 @@ def test_a_stopped_cluster_is_backed_up_before_its_upgrade_and_only_then(
         made.ctl("down")
 
 
-def test_the_first_release_is_upgraded_once_its_tasks_have_ended(
-    needs: Callable[..., None], tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    needs("sshd", "ssh", "ssh-keygen")
+def test_the_first_release_is_upgraded_once_its_tasks_have_ended(needs: Callable[..., None], tmp_path: Path) -> None:
+    """It runs on the Python of its time, so the upgrade has to find a newer one."""
+    needs("sshd", "ssh", "ssh-keygen", "/usr/bin/python3.11")
+    old, uv = tmp_path / "first", uv_program()
+    subprocess.run([uv, "venv", "--quiet", "--python", "/usr/bin/python3.11", old], check=True)
+    release = f"git+{ROOT.as_uri()}@{COMMITS['0.1']}"
+    subprocess.run([uv, "pip", "install", "--quiet", "--python", old, release, "pip"], check=True)
     (environments := tmp_path / "environments").mkdir()
     with lab("a", tmp_path, environments) as made:
         made.write({"m1": "a"}, {"h1": "a"})
-        made.environ["PYTHONPATH"] = str(released("0.1", tmp_path_factory).source)
+        made.python = str(old / "bin/python")
         made.ctl("init")
-        rows, _ = made.ctl("up", "--offline")
+        rows, _ = made.ctl("up", "--offline", "--python", "/usr/bin/python3.11")
         before = pids(rows)
         with made.client() as client:
             gate = tmp_path / "gate"
@@ -215,7 +221,7 @@ def test_the_first_release_is_upgraded_once_its_tasks_have_ended(
             job = client.post("/v1/jobs", {"kind": "command", "argv": waits})["id"]
             wait_until(lambda: client.get(f"/v1/jobs/{job}")["started_at"], within_s=60, what="the command runs")
 
-            del made.environ["PYTHONPATH"]
+            made.python = sys.executable
             rows, said = made.ctl("up", "--offline", code=1)
             assert "nothing was changed" in said
             assert pids(rows) == before
