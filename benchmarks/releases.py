@@ -3,7 +3,7 @@
 
     benchmarks/releases.py 0.3
     benchmarks/releases.py 0.3 --rounds 40 --only functions,failover
-    benchmarks/releases.py 0.5 --only functions,one_call --image python:3.11-slim
+    benchmarks/releases.py 0.5 --only functions,one_call --image python:3.14-slim
 
 Each side has a cluster of its own source: three masters, two agents with a slot each. After a round that warms them,
 they take turns of a second or less, first one ahead and then the other. Prints one JSON line a figure: both medians,
