@@ -139,7 +139,8 @@ __all__ = [
 
 #: Before Python 3.15, an import fails with a deadlock if one thread begins with a package and another with its module.
 _importing = _thread.RLock()
-os.register_at_fork(after_in_child=lambda: globals().update(_importing=_thread.RLock()))
+if hasattr(os, "register_at_fork"):  # Windows has no forks.
+    os.register_at_fork(after_in_child=lambda: globals().update(_importing=_thread.RLock()))
 
 
 def __getattr__(name: str) -> object:
