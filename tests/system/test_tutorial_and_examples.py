@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.warnings import warnings_in
+
 ROOT = Path(__file__).parents[2]
 TUTORIAL = (ROOT / "docs" / "tutorial.md").read_text()
 
@@ -62,6 +64,7 @@ def test_the_tutorial_prints_what_it_says(examples, tmp_path):
             done = shell(at_terminal if "--sort" in command else command, directory, environment)
             is_meant_to_fail = "--timeout 1s" in command
             assert bool(done.returncode) == is_meant_to_fail, done
+            assert is_meant_to_fail or warnings_in(done.stdout) == []
             for line in lines:
                 assert re.search(re.escape(line).replace("…", ".*"), done.stdout), (line, done)
     finally:
@@ -79,6 +82,7 @@ def run_example(name, examples, environment):
     command = re.search(rf"\]\({name}/.*`(.+)` \|$", (examples / "README.md").read_text(), re.MULTILINE)[1]
     done = shell(command, examples / name, environment)
     assert done.returncode == 0, done.stdout
+    assert warnings_in(done.stdout) == []
 
 
 def test_the_sweep_leaves_a_file_for_each_task(examples, environment, ctl, tmp_path):
