@@ -36,9 +36,6 @@ WAYS = {
     "cr": lambda text: text.replace("\n", "\r").encode(),
     "powershell": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
     "big-endian": lambda text: f"\ufeff{text}".encode("utf-16-be"),
-    "unmarked utf-16": lambda text: text.encode("utf-16-le"),
-    "utf-32": lambda text: text.encode("utf-32"),
-    "windows-1252": lambda text: text.encode("cp1252"),
     "joined": lambda text: b"".join(line.encode("utf-8-sig") for line in text.splitlines(True)) + b"\x1a",
 }
 
@@ -78,27 +75,23 @@ def test_however_it_is_saved(name, tmp_path):
     for way, save in WAYS.items():
         path.write_bytes(save(text))
         assert read(path) == expected, way
-    for data, cause in ((b"#\nab\0cd\n", "UTF-8, line 2 has a NUL"), ("#\nab".encode("utf-16")[:-1], "UTF-16.*line 2")):
+    for data, cause in (
+        (b"#\nab\0cd\n", "UTF-8, line 2 has a NUL"),
+        ("#\nab".encode("utf-16")[:-1], "UTF-16.*line 2"),
+        ("#\nab".encode("utf-16-le"), "NUL byte; save it as UTF-8"),
+        ("#\nab".encode("utf-32"), "NUL byte; save it as UTF-8"),
+        ("#\ngrün: 1\n".encode("cp1252"), "in line 2; save it as UTF-8"),
+    ):
         path.write_bytes(data)
         with pytest.raises(Exception, match=f"{name}: .*{cause}"):
             read(path)
-
-
-@pytest.mark.parametrize(
-    "data",
-    ["привет мир".encode("cp1251"), "日本語".encode("shift_jis"), "grün".encode("mac_roman"), "schön".encode("cp850"),
-     "grün ".encode() + "grün".encode("latin-1")],
-)  # fmt: skip
-def test_other_encodings_are_not_taken_for_latin_1(data):
-    with pytest.raises(saved_text.BadText, match=r"^f: not UTF-8: byte .* in line 2; save it as UTF-8"):
-        saved_text.decode(b"first\r\n" + data, "f")
 
 
 def test_any_text_comes_back():
     rng = random.Random(3)
     for _ in range(300):
         text = "".join(rng.choices("ab \n\f\x85\u2028ü日😀", k=rng.randrange(20)))
-        for way in ("notepad", "cr", "powershell", "big-endian", "utf-32"):
+        for way in ("notepad", "cr", "powershell", "big-endian"):
             assert saved_text.decode(WAYS[way](text), "f") == text
 
 

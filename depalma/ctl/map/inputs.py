@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from collections import Counter
@@ -129,23 +128,25 @@ def parse_colsep(text: str) -> re.Pattern[str]:
 
 def _read(name: str, *, null: bool) -> list[str]:
     """Returns the arguments in a file, or in stdin for `-`: its lines, or with `null` its NUL-terminated parts."""
+    data = _bytes_of(name, b"\0" if null else b"\n")
+    if null:
+        return data.decode("utf-8", "surrogateescape").removesuffix("\0").split("\0") if data else []
+    try:
+        return saved_text.lines(saved_text.decode(data, _shown(name)))
+    except saved_text.BadText as error:
+        raise click.UsageError(f"{error} (a list of `find -print0` needs -0, and may have any bytes)") from error
+
+
+def _bytes_of(name: str, end: bytes) -> bytes:
+    """Returns the contents of a file of arguments, each of which ends with `end`. Errors: click.UsageError."""
     try:
         data = whole_files.read_or_stdin(name, whole_files.LIST_BYTES)
     except OSError as error:
         raise click.UsageError(f"{name}: {error.strerror}") from error
-    if data.count(b"\0" if null else b"\n") > MAX_TASKS:  # counted first, as a list takes many times the room
+    if data.count(end) > MAX_TASKS:  # counted first, as a list takes many times the room
         raise click.UsageError(f"{name}: the file has more than {MAX_TASKS:,} arguments, the limit of a job")
-    if null:
-        return data.decode("utf-8", "surrogateescape").removesuffix("\0").split("\0") if data else []
-    where = "stdin" if name == "-" else name
-    try:
-        found = saved_text.lines(saved_text.decode(data, where, keep_bytes=True, latin_1=False))
-    except saved_text.BadText as error:
-        raise click.UsageError(f"{error} (a list of `find -print0` needs -0)") from error
-    # Bytes that are not UTF-8 are Latin-1 of an editor, or the very names of files, as `ls` lists them.
-    odd = [] if data.isascii() else [line for line in found if re.search("[\udc80-\udcff]", line)]
-    if odd and not any(map(os.path.lexists, odd)):
-        as_bytes, found = found, saved_text.lines(saved_text.decode(data, where, keep_bytes=True))
-        how = "its bytes are passed as they are" if found == as_bytes else "it is read as Latin-1"
-        click.echo(f"warning: {where}: line {as_bytes.index(odd[0]) + 1} is not UTF-8; {how}", err=True)
-    return found
+    return data
+
+
+def _shown(name: str) -> str:
+    return "stdin" if name == "-" else name

@@ -62,8 +62,8 @@ def test_several_words_need_no_shell(words: list[str], argv: list[str]) -> None:
     assert task_argv(words, "a b") == [word.replace("{}", "a b") for word in argv]
 
 
-LINES = b"a\x0cb\nc\xe2\x80\xa8d\x85\n\n\xff\r\ne\rf\nlast"
-WORDS = ["a\x0cb", "c\u2028d\udc85", "", "\udcff", "e\rf", "last"]
+LINES = b"a\x0cb\nc\xe2\x80\xa8d\xc2\x85\n\n\xc3\xbf\r\ne\rf\nlast"
+WORDS = ["a\x0cb", "c\u2028d\x85", "", "\xff", "e\rf", "last"]
 
 
 def test_only_a_newline_ends_a_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -138,8 +138,8 @@ def test_the_two_meanings_of_tag(line, tags, tags_lines):
 def test_a_list_however_it_is_saved():
     for way, save in WAYS.items():
         assert dry_run("e", save("b.txt\ngrün\n")).stdout == "e b.txt\ne 'grün'\n", way
-    Path("gr\udcfcn").touch()
-    assert dry_run("e", b"gr\xfcn\n").stdout_bytes == b"e 'gr\xfcn'\n"
+    assert "stdin: not UTF-8: byte 0xfc at 2, in line 1; save it as UTF-8" in dry_run("e", b"gr\xfcn\n").stderr
+    assert dry_run("-0 e", b"gr\xfcn\0").stdout_bytes == b"e 'gr\xfcn'\n"
 
 
 @pytest.mark.parametrize(
