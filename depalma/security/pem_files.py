@@ -12,7 +12,7 @@ from depalma.model import saved_text
 def read_pem(file: Path) -> str:
     """Returns the text as ASCII, its lines neither indented nor quoted. Errors: OSError, also if it is no text."""
     try:
-        text = saved_text.decode(whole_files.read(file), "it holds no certificate")
+        text = saved_text.decode(whole_files.read(file), "it holds no certificate", keep_bytes=True)
     except saved_text.BadText as error:
         raise OSError(errno.EINVAL, str(error), str(file)) from error
     lines = saved_text.lines(text.replace("\xa0", " ").encode("ascii", "ignore").decode())

@@ -305,7 +305,7 @@ def _rules(file: str, stamp: Stamp | None, for_package: bool) -> IgnoreRules:
         if error.errno == errno.EFBIG:
             raise
         contents = b""
-    lines = saved_text.lines(saved_text.decode(contents, file, keep_bytes=True))
+    lines = saved_text.lines(saved_text.decode(contents, file))
     return IgnoreRules(lines, file, defaults=() if for_package else NOT_SENT)
 
 

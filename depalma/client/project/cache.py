@@ -124,7 +124,7 @@ class WatchedFiles:
         self.watch(directory / ".git")
 
     def text(self, path: Path) -> str:
-        """Returns a file's text in whatever encoding it was saved, and records the file as a dependency of the cache.
+        """Returns a file's text, and records the file as a dependency of the cache.
 
         The text is empty if the file is missing. Errors: ConfigError.
         """

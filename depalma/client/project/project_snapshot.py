@@ -209,7 +209,7 @@ def _read(path: str, *, cut: int = 0, before: str = "") -> list[_Rules]:
 @lru_cache(maxsize=256)  # A client looks through its project again and again.
 def _parsed(path: str, data: bytes) -> IgnoreFile:
     """Parses an ignore file. The patterns of `.depalmaignore` are checked, while Git's are taken as they are."""
-    lines = saved_text.lines(saved_text.decode(data, path, keep_bytes=True))
+    lines = saved_text.lines(saved_text.decode(data, path, keep_bytes=not path.endswith(_OWN_IGNORE_FILE)))
     if path.endswith(_OWN_IGNORE_FILE):
         return IgnoreFile(checked_patterns(lines, path))
     return IgnoreFile(lines)

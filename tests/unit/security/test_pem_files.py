@@ -10,7 +10,7 @@ from depalma.security.certificates import CertificateAuthority, load_certificate
 from depalma.security.trust import BadCA, Trust
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-32", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
 @pytest.mark.parametrize("line_end", ["\r\n", "\r", " \n> "])
 def test_it_is_the_same_ca(tmp_path: Path, encoding: str, line_end: str) -> None:
     ca, file = CertificateAuthority.make("lab"), tmp_path / "ca.crt"

@@ -90,7 +90,7 @@ def fetched(resolution: Resolution, *, hosts_reach_it: bool) -> set[str]:
         {"requirements.txt": "pie\r\napple == 1.0\r\n".encode("utf-16")},
         {
             "requirements.txt": "-r more/a.txt  # all\n",
-            "more/a.txt": "# für Jörg\npie\n-c b.txt".encode("latin-1"),
+            "more/a.txt": "# für Jörg\npie\n-c b.txt",
             "more/b.txt": "apple<2",
         },
     ],

@@ -11,6 +11,7 @@ import pytest
 
 from depalma.client.project.project_snapshot import GitFacts, ProjectSnapshot, git_facts, left_out_line
 from depalma.client.project.request import ProjectError
+from depalma.errors import DepalmaError
 from tests.support.user_projects import commit_all, git, write
 
 
@@ -52,12 +53,18 @@ def test_secrets_and_environments_stay_at_home(tmp_path):
     assert set(ProjectSnapshot(tmp_path).secrets) == {*secrets, ".ssh"}
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_depalmaignore_has_the_last_word(encoding, tmp_path):
     write(tmp_path, dict.fromkeys([".env", "a.bin", "b.bin", "Bücher/a"], ""))
     rules = {".gitignore": "*.bin\r\n.*ignore\r\n", ".depalmaignore": "!.env\r\n!a.bin\r\nBücher/\r\n"}
     write(tmp_path, {name: text.encode(encoding) for name, text in rules.items()})
     assert sent(tmp_path) == {".env", "a.bin"}
+
+
+def test_a_depalmaignore_whose_patterns_could_not_match_is_refused(tmp_path):
+    write(tmp_path, {"Bücher/a": "", ".depalmaignore": "Bücher/\n".encode("latin-1")})
+    with pytest.raises(DepalmaError, match=r"depalmaignore: not UTF-8.*save it as UTF-8"):
+        sent(tmp_path)
 
 
 def test_the_repository_around_a_project_counts_unless_it_ignores_the_project(tmp_path):
