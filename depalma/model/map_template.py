@@ -10,7 +10,7 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from depalma.model.amounts import counted
@@ -25,6 +25,10 @@ _UNSUPPORTED = re.compile(
     r"|0[#%]|choose_k|uniq)\}",
     re.DOTALL,
 )
+#: Any text in braces, apart from an ending such as `/.`. `%{name}` is that of curl and rpm.
+_BRACED = re.compile(r"(?<![$%])\{([^{}]+?)(?:\.|//|/\.|/)?\}")
+#: What is taken for the name of a column: words, and perhaps a unit, as in `Size (mm)`.
+_NAME = re.compile(r"[^\W\d]\w*(?:[ .-]\w+)*(?: \([^()]+\))?")
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
 
 
@@ -85,7 +89,7 @@ class Template:
         for match in _replacements(word, columns):
             if abs(int(match["position"] or 0)) > columns.count:
                 known = counted(columns.count, "column")
-                raise TemplateError(f"{match[0]}: the input has only {known}; see --colsep ({_AS_THEY_ARE})")
+                raise TemplateError(f"{match[0]}: the input has only {known} ({_AS_THEY_ARE})")
             before, position = word[position : match.start()], match.end()
             places.append(_Place(shell.before_value(before) if self._is_line else before, match, shell.quote))
         return places, word[position:]
@@ -197,6 +201,16 @@ def with_positions(text: str, headings: Sequence[str]) -> str:
         return text
     pattern = rf"(?<!\$)\{{({names})(|\.|//|/\.|/)\}}"
     return re.sub(pattern, lambda match: f"{{{headings.index(match[1]) + 1}{match[2]}}}", text)
+
+
+def texts_in_braces(text: str) -> list[str]:
+    """Returns what a command has in braces, apart from the replacement strings that need no header."""
+    return [match[1] for match in _BRACED.finditer(text) if not REPLACEMENT.fullmatch(match[0])]
+
+
+def unknown_names(text: str, headings: Collection[str]) -> list[str]:
+    """Returns the names in a command's braces that are not among the headings."""
+    return [name for name in texts_in_braces(text) if name not in headings and _NAME.fullmatch(name)]
 
 
 def filled(text: str, row: Row, number: int) -> str:

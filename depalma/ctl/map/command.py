@@ -21,7 +21,17 @@ from depalma.ctl.commands.wait import print_endings, wait_and_exit, watcher_for
 from depalma.ctl.interruptions import attending
 from depalma.ctl.map import joblog
 from depalma.ctl.map.halt import parse_halt
-from depalma.ctl.map.inputs import SEPARATORS, Source, parse_colsep, rows_of, separator, sources_of, split_header
+from depalma.ctl.map.inputs import (
+    SEPARATORS,
+    csv_table,
+    headings_of,
+    parse_colsep,
+    rows_of,
+    separator,
+    sources_of,
+    table_of,
+)
+from depalma.ctl.map.tables import Table, listed
 from depalma.ctl.map.tag_option import with_tag_told
 from depalma.ctl.option_values import Parsed
 from depalma.ctl.render.job_ending import exit_code
@@ -35,7 +45,15 @@ from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.jobs import Columns
 from depalma.model.map_rows import Row, argument_of
-from depalma.model.map_template import REPLACEMENT, Template, TemplateError, filled, with_positions
+from depalma.model.map_template import (
+    REPLACEMENT,
+    Template,
+    TemplateError,
+    filled,
+    texts_in_braces,
+    unknown_names,
+    with_positions,
+)
 from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, shell_for
 
 if TYPE_CHECKING:
@@ -47,7 +65,8 @@ _PRINTING = ("prints", "keep_order", "tag_lines", "tagstring", "ungroup", "line_
 _OPTION_GROUPS = {
     "Common options": OPTION_GROUPS["Common options"],
     "Arguments": (
-        "--arg-file", "--null", "--colsep", "--header", "--link", "--no-run-if-empty", "--literal-braces", "--open",
+        "--csv", "--arg-file", "--null", "--colsep", "--header", "--link", "--no-run-if-empty", "--literal-braces",
+        "--open",
     ),
     "Following the job": (
         "--print", "--keep-order", "--tag-lines", "--tagstring", "--ungroup", "--line-buffer", "--eta", "--joblog",
@@ -89,11 +108,14 @@ class _Map(CliCommand):
         "depalmactl map 'gzip -k {}' ::: /data/*.log",
         "depalmactl map --project . 'python train.py --rate {}' ::: 0.1 0.01",
         "ls /data/*.png | depalmactl map --retries 2 'convert {} {.}.jpg'",
-        "depalmactl map --colsep , 'convert {1} {2}' :::: names.csv",
+        "depalmactl map --csv runs.csv './fit --rate {rate} --layers {layers}'",
         "depalmactl map --keep-order --tag './fit {1} {2}' ::: a b ::: 0.1 0.2",
         "depalmactl map -j 4 --joblog log --resume-failed ./fetch :::: urls.txt",
         "depalmactl map 'expr 2 \"*\" {}' ::: $(seq 100)",
     ),
+)
+@click.option(
+    "--csv", metavar="FILE", help="Run a task for each row of this table. Its header names the columns: {rate}."
 )
 @click.option("-0", "--null", is_flag=True, help="Read arguments that end with NUL, as find -print0 writes them.")
 @click.option(
@@ -137,7 +159,7 @@ class _Map(CliCommand):
 @click.option("--line-buffer", "--lb", is_flag=True, help="Wait, and print whole lines as they come.")
 @click.option("--eta", "--progress", "--bar", is_flag=True, help="Wait, and show progress and time left on stderr.")
 @click.option("--joblog", "log", metavar="FILE", help="Wait, and log each task that ends to this file. +FILE appends.")
-@click.option("--resume", is_flag=True, help="Run only what is not in the joblog.")
+@click.option("--resume", is_flag=True, help="Run only the commands that are not in the joblog.")
 @click.option("--resume-failed", is_flag=True, help="Run only what the joblog does not list as succeeded.")
 @click.option(
     "--halt", "--halt-on-error", type=Parsed("halt", parse_halt), metavar="WHEN",
@@ -154,6 +176,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     """Run a command once for each argument, as one job.
 
     The arguments follow `:::`, or are the lines of the files after `::::`, or the lines of stdin.
+    With `--csv`, they are the rows of a table.
 
     `{}` stands for the argument. Without it, the argument goes at the end. `{.}` is the argument without its extension,
     `{/}` without its directory, and `{/.}` without both. `{//}` is its directory, `{#}` its number, `{%}` the slot.
@@ -168,7 +191,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     waits = session.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)
     given = _command(ctx, words)
-    headings, rows = _rows(session, given.words, words[len(given.words) :], options)
+    headings, rows = _rows(given.words, words[len(given.words) :], options)
     if not rows:
         session.narrate("there is no argument, so nothing was submitted")
         return
@@ -209,6 +232,8 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
         (resumes and options["log"] in (None, "-"), "--resume and --resume-failed need --joblog FILE"),
         (follows and options["is_open"], "--open cannot go with --joblog, --halt or printed output"),
         (options["header"] and options["is_open"], "--open cannot go with --header"),
+        (options["csv"] and options["is_open"], "--open cannot go with --csv"),
+        (options["csv"] and options["colsep"], "--csv finds commas, semicolons and tabs itself; leave out --colsep"),
         (options["halt"] and options["gang"], "--halt cannot go with --gang"),
         ((resumes or options["halt"]) and options["after_each"], "--after-each cannot go with --resume or --halt"),
         (options["prints"] and session.structured, f"the tasks' output is printed, so not -o {session.output}"),
@@ -237,6 +262,8 @@ def _refuse_replacements_in_paths(options: Options, headings: Row = ()) -> None:
 def _command(ctx: click.Context, words: Sequence[str]) -> Command:
     """Returns the command or script that stands before the first `:::`. Errors: click.UsageError if there is none."""
     at = separator(words)
+    if not at and ctx.params["csv"]:
+        raise click.UsageError("--csv takes the file, and the command follows: map --csv FILE 'CMD {name}'")
     if not at or not words[0].strip():
         raise click.UsageError(f"no command before '{words[0]}' (arguments that are commands run with 'eval {{}}')")
     if not follows_dashes(ctx):
@@ -279,9 +306,8 @@ def _tasks(given: Command, headings: Row, rows: list[Row], options: Options) -> 
         raise click.UsageError("with --open a task has one argument, and no {#}")
     numbers: Sequence[int] = range(1, len(rows) + 1)
     if options["resume"] or options["resume_failed"]:
-        outcomes = joblog.outcomes(options["log"].removeprefix("+"))
-        done = {number for number, succeeded in outcomes.items() if succeeded or not options["resume_failed"]}
-        numbers = [number for number in numbers if number not in done]
+        commands = (template.shown(row, number) for number, row in enumerate(rows, 1))
+        numbers = joblog.left_to_run(options["log"].removeprefix("+"), commands, failed_too=options["resume_failed"])
     return _Tasks(template, columns, rows, numbers)
 
 
@@ -299,28 +325,45 @@ def _refuse_shell_words(words: Sequence[str]) -> None:
         )
 
 
-def _rows(
-    session: CliSession, command_words: Sequence[str], words: Sequence[str], options: Options
-) -> tuple[Row, list[Row]]:
-    """Returns the names that `--header` gives to the columns, and the arguments of each task."""
+def _rows(command_words: Sequence[str], words: Sequence[str], options: Options) -> tuple[Row, list[Row]]:
+    """Returns the names that headers give to the columns, and the arguments of each task. Errors: click.UsageError."""
     words = [*(word for name in options["files"] for word in ("::::", name)), *words]
-    if options["stdin"] == "-" and (not words or ("::::" in words and "-" in words)):
+    reads_stdin = options["csv"] == "-" or not (words or options["csv"]) or ("::::" in words and "-" in words)
+    if options["stdin"] == "-" and reads_stdin:
         raise click.UsageError("stdin has the arguments here, so --stdin - is of no use: give them after ':::'")
-    sources = sources_of(words, null=options["null"])
+    sources = sources_of(words, null=options["null"]) if words or not options["csv"] else []
+    text = "" if options["literal_braces"] else " ".join([*command_words, options["tagstring"] or ""])
+    if options["ports"]:
+        text = text.replace("{port}", "")
     has_header = bool(options["header"])
-    headings, sources = split_header(sources, options["colsep"]) if has_header else ((), sources)
-    by_position = any(match["position"] for match in REPLACEMENT.finditer(" ".join(command_words)))
-    combines = options["link"] or has_header or (by_position and not options["literal_braces"])
-    if len(sources) > 1 and not combines and sum(word in SEPARATORS for word in words) == 1:
-        # Scripts rely on this; with combinations, their `cp {} dir` would get other arguments.
-        session.narrate("the files are read one after the other; for their combinations, put :::: before each")
-        sources = [Source([value for source in sources for value in source.values])]
-    rows = rows_of(
-        sources, link=options["link"], colsep=options["colsep"], skip_empty=options["skip_empty"], has_header=has_header
-    )
-    if empty := rows.count(("",)):
-        session.narrate(f"note: {count(empty, 'empty argument')}; -r skips them")
+    by_position = any(match["position"] for match in REPLACEMENT.finditer(text))
+    is_one_list = sum(word in SEPARATORS for word in words) == 1
+    if len(sources) > 1 and is_one_list and not (options["link"] or has_header or by_position):
+        raise click.UsageError(
+            "several files after one :::: are ambiguous: for their combinations, put :::: before each; "
+            "for the lines of all, use cat FILE… | depalmactl map"
+        )
+    tables = [table_of(source, options["colsep"], has_header=has_header) for source in sources]
+    if options["csv"]:
+        tables.insert(0, csv_table(options["csv"], {*texts_in_braces(text)} - {*headings_of(tables)}))
+    headings = headings_of(tables)
+    rows = rows_of(tables, link=options["link"], skip_empty=options["skip_empty"])
+    if headings and (unknown := unknown_names(text, headings)):
+        raise _no_such_column(unknown[0], tables)
+    if len(tables) == len(sources) == 1 and sources[0].file and not options["null"] and ("",) in rows:
+        line = [value.strip() for value in sources[0].values].index("") + 1
+        raise click.UsageError(f"{sources[0].file}, line {line} is empty; -r skips empty lines")
     return headings, rows
+
+
+def _no_such_column(name: str, tables: Sequence[Table]) -> click.UsageError:
+    """Returns the error for a `{name}` that no header has."""
+    found = "; ".join(f"{table.header_at} has {listed(table.names)}" for table in tables if table.names)
+    is_uncut = any(name in re.split(r'\s*[,;"]\s*', heading) for table in tables for heading in table.names)
+    advice = f'If the braces are meant for the program, write {{ {name}}} or {{""{name}}}'
+    return click.UsageError(
+        f"{{{name}}}: no column has this name: {found}. " + ("Read the table with --csv FILE" if is_uncut else advice)
+    )
 
 
 def _arguments(tasks: _Tasks) -> list[str]:

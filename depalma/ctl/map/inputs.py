@@ -5,13 +5,14 @@ from __future__ import annotations
 import re
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import chain, cycle, islice, product
 from math import prod
 from typing import NamedTuple
 
 import click
 
+from depalma.ctl.map.tables import Table, cut, from_csv
 from depalma.ctl.option_values import MAX_TASKS
 from depalma.files import whole_files
 from depalma.model import saved_text
@@ -28,6 +29,7 @@ class Source(NamedTuple):
 
     values: list[str]
     linked: bool = False
+    file: str = ""  #: its name in messages; empty for words
 
 
 def separator(words: Sequence[str]) -> int:
@@ -44,8 +46,11 @@ def sources_of(words: Sequence[str], *, null: bool = False) -> list[Source]:
     while words:
         end = 1 + separator(words[1:])
         mark, given, words = words[0], list(words[1:end]), words[end:]
-        lists = [_read(name, null=null) for name in given] if mark.startswith("::::") and given else [given]
-        sources += [Source(values, mark.endswith("+")) for values in lists]
+        linked = mark.endswith("+")
+        if mark.startswith("::::") and given:
+            sources += [Source(_read(name, null=null), linked, _shown(name)) for name in given]
+        else:
+            sources.append(Source(given, linked))
     return sources
 
 
@@ -59,58 +64,49 @@ def arguments_of(ctx: click.Context, words: Sequence[str], *, null: bool = False
     return arguments
 
 
-def split_header(sources: Sequence[Source], colsep: re.Pattern[str] | None) -> tuple[Row, list[Source]]:
-    """Returns the names of all columns, and the sources without their first values. Errors: click.UsageError."""
-    headings: list[str] = []
-    for source in sources:
-        names = _columns(source.values[:1], colsep)
-        # With more or fewer columns, the values of the following sources would get the wrong names.
-        for value in source.values[1:] if source is not sources[-1] else ():
-            if len(_columns([value], colsep)) != len(names):
-                raise click.UsageError(f"--header: {value!r} does not have the columns of {source.values[0]!r}")
-        headings += names
+def table_of(source: Source, colsep: re.Pattern[str] | None, *, has_header: bool) -> Table:
+    """Returns a source as a table, which has one column unless an option cuts it. Errors: click.UsageError."""
+    if colsep is None and not has_header:
+        return Table([(value,) for value in source.values], linked=source.linked)
+    return cut(source.values, source.file, colsep, has_header=has_header)._replace(linked=source.linked)
+
+
+def csv_table(name: str, wanted: Collection[str]) -> Table:
+    """Returns the table in a file, or in stdin for `-`, for a command with these names. Errors: click.UsageError."""
+    try:
+        return from_csv(saved_text.decode(_bytes_of(name, b"\n"), _shown(name)), _shown(name), wanted)
+    except saved_text.BadText as error:
+        raise click.UsageError(f"{error} (spreadsheets call that CSV UTF-8)") from error
+
+
+def headings_of(tables: Sequence[Table]) -> Row:
+    """Returns the names of the columns of all tables; none without a header. Errors: click.UsageError."""
+    headings = tuple(name for table in tables for name in table.names)
     if twice := [name for name, times in Counter(headings).items() if name and times > 1]:
-        raise click.UsageError(f"--header: two columns have the name {twice[0]!r}")
-    return tuple(headings), [source._replace(values=source.values[1:]) for source in sources]
+        places = dict.fromkeys(table.header_at for table in tables if twice[0] in table.names)
+        raise click.UsageError(f"{' and '.join(places)}: two columns have the name {twice[0]!r}")
+    return headings
 
 
-def _columns(values: Sequence[str], colsep: re.Pattern[str] | None) -> Row:
-    """Splits values as GNU parallel does: at `colsep` into trimmed columns, or else at tabs."""
-    if colsep is None:
-        return tuple(cell for value in values for cell in value.split("\t"))
-    return tuple((cell or "").strip(" \t\r\n") for value in values for cell in colsep.split(value))
-
-
-def rows_of(
-    sources: Sequence[Source],
-    *,
-    link: bool = False,
-    colsep: re.Pattern[str] | None = None,
-    skip_empty: bool = False,
-    has_header: bool = False,
-) -> list[Row]:
-    """Returns all combinations of the sources; with `link`, their n-th values together. Errors: click.UsageError."""
-    if not all(source.values for source in sources):
+def rows_of(tables: Sequence[Table], *, link: bool = False, skip_empty: bool = False) -> list[Row]:
+    """Returns all combinations of the tables' rows; with `link`, their n-th rows together. Errors: click.UsageError."""
+    if not all(table.rows for table in tables):
         if skip_empty:
             return []
         raise click.UsageError(_NOTHING)
     if link:
-        longest = max(len(source.values) for source in sources)
-        sources = [Source(list(islice(cycle(source.values), longest)), linked=True) for source in sources]
-    groups: list[list[list[str]]] = []
-    for source in sources:
-        if not (source.linked and groups):
-            groups.append([])
-        groups[-1].append(source.values)
-    tables = [list(zip(*group, strict=False)) for group in groups]
-    if (total := prod(map(len, tables))) > MAX_TASKS:
+        longest = max(len(table.rows) for table in tables)
+        tables = [Table(list(islice(cycle(table.rows), longest)), linked=True) for table in tables]
+    groups: list[list[Row]] = []
+    for table in tables:
+        if table.linked and groups:
+            groups[-1] = [left + right for left, right in zip(groups[-1], table.rows, strict=False)]
+        else:
+            groups.append(table.rows)
+    if (total := prod(map(len, groups))) > MAX_TASKS:
         raise click.UsageError(f"the arguments make {total:,} tasks; allowed: {MAX_TASKS:,}")
-    rows = tables[0] if len(tables) == 1 else [tuple(chain(*parts)) for parts in product(*tables)]
-    if colsep is not None or has_header:
-        rows = [_columns(row, colsep) for row in rows]
-    if skip_empty:
-        rows = [row for row in rows if "".join(row).strip()]
-    return rows
+    rows = groups[0] if len(groups) == 1 else [tuple(chain(*parts)) for parts in product(*groups)]
+    return [row for row in rows if "".join(row).strip()] if skip_empty else rows
 
 
 def parse_colsep(text: str) -> re.Pattern[str]:

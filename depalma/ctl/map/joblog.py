@@ -2,41 +2,78 @@
 
 from __future__ import annotations
 
+import codecs
 import hashlib
 import os
 import re
+import shlex
 import socket
 import sys
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, BinaryIO
 
 import click
 
 from depalma.files import whole_files
-from depalma.model import saved_text
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson
 
 _HEADING = b"Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand\n"
-_ENTRY = re.compile(r"([0-9]{1,18})(?:\t[^\t]*){5}\t(-?[0-9]+)\t([0-9]+)\t")
+_ENTRY = re.compile(r"^([0-9]{1,18})\t([^\t\n]*)(?:\t[^\t\n]*){4}\t(-?[0-9]+)\t([0-9]+)\t(.*?)\r?\n", re.MULTILINE)
+#: The host of an entry that GNU parallel has written for its own machine.
+_OF_PARALLEL = ":"
 
 
-def outcomes(path: str) -> dict[int, bool]:
-    """Returns whether each task in a joblog has ever succeeded, by its number. Errors: click.UsageError, OSError."""
+def left_to_run(path: str, commands: Iterable[str], *, failed_too: bool) -> list[int]:
+    """Returns the numbers, from 1, of the commands that a joblog does not list; `failed_too` counts only successes.
+
+    The log's numbers only tell equal commands apart, since the list may have changed.
+    Errors: click.UsageError, OSError.
+    """
+    logged = _entries(path, only_succeeded=failed_too)
+    left = []
+    for number, command in enumerate(commands, 1):
+        if logged.pop((number, command), None) is None:
+            left.append((number, command))
+    # Each entry that is left excuses one task, so that a repeated argument runs as often as it is given.
+    ours = Counter(command for (_, command), host in logged.items() if host != _OF_PARALLEL)
+    parallels = Counter(_words(command) for (_, command), host in logged.items() if host == _OF_PARALLEL)
+    numbers = []
+    for number, command in left:
+        if ours[command]:
+            ours[command] -= 1
+        elif parallels and parallels[words := _words(command)]:
+            parallels[words] -= 1
+        else:
+            numbers.append(number)
+    return numbers
+
+
+def _entries(path: str, *, only_succeeded: bool) -> dict[tuple[int, str], str]:
+    """Returns the host of each task in a joblog, by its number and command. Errors: click.UsageError, OSError."""
     try:
-        data = whole_files.read(path, whole_files.LIST_BYTES)
+        data = whole_files.read(path, whole_files.LIST_BYTES).removeprefix(codecs.BOM_UTF8)
     except FileNotFoundError:
         return {}
-    if data and not data.removeprefix(b"\xef\xbb\xbf").startswith(b"Seq\t"):
+    if data and not data.startswith(b"Seq\t"):
         raise click.UsageError(f"{path}: not a joblog in UTF-8: line 1 does not begin with Seq and a tab")
-    found: dict[int, bool] = {}
     # NUL stands for a line end within a command. What a crash has cut short is no entry: that task runs again.
-    for text in saved_text.lines(saved_text.decode(data.replace(b"\0", b" "), path, keep_bytes=True)):
-        if match := _ENTRY.match(text):
-            found[int(match[1])] = found.get(int(match[1])) or match[2] == match[3] == "0"
-    return found
+    return {
+        (int(number), command.replace("\0", "\n")): host
+        for number, host, code, signal, command in _ENTRY.findall(data.decode("utf-8", "surrogateescape"))
+        if code == signal == "0" or not only_succeeded
+    }
+
+
+def _words(command: str) -> tuple[str, ...]:
+    """Returns a command without its quotes, of which GNU parallel writes more than we do."""
+    try:
+        return tuple(shlex.split(command))
+    except ValueError:
+        return (command,)
 
 
 def tag_of(path: str) -> str:
@@ -58,7 +95,7 @@ def opened(path: str, *, append: bool) -> Iterator[BinaryIO]:
         else:
             file.seek(-1, os.SEEK_END)
             if file.read(1) != b"\n":
-                file.write(b"\n")
+                file.write(b" (cut short)\n")  # The beginning of one command may be the whole of another.
         file.flush()
         yield file
 

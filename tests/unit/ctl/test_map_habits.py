@@ -18,6 +18,7 @@ from depalma.ctl.map.halt import parse_halt
 from depalma.model.typed_commands import argv_of, line_of_task
 from tests.command_line import root_context
 from tests.support.maps import map_task
+from tests.support.seeds import SEED
 from tests.unit.test_saved_files import WAYS
 
 
@@ -26,7 +27,7 @@ def lists(own_environment, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PARALLEL_HOME", str(tmp_path))
     Path("ab").write_text("a\nb\n")
-    Path("table").write_text("x.y , 1,\n\nz\n")
+    Path("table").write_text("x.y , 1,\n\nz,2,3\n")
     Path("tabs").write_text("lr\tnet size\n0.1\t big\n0.2\tsmall\n")
     Path("null").write_text("a\nb\0c d\0")
 
@@ -47,11 +48,11 @@ def dry_run(line, stdin=None):
         "--link e ::: 1 2 3 :::: ab",
         "-r --colsep , e {1.} {2} {} :::: table",
         "-0 e :::: null",
-        "--header : e {wd} --lr={lr} {1} {#} {other} ::: lr 0.1 0.2 ::: wd 0 'a b'",
+        "--header : e {wd} --lr={lr} {1} {#} ::: lr 0.1 0.2 ::: wd 0 'a b'",
         "--header : 'e {f.} {f/} {f//} {f/.} {f2}' ::: f a/b.c d :::+ f2 1 2",
         "--header : e :::: ab tabs",
         "--header : --link e {n} '{net size}' {lr} :::: tabs ::: n 1 2 3",
-        "--header : --colsep , e {b} {a} ::: a,b '1 , 2' 3,4,5",
+        "--header : --colsep , e {b} {a} ::: a,b '1 , 2' 3,4",
     ],
 )
 def test_the_commands_are_those_of_parallel(line):
@@ -95,7 +96,9 @@ def test_no_value_breaks_out_and_the_line_shown_does_the_same(words, expected):
         ("--header 0 e :::: ab", "--header"),
         ("--header : e ::: lr", "nothing to map over"),
         ("--header : e :::: ab ab", "two columns have the name 'a'"),
-        ("--header : --colsep , e ::: a,b 1 ::: c 2", "'1' does not have the columns of 'a,b'"),
+        ("--header : --colsep , e ::: a,b 1 ::: c 2", "argument 2 has 1 column ('1'), but argument 1 has 2"),
+        ("e :::: ab ab", "put :::: before each"),
+        ("e :::: table", "table, line 2 is empty; -r skips"),
         ("--header : --stdout {a}.out e :::: ab", "in the command only"),
         ("--header : e {a} '>' out :::: ab", "'>' is ambiguous"),
         ("--header : --open e :::: ab", "cannot go with --header"),
@@ -111,7 +114,7 @@ def test_refused(line, said):
 
 
 def test_what_scripts_rely_on():
-    assert dry_run("e :::: ab ab").stdout == "e a\ne b\ne a\ne b\n"
+    assert dry_run("e ::: '' a").stdout == "e ''\ne a\n"
     assert dry_run("'e [0-9]{4} ${1%.*} ${#} {a,b}' ::: x").stdout == "e [0-9]{4} ${1%.*} ${#} {a,b} x\n"
     assert dry_run("--literal-braces 'e .{3} {.}' ::: x").stdout == "e .{3} {.} x\n"
 
@@ -150,10 +153,34 @@ def test_halt(text, code):
     assert parse_halt(text).exit_code(failed=2, succeeded=1, total=8, last_code=9) == code
 
 
+ENDED = {"state": "succeeded", "host": "h1", "exit_code": None, "signal": None, "started_at": None, "finished_at": 1.0}
+
+
 def test_a_joblog_that_a_crash_cut_short():
-    task = {"state": "lost", "host": "h1", "exit_code": None, "signal": None, "started_at": None, "finished_at": 1.0}
     with joblog.opened("log", append=True) as log:
-        log.write(joblog.line(1, task, "a\nb", 0) + joblog.line(2, task, "c", 0)[:9])
+        log.write(joblog.line(1, ENDED | {"state": "lost"}, "a\nb", 0) + joblog.line(2, ENDED, "e 12", 0)[:-2])
+    assert joblog.left_to_run("log", ["a\nb", "e 12", "e 1"], failed_too=False) == [2, 3]
     with joblog.opened("log", append=True) as log:
-        log.write(joblog.line(3, task | {"state": "succeeded"}, "d", 0))
-    assert joblog.outcomes("log") == {1: False, 3: True}
+        log.write(joblog.line(3, ENDED, "d", 0))
+    assert joblog.left_to_run("log", ["a\nb", "e 12", "d", "e 1"], failed_too=True) == [1, 2, 4]
+
+
+def test_each_command_runs_as_often_as_it_is_listed_however_the_list_grows():
+    rng = random.Random(SEED)
+    for trial in range(50):
+        commands, ran = [], []
+        for _ in range(5):
+            commands += rng.choices(["e a", "e 'a\n\tb'", "e 'a b'", "e \udcfc"], k=rng.randrange(3))
+            rng.shuffle(commands)
+            left = joblog.left_to_run(f"log{trial}", commands, failed_too=False)
+            with joblog.opened(f"log{trial}", append=True) as log:
+                log.writelines(joblog.line(number, ENDED, commands[number - 1], 0) for number in left)
+            ran += [commands[number - 1] for number in left]
+            assert sorted(ran) == sorted(commands)
+
+
+@pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")
+def test_a_log_of_parallel_is_resumed_although_it_quotes_otherwise():
+    work = "--joblog log 'true {} x{/}' ::: http://a/b=c 'd e' \"it's\" grün"
+    subprocess.run(["parallel", *shlex.split(work)], check=True)
+    assert dry_run(f"--resume {work.replace(':::', '::: new')}").stdout == "true new xnew\n"
