@@ -42,7 +42,8 @@ async def edit(lab: Lab, text: str, job: int | str = 2, path: str = "like", **mo
 
 
 def random_command(rng: random.Random, columns: int, *, has_headings: bool) -> str:
-    pieces = ["--x", "{}", "{1}", f"{{{columns}}}", "{.}.csv", "{1/.}", "{-1}", "{#}", "{%}", "'a {} b'", "{other}"]
+    pieces = ["--x", "{}", "{1}", f"{{{columns}}}", "{.}.csv", "{1/.}", "{-1}", "{#}", "{%}", "'a {} b'"]
+    pieces += ["{other}"] * (not has_headings)
     words = " ".join(["{}", *rng.choices(pieces + ["{c1}", f"{{c{columns}.}}"] * has_headings, k=rng.randrange(3))])
     shell_line = shlex.quote(f"cd . && echo {words}")
     return rng.choice([f"t.sh {words}", f"-- echo {words}", f"""-- bash -c 'echo "$@"' sh {words}""", shell_line])
@@ -57,7 +58,7 @@ async def test_a_copy_runs_what_a_new_map_of_its_command_runs(lab: Lab, ctl: Ctl
         lists = ([f"c{place + 1}"] * has_headings + rng.sample(VALUES, 2) for place in range(columns))
         rows = " ".join(f"::: {shlex.join(values)}" for values in lists)
         if not has_headings and rng.random() < 0.3:
-            options, rows = "--colsep ,", "::: a b.c,d,e"
+            options, rows = "--colsep ,", "::: a,,f b.c,d,e"
         earlier, *commands = (random_command(rng, columns, has_headings=has_headings) for _ in range(4))
         await ctl(f"map {options} {earlier} {rows}")
         for command in commands:
