@@ -11,15 +11,20 @@ import msgspec
 from depalma.client import functions, specs, submitting
 from depalma.client.core import ClientCore, CoreOwner, core_of
 from depalma.client.functions import Function
+from depalma.client.graph_entries import JobEntry, with_keywords, with_variables
 from depalma.client.job import JobHandle
-from depalma.client.job_fields import NamedDependency, several
+from depalma.client.job_fields import NamedDependency, bad_option, listed, several
 from depalma.client.job_inputs import split_inputs
 from depalma.client.job_results import JobResults
 from depalma.client.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
 from depalma.model.id_lists import parse_ids
+from depalma.model.jobs import Columns
+from depalma.model.map_rows import argument_of
+from depalma.model.map_template import REPLACEMENT
 from depalma.model.names import normalised
+from depalma.model.typed_commands import template_of
 
 _WHENS = ("ok", "fail", "any")
 
@@ -52,12 +57,18 @@ class JobGraph:
         *,
         cwd: str = "",
         array: int | str | None = None,
-        arguments: Iterable[specs.CommandArgument] | None = None,
+        arguments: Iterable[specs.CommandArgument | Sequence[specs.CommandArgument]] | None = None,
+        literal_braces: bool = False,
         **options: Unpack[JobOptions],
     ) -> str:
-        """Adds a command job, see `Client.command`; returns its name."""
+        """Adds a command job, see `Client.command`; returns its name.
+
+        With `arguments`, the command has the replacement strings of `depalmactl map`, such as `{/.}`. An argument that
+        is a list fills `{1}`, `{2}` and so on. With `literal_braces`, only `{}` is replaced.
+        """
         dependencies, options_left = _split(name, dict(options))
-        prepared = specs.command_job(argv, cwd=cwd, indices=array, arguments=arguments, options=options_left)
+        options_left |= {"cwd": cwd, "array": array, "arguments": arguments, "literal_braces": literal_braces}
+        prepared = _command_job(argv, options_left)
         return self._add(name, prepared, dependencies)
 
     def map(self, name: str, /, fn: Function, items: Iterable[Any], **options: Unpack[specs.FunctionOptions]) -> str:
@@ -114,37 +125,17 @@ def expect_notices(core: ClientCore, jobs: Iterable[PreparedJob], ids: Iterable[
         core.stream.watch(job, JobResults(job))
 
 
-class _AlternativeEntry(TypedDict, total=False):
-    cpus: float
-    memory: int | str
-    gpus: float
-    gpu_memory: int | str
-    gpu_model: str
-    resources: dict[str, int]
-
-
-class _JobEntry(JobOptions, total=False):
-    command: str | list[str]
-    cwd: str
-    array: int | str
-    arguments: list[str]
-    # What a file can say of these, which take more in Python:
-    after: str | list[str]  # type: ignore[misc]
-    after_each: str | list[str]  # type: ignore[misc]
-    alternatives: list[_AlternativeEntry]  # type: ignore[misc]
-
-
 class GraphFile(TypedDict):
     """The shape of a YAML file of jobs: where it has texts, and where numbers."""
 
-    jobs: dict[str, _JobEntry]
+    jobs: dict[str, JobEntry]
 
 
 def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dict[str, PreparedJob]:
     """Returns the jobs of a YAML document, by name: `jobs: {NAME: {command: …, after: …, OPTION: …}}`.
 
-    `command` is a list, or a line for the shell; other keys are `cwd`, `array`, `arguments` and the options of
-    `Client.command`. `defaults` are options for all jobs. Errors: GraphError that names the job and the key.
+    `command` is a list, or a line for the shell; graph_entries.py has the other keys. `defaults` are options for all
+    jobs. Errors: GraphError that names the job and the key.
     """
     if not isinstance(document, dict) or set(document) != {"jobs"} or not isinstance(document["jobs"], dict):
         keys = ", ".join(map(repr, document)) if isinstance(document, dict) else type(document).__name__
@@ -155,7 +146,12 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
     for name, entry in document["jobs"].items():
         if not isinstance(name, str) or not isinstance(entry, dict):
             raise GraphError(f"{name!r}: allowed: a name, and under it a mapping with command")
-        values = dict(entry)
+        try:
+            values = with_variables(with_keywords(entry))
+        except ValueError as error:
+            raise GraphError(f"{name}: {error}") from error
+        if values.pop("in_scratch", None) and values.setdefault("cwd", ""):
+            raise GraphError(f"{name}: give cwd or in_scratch, not both")
         command = values.pop("command", None)
         if is_line := isinstance(command, str) and bool(command):
             command = [command]
@@ -166,14 +162,11 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
                 values[option] = _with_id_lists(f"{name}: {option}", given, document["jobs"])
         dependencies, options = _split(name, values)
         options = _with_defaults(options, defaults or {})
-        array, arguments = options.pop("array", None), options.pop("arguments", None)
-        cwd = options.pop("cwd", "")
         try:
-            if arguments is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
-                arguments = several("arguments", arguments, str)
-            prepared = specs.command_job(
-                command, cwd=cwd, indices=array, arguments=arguments, options=options, is_line=is_line
-            )
+            if options.get("arguments") is not None:  # YAML would have turned 1.10 into 1.1, and 010 into 8
+                for row in _rows(options["arguments"]):
+                    several("arguments", row, str)
+            prepared = _command_job(command, options, is_line=is_line)
             # The dependencies were checked when they were read, and may still have names in place of ids.
             msgspec.convert(msgspec.to_builtins(prepared.spec) | {"after": ()}, type=type(prepared.spec))
         except msgspec.ValidationError as error:
@@ -185,6 +178,47 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
             raise GraphError(f"{name}: {error}") from error
         prepared_jobs[name] = prepared, dependencies
     return resolved(prepared_jobs)
+
+
+def _command_job(argv: Sequence[str], options: dict[str, Any], *, is_line: bool = False) -> PreparedJob:
+    """Returns a command job, whose `arguments` fill the replacement strings of a map. Errors: TypeError, ValueError."""
+    cwd, array, given = options.pop("cwd", ""), options.pop("array", None), options.pop("arguments", None)
+    if not isinstance(literal_braces := options.pop("literal_braces", None), bool | None):
+        raise bad_option("literal_braces", literal_braces, "true or false")
+    rows = None if given is None else _rows(given)
+    firsts = None if rows is None else [row[0] for row in rows]
+    job = specs.command_job(argv, cwd=cwd, indices=array, arguments=firsts, options=options, is_line=is_line)
+    if not rows and not job.spec.open:
+        return job
+    rows = rows or []
+    columns = Columns(count=len(rows[0]) if rows else 1, literal_braces=bool(literal_braces))
+    template = template_of(msgspec.structs.replace(job.spec, columns=columns))
+    for key in () if literal_braces else ("cwd", "stdout", "stderr", "outputs"):
+        if found := REPLACEMENT.search(str(getattr(job.spec, key))):
+            raise ValueError(f"{key}: {found[0]} is replaced in the command only")
+    # On several hosts, the tasks of one row share its number, so their indices do not tell it.
+    copies = job.spec.count // len(rows) if rows else 1
+    arguments = job.arguments
+    if columns.count > 1 or (template.is_numbered and copies > 1):
+        if job.spec.open:
+            raise ValueError("open: a task of an open job has one argument, and on several hosts no {#}")
+        columns = msgspec.structs.replace(columns, in_rows=True)
+        texts = (tuple(value.decode() for value in specs.packed_items("command", row)) for row in rows)
+        numbered = (
+            argument_of(columns, row, number if template.is_numbered else None) for number, row in enumerate(texts, 1)
+        )
+        arguments = [one.encode() for one in numbered for _ in range(copies)]
+    return msgspec.structs.replace(job, spec=msgspec.structs.replace(job.spec, columns=columns), arguments=arguments)
+
+
+def _rows(arguments: object) -> list[tuple[Any, ...]]:
+    """Returns the values of each task: an argument is one value, or a list of them. Errors: ValueError."""
+    given = listed("arguments", arguments, "texts, or of lists of them")
+    rows = [tuple(one) if isinstance(one, list | tuple) else (one,) for one in given]
+    for row in rows:
+        if not row or len(row) != len(rows[0]):
+            raise bad_option("arguments", list(row), f"as many values for each task as the first has: {list(rows[0])}")
+    return rows
 
 
 def _with_defaults(options: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:

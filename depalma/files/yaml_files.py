@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import cache
 from pathlib import Path
 from types import UnionType
@@ -47,8 +47,8 @@ def load(path: Path, shape: object) -> Any:
 def parse(text: str, shape: object, *, where: str) -> Any:
     """Parses a YAML text into dictionaries, lists and values, reading each value as the type that `shape` expects.
 
-    `shape` is a type made of structs, typed dictionaries, collections and unions. Errors: ConfigError whose message
-    begins with `where`.
+    `shape` is a type made of structs, typed dictionaries, collections and unions. A `datetime` or `timedelta` in it
+    is read as seconds. Errors: ConfigError whose message begins with `where`.
     """
     try:
         root = yaml.compose(text, Loader=_Loader)
@@ -135,6 +135,8 @@ def _scalar(node: yaml.ScalarNode, shapes: tuple[object, ...], field: str) -> An
         return truth
     if datetime in shapes:
         return 0.0 if text == "0" else parse_moment(text, time.time())
+    if timedelta in shapes:
+        return parse_duration(text) if text[:1].isdigit() else _number(node, field, whole=False)
     if int in shapes and re.fullmatch(r"[-+]?[0-9][0-9_]*", text):
         return int(text)
     if str in shapes or Sequence[str] in shapes:  # options of jobs take one text for a list of them

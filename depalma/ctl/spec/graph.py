@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma.client import submit_directory
+from depalma.client.graph_entries import with_keywords
 from depalma.client.graphs import GraphError, GraphFile, specs_of
 from depalma.client.job_fields import UPLOADED
 from depalma.client.named_jobs import spare_sources
@@ -73,8 +74,9 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
     specs = {}
     with project_errors():
         for name, spec in zip(prepared_jobs, session.upload(upload_all), strict=True):
-            default_files = {field: file for field, file in files.items() if field not in document["jobs"][name]}
-            needs_scratch = options["in_scratch"] or "inputs" in default_files
+            entry = with_keywords(document["jobs"][name])
+            default_files = {field: file for field, file in files.items() if field not in entry}
+            needs_scratch = entry.get("in_scratch", options["in_scratch"]) or "inputs" in default_files
             runs_here = submit_directory.runs_here(spec, needs_scratch=needs_scratch)
             here = submit_directory.current() if runs_here else None
             specs[name] = msgspec.to_builtins(replace(spec, submit_directory=here)) | default_files

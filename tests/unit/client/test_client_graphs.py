@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import re
+from pathlib import Path
+
 import pytest
 
 from depalma.client import specs
-from depalma.client.graphs import GraphError, specs_of
+from depalma.client.graph_entries import KEYWORDS
+from depalma.client.graphs import GraphError, GraphFile, JobGraph, resolved, specs_of
+from depalma.files import yaml_files
 from depalma.model import Dependency
+from depalma.model.jobs import OPTIONS
+from depalma.model.typed_commands import argv_of
 
 PREPARE = {"command": "make data"}
 
@@ -57,6 +64,74 @@ def test_what_is_wrong_is_named(document, said):
         specs_of(document)
 
     assert said in str(caught.value)
+
+
+def job_of(entry):
+    return specs_of(yaml_files.parse(f"jobs: {{a: {{{entry}}}}}", GraphFile, where="f"))["a"]
+
+
+def commands(job):
+    return [" ".join(argv_of(job.spec, argument.decode(), index)) for index, argument in enumerate(job.arguments)]
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        ("command: [e, '{/.}', '{#}', '{1}'], arguments: [in/a.png, 1.10]", ["e a 1 in/a.png", "e 1 2 1.10"]),
+        ("command: [e, '{2}', '{1.}'], arguments: [[a.b, 010], [c, '']]", ["e 010 a", "e  c"]),
+        ("command: [e, '{#}'], arguments: [a, b], hosts: 2", ["e 1", "e 1", "e 2", "e 2"]),
+        ("command: [e, '{.}'], arguments: [a.b], literal-braces: yes", ["e {.} a.b"]),
+    ],
+)
+def test_a_graph_has_the_replacement_strings_of_map(entry, expected):
+    assert commands(job_of(entry)) == expected
+
+
+def test_a_graph_in_python_has_them_too():
+    graph = JobGraph()
+    graph.command("a", ["e", "{2}", "{1/}"], arguments=iter([(Path("in/a"), 0.1)]))
+    assert commands(resolved(graph._jobs)["a"]) == ["e 0.1 a"]
+
+
+def test_options_have_the_names_of_the_command_line_too():
+    ours = "timeout_s: 5400, outputs: [o], on_host: h, max_running: 2, restartable: no, project: no, packages: [p]"
+    flags = "timeout: 1h30m, output: o, on-host: h, jobs: 2, not-restartable: yes, no-project: yes, with: [p]"
+    assert job_of(f"command: e, {flags}") == job_of(f"command: e, {ours}")
+    assert {flag[2:] for option in OPTIONS.values() for flag in option.flags} - {""} <= KEYWORDS.keys()
+
+
+def test_the_manual_lists_every_key():
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "graphs.md").read_text()
+    written = {name.replace("-", "_") for name in re.findall(r"`([a-z_-]+)`", page)}
+    assert {key.replace("-", "_") for key in KEYWORDS} - written == set()
+
+
+def test_variables_in_paths_are_the_submitters(monkeypatch):
+    monkeypatch.setenv("HOME", "/home/ann")
+    job = job_of(
+        "command: [$HOME/e, $X], arguments: ['${HOME}/a', $HOMES], cwd: $HOME/w, stdout: '${HOME}/out', "
+        "env: {A: '$HOME/c:$HOME', B: ~/c, C: pa$$word, D: ^a$, E: $5}"
+    )
+    assert (job.spec.cwd, job.spec.stdout) == ("/home/ann/w", "/home/ann/out")
+    assert list(job.spec.env.values()) == ["/home/ann/c:/home/ann", "/home/ann/c", "pa$word", "^a$", "$5"]
+    assert commands(job) == ["/home/ann/e $X /home/ann/a", "/home/ann/e $X $HOMES"]
+    assert job_of("command: echo $HOME").spec.line == "echo $HOME"
+
+
+@pytest.mark.parametrize(
+    ("entry", "said"),
+    [
+        ("command: 'e {2}', arguments: [a]", "a: {2}: the input has only 1 column"),
+        ("command: e, arguments: [[a, b], [c]]", "arguments: ['c'] given"),
+        ("command: e, arguments: [a], output: '{.}.jpg'", "outputs: {.} is replaced in the command only"),
+        ("command: e, env: {A: $NO_SUCH/a}", "a: env: A: $NO_SUCH is not set here"),
+        ("command: e, timeout: 5, timeout_s: 6", "timeout and timeout_s are the same option"),
+        ("command: e, in-scratch: yes, cwd: /w", "cwd or in_scratch"),
+    ],
+)
+def test_what_would_run_otherwise_than_meant_is_refused(entry, said):
+    with pytest.raises(GraphError, match=re.escape(said)):
+        job_of(entry)
 
 
 class Handle:
