@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from depalma.errors import ConfigError
-from depalma.files import whole_files, yaml_files
+from depalma.files import whole_files, yaml_files, yaml_shapes
 from depalma.model import MasterAddress, mail, saved_text
 from depalma.model.cards import MAX_GPUS
 from depalma.model.hosts import host_and_port
@@ -33,6 +33,16 @@ SPEAKS_TLS = ("prefer", "on")
 #: Names that custom resources cannot have (the state checks the same), as these are counted anyway.
 COUNTED_ANYWAY = frozenset({"memory", "memory_bytes", "gpu", "gpus", "slots", "cpus"})
 _NAME_RULE = "letters, digits, '.', '_', '-', at most 63, no leading sign"
+#: Keys that people know from other programs, and those of ours that they may mean.
+_MEANT: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(("cpus", "cpu", "cores", "threads"), ("slots",)),
+    **dict.fromkeys(("address", "addr", "hostname", "ip"), ("host",)),
+    **dict.fromkeys(("user", "username", "login"), ("ssh",)),
+    **dict.fromkeys(("directory", "path", "data_dir"), ("dir",)),
+    **dict.fromkeys(("nodes", "workers", "agents", "workstations"), ("hosts",)),
+    "name": ("id", "cluster"),
+    "id": ("name",),
+}
 #: A file that states 30 days differs from one that omits the setting (`Settings.results_last`). So the default is
 #: longer by less than a nanosecond, which survives every encoding. None cannot be the default, as users' code needs
 #: a number.
@@ -212,10 +222,20 @@ def _names(names: Iterable[str]) -> str:
 
 def load(path: Path) -> ClusterConfig:
     """Reads and checks a cluster file, and resolves `api_tls: auto`. Errors: ConfigError."""
+    return resolved(parse(text_of(path), where=str(path)), path)
+
+
+def text_of(path: Path) -> str:
+    """Returns the text of a cluster file. Its comments may be in any encoding. Errors: ConfigError."""
     try:
-        return resolved(_checked(yaml_files.load(path, ClusterConfig), str(path)), path)
-    except FileNotFoundError as error:
+        data = whole_files.read(path, whole_files.YAML_BYTES)
+    except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
+    # An accent in a comment must not keep a master from starting. A file with one elsewhere is decoded strictly.
+    text, marks = re.subn("[\udc80-\udcff]", "\ufffd", saved_text.decode(data, path, keep_bytes=True))
+    if marks and "\ufffd" in repr(yaml_files.parse(text, Any, where=str(path))):
+        return saved_text.decode(data, path)
+    return text
 
 
 def resolved(config: ClusterConfig, path: Path) -> ClusterConfig:
@@ -237,15 +257,12 @@ def _pem_of(file: Path) -> bytes:
 
 def parse(text: str, *, where: str = "cluster file") -> ClusterConfig:
     """Parses and checks the text of a cluster file. Errors: ConfigError, whose message begins with `where`."""
-    return _checked(yaml_files.parse(text, ClusterConfig, where=where), where)
-
-
-def _checked(raw: object, where: str) -> ClusterConfig:
-    """Converts parsed YAML into a validated configuration. Errors: ConfigError, whose message begins with `where`."""
+    raw = yaml_files.parse(text, ClusterConfig, where=where)
     try:
         config = with_normalised_names(msgspec.convert(raw, ClusterConfig))
     except msgspec.ValidationError as error:
-        raise ConfigError(f"{where}: {error}") from error
+        mismatch = next(yaml_shapes.mismatches(raw, ClusterConfig, "", _MEANT), error)
+        raise ConfigError(f"{where}: {mismatch}") from error
     problem = _problem(config)
     if problem:
         raise ConfigError(f"{where}: {problem}")

@@ -23,11 +23,11 @@ def config() -> None:
 def config_check(session: CliSession, file: Path) -> None:
     """Check a cluster file.
 
-    If a field is wrong, its name is printed and the exit code is 1.
+    A wrong key or value, or an address that cannot work, is named, and the exit code is 1. No machine is contacted.
     """
-    from depalma.config import load
+    from depalma.ctl import config_mistakes
 
-    checked = load(file)
+    checked = config_mistakes.checked(file)
     value = {
         "file": str(file),
         "ok": True,

@@ -58,7 +58,7 @@ def test_a_home_directory_is_expanded() -> None:
         ("cluster: lab", ["masters", "required"]),
         ("masters: [{id: m1, host: a, dir: b, prot: 1}]", ["prot", "masters[0]"]),
         (with_settings("leas_s: 3"), ["leas_s", "settings"]),
-        (with_settings("lease_s: soon"), ["lease_s", "float", "str"]),
+        (with_settings("lease_s: soon"), ["settings.lease_s: 'soon' given; allowed: a number"]),
         (with_settings("lease_s: 0.1"), ["lease_s: 0.1", "0.5 to 3600"]),
         (with_settings("lease_margin: 0"), ["lease_margin: 0", "0.15 to 10"]),
         (with_settings("heartbeat_s: 9"), ["heartbeat_s: 9", "third of lease_s"]),
@@ -67,7 +67,7 @@ def test_a_home_directory_is_expanded() -> None:
         (with_settings("output_keep_days: 0"), ["output_keep_days: 0", "more than 0"]),
         (with_settings("output_keep_bytes: 9"), ["output_keep_bytes: 9", "1048576 to"]),
         (with_settings("output_keep_tag_days: {audit: -1}"), ["output_keep_tag_days[audit]: -1", "more than 0"]),
-        (with_settings("output_keep_tag_days: [audit]"), ["output_keep_tag_days", "object"]),
+        (with_settings("output_keep_tag_days: [audit]"), ["output_keep_tag_days", "{NAME: VALUE}"]),
         (with_settings("on_cut_off: panic"), ["'panic'", "exit, rejoin"]),
         (f"masters: [{MASTER}]\nhosts: [{{name: h1}}, {{name: h1}}]", ["hosts.name", "'h1' is given twice"]),
         (f"masters: [{MASTER}]\nhosts: [{{name: 'a b'}}]", ["hosts.name", "'a b'", "allowed"]),
@@ -87,7 +87,17 @@ def test_a_home_directory_is_expanded() -> None:
         (with_host("resources: {cpus: 1}"), ["hosts[h1].resources: 'cpus'", "not cpus"]),
         (with_host("resources: {tape: -1}"), ["hosts[h1].resources.tape: -1", "0 to"]),
         (with_host(f"labels: {{a: {'x' * 1000}}}"), ["hosts[h1].labels", "1000 characters"]),
-        (with_host("labels: {a: [1]}"), ["labels", "str", "array"]),
+        (with_host("labels: {a: [1]}"), ["labels.a: [1] given; allowed: a text"]),
+        (with_host("cpus: 8"), ["hosts[0].cpus: unknown key; did you mean slots?"]),
+        (with_host("colour: red"), ["allowed: name, host, slots"]),
+        (with_host("idle_s: 900"), ["it belongs under owner"]),
+        (with_host("groups: office"), ["groups: 'office' given; allowed: a list in [ ], each entry a text"]),
+        (with_host("owner: {lower_s: soon}"), ["owner.lower_s", "a number, or null"]),
+        (f"masters: [{MASTER}]\nhosts: [ada, bob]", ["hosts[0]: 'ada' given", "such as {name: …}"]),
+        (f"masters: [{MASTER}]\nhosts:", ["hosts: nothing given", "a list"]),
+        (f"masters: [{MASTER}]\nlease_s: 5", ["it belongs under settings"]),
+        ("masters: [{name: m1, host: a, dir: b}]", ["did you mean id?"]),
+        ("masters: [{id: m1, host: a}]", ["masters[0].dir: this key is required"]),
         *(
             (with_settings(f"{field}: {value}"), [f"settings.{field}: ", "given; allowed: "])
             for field in (
@@ -101,8 +111,8 @@ def test_a_home_directory_is_expanded() -> None:
         ("masters: {a: 2024-13-45}", ["not YAML", "month"]),
         ("[" * 5000, ["not YAML", "nesting"]),
         ("masters: [", ["not YAML"]),
-        ("", ["object"]),
-        ("- a", ["object", "array"]),
+        ("", ["nothing given", "{masters: …}"]),
+        ("- a", ["['a'] given", "a mapping"]),
     ],
 )  # fmt: skip
 def test_a_refusal_names_the_field_and_what_is_allowed(text: str, words: list[str]) -> None:
@@ -122,6 +132,12 @@ def test_bytes_that_are_no_text_are_told_with_their_place(tmp_path: Path) -> Non
     file.write_bytes(b"cluster: \xe9\n")
     with pytest.raises(ConfigError, match=r"latin\.yaml: not UTF-8: byte 0xe9 at 9"):
         config.load(file)
+
+
+def test_a_comment_may_be_in_any_encoding(tmp_path: Path) -> None:
+    file = tmp_path / "latin.yaml"
+    file.write_bytes(f"# Büro\nmasters: [{MASTER}]  # für alle\n".encode("latin-1"))
+    assert config.load(file).master("m1").host == "10.0.0.1"
 
 
 def test_resources_cannot_be_called_what_the_state_counts_anyway() -> None:
