@@ -67,10 +67,13 @@ def init(session: CliSession, file: Path, renew: bool, new_ca: bool, drop_old_ca
     if renew + new_ca + drop_old_ca > 1:
         raise click.UsageError("--renew, --new-ca and --drop-old-ca are separate steps; give one of them")
     from depalma import config
+    from depalma.ctl import config_mistakes
     from depalma.security import secret_files
 
     wanted = config.load(file)
     directory = config.secrets_folder(file, wanted)
+    if not directory.exists():  # No cluster runs with this file yet.
+        config_mistakes.checked(file)
     addresses = {master.id: master.host for master in wanted.masters}
     ids = list(addresses)
     if new_ca:

@@ -87,6 +87,9 @@ def up(
     With a new release this is an upgrade, through which tasks go on. It first opens a copy of a master's data and saves
     a backup. Then it replaces the masters, with a pause of a few seconds, and each agent when its functions have ended.
     """
+    from depalma.ctl.config_mistakes import check_units
+
+    check_units(file)
     with deployment_of(session, file, ssh_config, autostart=not no_autostart, **settings) as deployment:
         outcomes = deployment.plan() if dry_run else deployment.up()
         show_machines(session, outcomes, install="install" if dry_run else "installed")
