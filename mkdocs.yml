@@ -112,6 +112,7 @@ nav:
           - reference/tasks.md
           - reference/job-control.md
           - reference/map.md
+          - reference/graphs.md
           - reference/files.md
           - reference/projects.md
           - reference/images.md
