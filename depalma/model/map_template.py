@@ -28,7 +28,7 @@ _UNSUPPORTED = re.compile(
 #: Any text in braces, apart from an ending such as `/.`. `%{name}` is that of curl and rpm.
 _BRACED = re.compile(r"(?<![$%])\{([^{}]+?)(?:\.|//|/\.|/)?\}")
 #: What is taken for the name of a column: words, and perhaps a unit, as in `Size (mm)`.
-_NAME = re.compile(r"[^\W\d]\w*(?:[ .-]\w+)*(?: \([^()]+\))?")
+COLUMN_NAME = re.compile(r"[^\W\d]\w*(?:[ .-]\w+)*(?: \([^()]+\))?")
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
 
 
@@ -210,7 +210,7 @@ def texts_in_braces(text: str) -> list[str]:
 
 def unknown_names(text: str, headings: Collection[str]) -> list[str]:
     """Returns the names in a command's braces that are not among the headings."""
-    return [name for name in texts_in_braces(text) if name not in headings and _NAME.fullmatch(name)]
+    return [name for name in texts_in_braces(text) if name not in headings and COLUMN_NAME.fullmatch(name)]
 
 
 def filled(text: str, row: Row, number: int) -> str:

@@ -347,9 +347,9 @@ def _rows(command_words: Sequence[str], words: Sequence[str], options: Options) 
     if options["csv"]:
         tables.insert(0, csv_table(options["csv"], {*texts_in_braces(text)} - {*headings_of(tables)}))
     headings = headings_of(tables)
-    rows = rows_of(tables, link=options["link"], skip_empty=options["skip_empty"])
     if headings and (unknown := unknown_names(text, headings)):
         raise _no_such_column(unknown[0], tables)
+    rows = rows_of(tables, link=options["link"], skip_empty=options["skip_empty"])
     if len(tables) == len(sources) == 1 and sources[0].file and not options["null"] and ("",) in rows:
         line = [value.strip() for value in sources[0].values].index("") + 1
         raise click.UsageError(f"{sources[0].file}, line {line} is empty; -r skips empty lines")

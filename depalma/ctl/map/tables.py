@@ -6,6 +6,7 @@ import csv
 import io
 import re
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
@@ -13,6 +14,7 @@ import click
 
 from depalma.model.amounts import counted
 from depalma.model.map_rows import Row
+from depalma.model.map_template import COLUMN_NAME
 
 _SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs"}
 #: The header is sought among so many rows that are not empty.
@@ -72,17 +74,21 @@ def from_csv(text: str, file: str, wanted: Collection[str]) -> Table:
     """Reads a table with a header, without its title and its empty rows. Errors: click.UsageError.
 
     `wanted` are the names in the command's braces. They tell the header from a title, and which separator is meant.
+    If the table has none of them, only its likeliest header is returned, for the caller's message.
     """
     lines, place = list(io.StringIO(text, newline="")), f"{file}, line"
     separators: Collection[str] = _SEPARATORS
     if lines and (stated := _STATED_SEPARATOR.fullmatch(lines[0].rstrip("\n"))):  # as Excel takes it
         separators, lines[0] = stated[1], "\n"
-    headers = {one: header for one in separators if (header := _header(lines, one, place, wanted))}
-    if not headers:  # Without a row that fits the command, the first one serves to say what is wrong.
-        headers = {one: header for one in separators if (header := _header(lines, one, place, ()))}
-    if not headers:
+    tops = {one: top for one in separators if (top := _top(lines, one, place))}
+    if not tops:
         list(_lines(lines, next(iter(separators)), place))  # It raises if bad quotes are the cause.
         return Table([])
+    headers = {one: header for one, top in tops.items() if (header := _header(top, wanted))}
+    if not headers and any(map(COLUMN_NAME.fullmatch, wanted)):
+        fullest = max((line for top in tops.values() for line in top), key=_filled)
+        return Table([], fullest.cells, f"{place} {fullest.number}")
+    headers = headers or {one: top[0] for one, top in tops.items()}
     several = {one: header for one, header in headers.items() if len(header.cells) > 1}
     tables, errors = {}, []
     for separator, header in sorted((several or headers).items(), key=lambda entry: -len(entry[1].cells)):
@@ -100,21 +106,26 @@ def from_csv(text: str, file: str, wanted: Collection[str]) -> Table:
     return first
 
 
-def _header(lines: Sequence[str], separator: str, place: str, wanted: Collection[str]) -> _Line | None:
-    """Returns the first row that has a wanted name, or just the first if none is wanted; None if there is no such row.
+def _top(lines: Sequence[str], separator: str, place: str) -> list[_Line]:
+    """Returns the rows among which the header is sought. They end early if the quotes do not fit the separator."""
+    top: list[_Line] = []
+    with suppress(click.UsageError):
+        top.extend(islice(_lines(lines, separator, place), _TOP_ROWS))
+    return top
 
-    A row that is no fuller than one above it is data, unless there is only one cell in each.
-    """
+
+def _header(top: Sequence[_Line], wanted: Collection[str]) -> _Line | None:
+    """Returns the first row that has a wanted name. One that is no fuller than a row of several cells above is data."""
     fullest = 0
-    try:
-        for line in islice(_lines(lines, separator, place), _TOP_ROWS):
-            filled = sum(map(bool, line.cells))
-            if not wanted or (any(cell in wanted for cell in line.cells) and (filled > fullest or fullest == 1)):
-                return line
-            fullest = max(fullest, filled)
-    except click.UsageError:  # The quotes do not fit this separator.
-        pass
+    for line in top:
+        if any(cell in wanted for cell in line.cells) and (_filled(line) > fullest or fullest == 1):
+            return line
+        fullest = max(fullest, _filled(line))
     return None
+
+
+def _filled(line: _Line) -> int:
+    return sum(map(bool, line.cells))
 
 
 def _table(lines: Sequence[str], separator: str, place: str, header: _Line, *, is_named: bool) -> Table:

@@ -107,14 +107,14 @@ def test_the_manual_lists_every_key():
 
 
 def test_variables_in_paths_are_the_submitters(monkeypatch):
-    monkeypatch.setenv("HOME", "/home/ann")
+    monkeypatch.setenv("HOME", "/u/ann")
     job = job_of(
         "command: [$HOME/e, $X], arguments: ['${HOME}/a', $HOMES], cwd: $HOME/w, stdout: '${HOME}/out', "
         "env: {A: '$HOME/c:$HOME', B: ~/c, C: pa$$word, D: ^a$, E: $5}"
     )
-    assert (job.spec.cwd, job.spec.stdout) == ("/home/ann/w", "/home/ann/out")
-    assert list(job.spec.env.values()) == ["/home/ann/c:/home/ann", "/home/ann/c", "pa$word", "^a$", "$5"]
-    assert commands(job) == ["/home/ann/e $X /home/ann/a", "/home/ann/e $X $HOMES"]
+    assert (job.spec.cwd, job.spec.stdout) == ("/u/ann/w", "/u/ann/out")
+    assert list(job.spec.env.values()) == ["/u/ann/c:/u/ann", "/u/ann/c", "pa$word", "^a$", "$5"]
+    assert commands(job) == ["/u/ann/e $X /u/ann/a", "/u/ann/e $X $HOMES"]
     assert job_of("command: echo $HOME").spec.line == "echo $HOME"
 
 

@@ -87,6 +87,7 @@ def test_read(line, table, commands):
         (NAMED, '"run,layers\n', "t, line 1 cannot be read"),
         (NAMED, CLEAN.encode("cp1252"), "t: not UTF-8: byte 0xe4 at 16, in line 2; save it as UTF-8"),
         (NAMED, "Runs,,\n" + CLEAN.replace("rate", "Rate"), "{rate}: no column has this name: t, line 2 has 'run', "),
+        ("--csv t e {Run}", "Runs,,\n" + CLEAN, "{Run}: no column has this name: t, line 2 has 'run', 'layers'"),
         (NAMED, "", "nothing to map over"),
         ("--csv t e {lr}", "key,value\nlr,0.1\nwd,0\n", "{lr}: no column has this name: t, line 1 has 'key', 'value'"),
         ("--csv t --tagstring {x} e {run}", CLEAN, "{x}: no column"),
