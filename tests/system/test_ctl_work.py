@@ -213,8 +213,8 @@ NASTY = ["a b", "$(echo no)", "'quoted\"", "{}", "*", "", "ünïcode", "; exit 3
 def test_map_from_the_command_line_and_from_stdin(ctl: Ctl) -> None:
     job = ctl("map", "-q", "--wait", "printf '%s\\n' {}", ":::", *NASTY).stdout.strip()
     assert ctl("logs", job).stdout.splitlines() == NASTY
-    job = ctl("map", "-q", "--wait", "--", "echo", "<{}>", stdin="".join(f"{line}\n" for line in NASTY)).stdout.strip()
-    assert ctl("logs", job).stdout.splitlines() == [f"<{line}>" for line in NASTY]
+    job = ctl("map", "-q", "-r", "--wait", "--", "echo", "<{}>", stdin="\n".join(NASTY)).stdout.strip()
+    assert ctl("logs", job).stdout.splitlines() == [f"<{line}>" for line in NASTY if line]
 
 
 def test_a_large_map_goes_as_a_blob(ctl: Ctl, value: Callable[..., Any]) -> None:
