@@ -6,7 +6,7 @@ changes only when the script is named again.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,6 +16,7 @@ from depalma.model import JobSpec
 from depalma.model.arrays import indices_of
 from depalma.model.images import variables_left_to
 from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG, TAGGED_OPTIONS
+from depalma.model.slurm_scripts import LIMIT_S
 from depalma.state.jobs import Job
 
 #: By this variable, the launcher of images knows the task of a Slurm script.
@@ -31,18 +32,18 @@ _OUTDATED_BY = {
     "memory_bytes": ("SLURM_MEM_PER_NODE", "SLURM_MEM_PER_CPU", "SLURM_MEM_PER_GPU"),
 }
 _ARRAY_FIELDS = frozenset({"count", "first_index", "indices"})
-#: The options that Slurm's variables and output files depend on, by their fields.
-_DESCRIBED = {
-    "cpus": "--cpus", "memory_bytes": "--memory", "gpus": "--gpus", "timeout_s": "--timeout", "group": "--group",
-    "cwd": "--cwd", "stdin": "--stdin", "stdout": "--stdout", "stderr": "--stderr",
+#: The options that the prologue and the layout of Slurm's tasks depend on, by their fields.
+_STORED = {
+    "cpus": "--cpus", "gpus": "--gpus", "cwd": "--cwd", "stdin": "--stdin", "stdout": "--stdout", "stderr": "--stderr",
 }  # fmt: skip
+_NAME_IT_AGAIN = "name the script again, with any files of --input"
 
 
-def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tuple[JobSpec, str]:
-    """Fits the Slurm tags and variables of a job's copy to the script that it will run. Returns it, and any warning.
+def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
+    """Fits the Slurm tags and variables of a job's copy to the script that it will run.
 
     `asked` has the caller's changes. The copy may get a Slurm script anew, get another command, or keep the stored
-    script. In the last case its array and nodes cannot change, since they are written into the script's prologue.
+    script. In the last case what is written into the script's prologue cannot change, such as its array.
 
     Errors: Problem.
     """
@@ -51,53 +52,79 @@ def fitted_to_prologue(job: Job, copy: JobSpec, asked: Mapping[str, Any]) -> tup
         if not has_new_array and _is_array(earlier) and earlier.arguments is None:
             why = f"this Slurm script does not state the array or the nodes of job {job.id}"
             raise Problem("bad_field", f"{why}; add them to it, or give --like {job.id} with --array or --hosts")
-        copy = _with_inherited_options(earlier, copy, asked)
-        return copy, _warning_of_fewer_tasks(job, copy)
+        copy = _with_inherited_options(earlier, _with_new_exports(earlier, copy, asked), asked)
+        if (tasks := earlier.env.get("SLURM_NTASKS", "1")) != "1" and "SLURM_NTASKS" not in copy.env:
+            why = f"job {job.id} has --ntasks={tasks}, which this Slurm script does not state"  # `sbatch -n` may have.
+            raise Problem("bad_field", f"{why}; add the number of the copy's tasks to its #SBATCH lines")
+        return copy
     if earlier.slurm_script is None:
-        return copy, ""
+        return copy
 
     layout = [tag for tag in earlier.tags if tag.startswith((ARRAY_TAG, NODES_TAG))]
     if asked.get("script") or not copy.script:  # Without the prologue, no task gets the indices that these tags name.
         if "inputs" in asked:  # They replace the Slurm script.
             env = {name: value for name, value in copy.env.items() if name != _SIGN_OF_SLURM}
             copy = replace(copy, slurm_script=None, env=env)
-        return replace(copy, tags=tuple(tag for tag in copy.tags if tag not in layout)), ""
+        return replace(copy, tags=tuple(tag for tag in copy.tags if tag not in layout))
     if copy.hosts != earlier.hosts or (has_new_array and (layout or not _is_part_of(earlier, copy))):
         why = f"the Slurm script of job {job.id} was stored with its array and its nodes"
-        raise Problem("bad_field", f"{why}; for others, name the script again, with any files of --input")
+        raise Problem("bad_field", f"{why}; for others, {_NAME_IT_AGAIN}")
+    changed = [option for field, option in _STORED.items() if getattr(copy, field) != getattr(earlier, field)]
+    if changed := changed + (["--image"] if (copy.image is None) != (earlier.image is None) else []):
+        why = f"the Slurm script of job {job.id} was stored with its {' and '.join(changed)}"
+        raise Problem("bad_field", f"{why}; for others, {_NAME_IT_AGAIN}")
     tags = (*copy.tags, *(tag for tag in layout if tag not in copy.tags))
     is_one_of_array = layout and not earlier.indices and copy.count == (copy.hosts or 1) < earlier.count
     if is_one_of_array and (index := job.array_index(copy.first_index)) is not None:
         tags = (*(tag for tag in tags if not tag.startswith(ARRAY_TAG)), f"{ARRAY_TAG}{index}")
-    return replace(copy, tags=tags), _warning(earlier, copy)
+    return _without_exports(replace(copy, tags=tags, env=_with_new_limits(earlier, copy)), asked.get("env", ()))
 
 
-def fitted_to_image(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> tuple[JobSpec, str]:
-    """Applies the rules of Pyxis to the copy of a Slurm job that gets another image. Returns it, and any warning.
+def fitted_to_image(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
+    """Applies the rules of Pyxis to the copy of a Slurm job in an image. Errors: Problem.
 
-    The image's variables win over inherited ones, and its entry point runs only if that of the earlier job did.
+    The image's variables win over exported ones, and its entry point runs only if that of the earlier job did.
     """
-    if earlier.slurm_script is None or "image" not in asked:
-        return copy, ""
-    image, warnings = copy.image, []
-    keeps_script = copy.script and not asked.get("script")
-    if keeps_script and (image is None) != (earlier.image is None):
-        warnings.append(
-            f"the Slurm script was stored for a job {'without' if image else 'with'} an image, so its PATH may lead "
-            "to other programs, and its output files may be lost, unless you name the script again"
-        )
-    if image is not None:
-        if keeps_script:
-            image = replace(image, skips_entry_point=earlier.image is None or earlier.image.skips_entry_point)
-        # A variable that has overruled the earlier image was named on purpose.
-        named = {*asked.get("env", ()), *(variables_left_to(earlier.image) if earlier.image else ())}
-        dropped = (variables_left_to(image) & copy.env.keys()) - named
-        if dropped:
-            warnings.append(f"in this image the copy does not inherit {', '.join(sorted(dropped))}; --env sets them")
-        if not image.platforms:
-            warnings.append("the image has not been read yet, so inherited variables may overrule its own")
-        copy = replace(copy, image=image, env={name: value for name, value in copy.env.items() if name not in dropped})
-    return copy, "; ".join(warnings)
+    image, script = copy.image, copy.slurm_script
+    if image is None or script is None:
+        return copy
+    if "image" in asked and copy.script and not asked.get("script"):
+        if script.exported and not image.platforms:
+            raise Problem("bad_field", "the variables of this image are not known yet; submit the copy with depalmactl")
+        image = replace(image, skips_entry_point=earlier.image is None or earlier.image.skips_entry_point)
+    dropped = variables_left_to(image).intersection(script.exported)
+    env = {name: value for name, value in copy.env.items() if name not in dropped}
+    return _without_exports(replace(copy, image=image, env=env), dropped)
+
+
+def _without_exports(spec: JobSpec, names: Collection[str]) -> JobSpec:
+    """Returns a Slurm job in which these variables no longer count as exported."""
+    assert spec.slurm_script is not None
+    exported = tuple(name for name in spec.slurm_script.exported if name not in names)
+    return replace(spec, slurm_script=replace(spec.slurm_script, exported=exported))
+
+
+def _with_new_exports(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
+    """Gives a script that is named again the exported variables of now, and of the earlier job only the named ones."""
+    assert copy.slurm_script is not None
+    outdated = set(earlier.slurm_script.exported if earlier.slurm_script else ())
+    named = {name: earlier.env[name] for name in (earlier.env.keys() - outdated) & set(copy.slurm_script.exported)}
+    outdated.difference_update(asked.get("env", ()))
+    env = {name: value for name, value in copy.env.items() if name not in outdated}
+    return _without_exports(replace(copy, env=env | named), named)
+
+
+def _with_new_limits(earlier: JobSpec, copy: JobSpec) -> dict[str, str]:
+    """Returns the variables of a copy with a stored script, which tell it of its own time, memory and group."""
+    env = dict(copy.env)
+    if copy.timeout_s != earlier.timeout_s:
+        env[LIMIT_S] = str(int(copy.timeout_s))
+    if copy.group != earlier.group:
+        env["SLURM_JOB_PARTITION"] = copy.group or "all"
+    if copy.memory_bytes != earlier.memory_bytes:
+        env = {name: value for name, value in env.items() if name not in _OUTDATED_BY["memory_bytes"]}
+        env |= {"SLURM_MEM_PER_NODE": str(copy.memory_bytes >> 20)} if copy.memory_bytes else {}
+    return env
 
 
 def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str, Any]) -> JobSpec:
@@ -115,6 +142,8 @@ def _with_inherited_options(earlier: JobSpec, copy: JobSpec, asked: Mapping[str,
     of_script = (_TAG_PREFIX, *(f"{option}:" for option in options))
     if all(tag.startswith(of_script) for tag in tags):
         tags = (*(tag for tag in earlier.tags if not tag.startswith(of_script)), *tags)
+    if "timeout_s" not in asked:
+        env[LIMIT_S] = str(int(copy.timeout_s))
     return replace(copy, env=env, tags=tags)
 
 
@@ -132,25 +161,3 @@ def _is_part_of(earlier: JobSpec, copy: JobSpec) -> bool:
     if not (earlier.indices or copy.indices):
         wanted = (*wanted[:1], *wanted[-1:])  # These ranges may have millions of indices.
     return all(index in known for index in wanted)
-
-
-def _warning_of_fewer_tasks(job: Job, copy: JobSpec) -> str:
-    """Returns a warning if the copy loses the earlier job's `--ntasks`.
-
-    The number may have come from `sbatch -n`, so even a copy with an unchanged script can lose it.
-    """
-    tasks = job.spec.env.get("SLURM_NTASKS", "1")
-    if tasks == "1" or "SLURM_NTASKS" in copy.env:
-        return ""
-    return f"this copy does not inherit --ntasks={tasks} from job {job.id}; to keep that, add it to the #SBATCH lines"
-
-
-def _warning(earlier: JobSpec, copy: JobSpec) -> str:
-    """Returns a warning if the copy changes options that the stored Slurm script will not learn of."""
-    changed = [option for field, option in _DESCRIBED.items() if getattr(copy, field) != getattr(earlier, field)]
-    if not changed:
-        return ""
-    return (
-        f"the Slurm script does not learn of the new {' and '.join(changed)}: its SLURM_ variables and the files of "
-        "its #SBATCH lines stay as they were, unless you name the script again"
-    )

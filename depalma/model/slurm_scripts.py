@@ -9,6 +9,8 @@ from depalma.model.job_paths import SlurmScript
 
 #: Of a task: the `path` of its job's `SlurmScript`.
 SCRIPT_PATH = "SLURM_DEPALMA_SCRIPT"
+#: Of a job: its time limit in whole seconds, or 0. The script's prologue works out SLURM_JOB_END_TIME from it.
+LIMIT_S = "SLURM_DEPALMA_LIMIT_S"
 
 
 def script_path(script: SlurmScript) -> str:

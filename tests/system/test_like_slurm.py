@@ -16,9 +16,8 @@ from tests.support.separate_hosts import separate_hosts
 from tests.support.slurm_programs import PROGRAMS, recorded_answers
 
 pytestmark = pytest.mark.timeout(600)
-TOLD = Differences("slurm.md", "Differences that give a warning or an error")
+REFUSED = Differences("slurm.md", "What is refused")
 OTHERS = Differences("slurm.md", "Other differences")
-WARNING_OR_ERROR = r"(?m)^(warning: |\w+: error: |srun: )"
 
 
 @pytest.fixture(scope="module")
@@ -40,12 +39,13 @@ def lab(tmp_path_factory):
 def test_a_program_prints_the_same_or_is_listed(lab, name):
     path = f"{lab.shared}/commands:{Path(sys.executable).parent}:/usr/bin:/bin"
     ours, stderr = PROGRAMS[name].run(lab.shared, lab.client_environ | {"PATH": path})
-    table = TOLD if name in TOLD else OTHERS
+    table = REFUSED if name in REFUSED else OTHERS
     table.judge(name, ours, recorded_answers()[name])
-    if table is TOLD:
-        assert re.search(WARNING_OR_ERROR, stderr), "the manual promises a warning or an error"
+    assert "warning: " not in stderr
+    if table is REFUSED:
+        assert re.search(r"(?m)^\w+: error: ", stderr), "the manual promises an error"
 
 
-@pytest.mark.parametrize("table", [TOLD, OTHERS], ids=["told", "others"])
+@pytest.mark.parametrize("table", [REFUSED, OTHERS], ids=["refused", "others"])
 def test_each_row_of_the_manual_names_a_program(table):
     table.check_rows(PROGRAMS)

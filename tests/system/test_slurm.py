@@ -96,15 +96,79 @@ def test_pipes_functions_and_srun_from_a_shell(bash):
     assert said == "in script\nin run\n0: in piped\n3\n"
 
 
-def test_variables_of_slurm_that_are_not_read_are_named(bash):
+@pytest.mark.parametrize(
+    ("line", "variable"),
+    [
+        ("srun true", "SLURM_TASK_PROLOG"),
+        ("sbatch --wrap true", "PYXIS_CONTAINER_IMAGE"),
+        ("squeue", "SQUEUE_LICENSES"),
+    ],
+)
+def test_a_variable_of_slurm_that_is_not_read_is_refused(call, line, variable):
+    assert f"{variable} is not supported; unset it" in call(line, code=1, **{variable: "x"}).stderr
+
+
+def test_no_command_takes_another_cluster_for_this_one(call):
+    job = call("sbatch --parsable --hold --wrap true").stdout.strip()
+    for line in (f"scancel {job}", f"scontrol release {job}", "sbatch --wrap true"):
+        assert "context use" in call(line.replace(" ", " -M other ", 1), code=1).stderr
+        assert "context use" in call(line, code=1, SLURM_CLUSTERS="other").stderr
+    assert call(f"squeue -hj {job} -o %r").stdout == "JobHeldUser\n"
+    call(f"scancel {job}")
+
+
+def test_an_ordinary_script_draws_no_word_and_gets_the_same_variables_by_any_command(bash, tmp_path):
     said = bash(
-        "SLURM_NPROCS=2 SLURM_TASK_PROLOG=x SLURM_TIMELIMIT=5 SLURM_LABELIO=1 depalmactl srun true < /dev/null 2>&1\n"
-        "SLURM_UMASK=0077 PYXIS_CONTAINER_IMAGE=debian depalmactl sbatch --wait --wrap true 2>&1\n"
-        "SRUN_EXPORT_ENV=NONE SLURM_EXPORT_ENV=ALL depalmactl srun true < /dev/null 2>&1\n"
-        "SLURM_CLUSTERS=other SQUEUE_LICENSES=matlab depalmactl squeue 2>&1\n"
+        """cat > job.sh <<'END'
+#!/bin/bash
+#SBATCH --partition=compute --qos=long --account=chem --exclusive --hint=nomultithread
+#SBATCH --mail-type=NONE --switches=1 --exclude=node[17-19] -o all --open-mode=append
+srun --mem=100 --cpu-bind=cores --time=5 printenv MINE
+END
+chmod +x job.sh; export MINE=exported
+depalmactl sbatch -QW job.sh; depalmactl submit -q --wait job.sh > /dev/null; depalmactl run -q ./job.sh; cat all"""
     )
-    of_jobs = ["SLURM_NPROCS", "SLURM_TASK_PROLOG", "SLURM_UMASK", "PYXIS_CONTAINER_IMAGE", "SRUN_EXPORT_ENV"]
-    assert re.findall(r"(\S+) is ignored", said) == [*of_jobs, "--clusters=other", "SQUEUE_LICENSES"]
+    assert said == f"stderr goes to {tmp_path}/all\n" + "exported\n" * 3
+
+
+def test_there_is_no_substitute_for_module(call):
+    call("sbatch -W --export=NONE --wrap 'module load solver'", code=127)
+
+
+def test_srun_waits_for_a_slow_pipe_unless_it_is_told_not_to_read(bash):
+    assert bash("{ sleep 3; seq 9; } | depalmactl srun -Q -n2 wc -l") == "9\n9\n"
+    assert bash("mkfifo open; depalmactl srun -Q --input=none wc -l 0<> open") == "0\n"
+
+
+def test_each_task_gets_all_of_a_pipe_although_another_reads_nothing(call):
+    script = """
+seq 300000 | srun sh -c '[ $SLURM_PROCID = 0 ] || until [ -e done ]; do sleep 0.1; done; wc -l; touch done'
+yes | srun head -n 1
+mkfifo open; srun echo ended 0<> open
+srun --time=0:01 sleep 600 2> /dev/null; echo $?
+"""
+    call("sbatch -W -n2 -o out", script)
+    assert lines_of("out") == ["300000", "300000", "y", "y", "ended", "ended", "143"]
+
+
+def test_a_nested_job_gets_what_the_program_has_set_and_nothing_of_its_task(call, tmp_path):
+    Path("inner.py").write_text(
+        "import os, depalma\n"
+        "with depalma.Client() as client:\n"
+        "    client.command(['sh', '-c', 'env > by-python'], env=os.environ, cwd=os.getcwd()).wait()\n"
+    )
+    script = (
+        "export OWN=1 MKL_NUM_THREADS=7\n"
+        f"srun -n2 sh -c '[ $SLURM_PROCID = 0 ] || {{ {sys.executable} inner.py\n"
+        f"{sys.executable} -m depalma.ctl sbatch -W -o by-sbatch --wrap env; }}'\n"
+    )
+    call("sbatch -W -n2 -J outer -o out", script, OUTER="1", PATH=f"/of/user:{os.environ['PATH']}")
+    for name in ("by-python", "by-sbatch"):
+        seen = dict(re.findall(r"(?m)^(\w+)=(.*)", Path(name).read_text()))
+        assert [seen.get(name) for name in ("OUTER", "OWN", "MKL_NUM_THREADS", "OMP_NUM_THREADS")] == [*"1171"]
+        assert not seen.keys() & {"PMI_RANK", "PMI_SIZE", "SLURM_NTASKS", "SLURM_STEP_ID", "DEPALMA_STEP"}
+        assert "/of/user:" in seen["PATH"]
+        assert seen["PATH"].count("/.depalma/slurm") == (name == "by-sbatch")
 
 
 def test_scancel_spares_a_job_about_which_slurm_would_ask(bash):
@@ -113,7 +177,7 @@ def test_scancel_spares_a_job_about_which_slurm_would_ask(bash):
         "SCANCEL_INTERACTIVE=true depalmactl scancel $job 2>&1 || depalmactl squeue -h -j $job -o %T\n"
         "SCANCEL_INTERACTIVE=false depalmactl scancel $job\n"
     )
-    assert said.endswith("nothing was cancelled; unset it\nPENDING\n")
+    assert said.endswith("is not supported; unset it\nPENDING\n")
 
 
 def test_sinfo_takes_its_partition_from_a_variable(bash):
@@ -220,7 +284,7 @@ def test_a_signal_comes_before_the_time_limit(call, number):
 def test_a_script_runs_in_the_sandbox_of_its_user(call, tmp_path):
     token = yaml.safe_load(call("user add ann -o json").stdout)["token"]
     (tmp_path / "token").write_text(token)
-    script = '#!/bin/bash\n#SBATCH -n 2\nmodule load gcc && test -f "$0" && srun -l printenv SLURM_JOB_USER | sort\n'
+    script = '#!/bin/bash\n#SBATCH -n 2\ntest -f "$0" && srun -l printenv SLURM_JOB_USER | sort\n'
     job = call("--token-file token submit --wait -", script).stdout.strip()
     assert call(f"logs {job}").stdout == "0: ann\n1: ann\n"
     assert call("--token-file token squeue --me -h -t all -o %i").stdout == f"{job}\n"
@@ -273,7 +337,7 @@ def test_the_accounts_are_those_of_the_labs_setting(call):
 
 @pytest.mark.parametrize(
     ("options", "said"),
-    [("", "-/- 1/-"), ("-n 2", "2/- 2/- 2/-"), ("-c 2", "-/2 1/2"), ("-N 2", "-/- 2/- 2/-")],
+    [("", "-/- 1/-"), ("-n 2", "2/- 2/- 2/-"), ("-c 2", "-/2 1/2")],
 )
 def test_tasks_and_cpus_per_task_are_set_only_if_they_were_asked_for(call, options, said):
     line = "echo ${SLURM_NTASKS--}/${SLURM_CPUS_PER_TASK--}"
@@ -319,7 +383,7 @@ def test_scancel_signals_the_steps_or_the_script_or_all(call, wait_until):
         wait_until(lambda: lines_of("out"), [*before, heard].__eq__)
     call(f"scancel --full -s 28 {job}")
     wait_until(lambda: sorted(lines_of("out")[4:]), ["script:WINCH", "step:WINCH"].__eq__)
-    call(f"scancel -s TERM {job}")
+    call(f"scancel -s KILL {job}")
     wait_until(lambda: call(f"sacct -nXPj {job} -o state").stdout, "CANCELLED\n".__eq__)
 
 

@@ -142,8 +142,9 @@ PATH=$(dirname $(which python)):$PATH  # as `module load` does
 def test_mpi_on_one_host_that_is_not_named_like_its_machine(lab, call, submit):
     script = "{} python -c 'from mpi4py import MPI; assert MPI.COMM_WORLD.size == 2'"
     launchers = [("MPICH", "srun"), ("MPICH", "mpirun"), ("OPENMPI", "mpirun --allow-run-as-root")]
+    one_node = "#SBATCH --nodes=1 --ntasks=2\n"
     with machine_named(lab, "h1", "localhost"):
-        for job in [submit(script.format(launcher), "--on-host h1", mpi) for mpi, launcher in launchers]:
+        for job in [submit(one_node + script.format(launcher), "--on-host h1", mpi) for mpi, launcher in launchers]:
             assert output(call, job) == []
 
 
@@ -166,6 +167,8 @@ srun -l bash -c "say $PWD/with_torch.py" | sort
 srun -m cyclic -o %t.%n.%N sh -c 'exit $((SLURM_PROCID % 2 * 5))'; echo $? ?.?.*; rm ?.?.*
 seq 500000 | srun -r1 -n1 cat | md5sum
 srun seq 30000 | sort | uniq -c | grep -c '^ *3 '
+seq 500000 | srun wc -l | uniq -c | xargs
+srun --export=NONE sh -c 'echo ${MINE-none} ${RANK-none} $OMP_NUM_THREADS' | uniq
 srun yes | head -n 1
 srun -r1 -n1 srun -w $SLURMD_NODENAME sh -c 'hostname; sleep 900 &'
 srun -K sh -c '[ $SLURM_NODEID = 0 ] && sleep 900'; echo $?
@@ -184,6 +187,8 @@ srun -r1 -n1 nosuch; echo $?
         f"5 0.0.{first} 1.1.{second} 2.0.{first}",
         hashlib.md5(subprocess.check_output(["seq", "500000"])).hexdigest() + "  -",
         "30000",
+        "3 500000",
+        "none none 2",
         "y",
         first,
         "143",
@@ -200,7 +205,7 @@ def test_steps_in_the_background_spread_and_get_signals_and_end_with_srun(call, 
 listen='trap "echo USR1 $DEPALMA_HOST" USR1; flock held sh -c "echo ready; sleep 900" & until wait; do :; done'
 srun -n1 bash -c "$listen" & srun -n1 bash -c "$listen" &
 trap 'kill -9 $(jobs -p)' USR2; wait
-srun -r1 flock held echo free
+srun -r1 -n1 flock held echo free
 """
     job = submit(script)
     wait_until(lambda: call(f"logs {job}.0", code=None), "ready\nready".__eq__)
@@ -320,15 +325,16 @@ def test_a_step_daemon_serves_only_the_key_of_its_job(call, submit, signals):
     script = """
 own=$DEPALMA_SCRATCH/.depalma/steps/identity; cp $own $own.right
 { cat $SIGNALS/other; sed -n '/BEGIN CERT/,$p' $own.right; } > $own  # srun still trusts the daemon
-srun -r1 echo started || echo refused
-mv $own.right $own; srun -r1 echo started
+srun -r1 -n1 echo started || echo refused
+mv $own.right $own; srun -r1 -n1 echo started
 """
     assert output(call, submit(script)) == ["refused", "started"]
 
 
 def test_each_task_of_an_array_has_two_nodes_and_can_requeue_itself(call, submit):
     script = """#SBATCH --array=3-5%1 --hold
-[[ $SLURM_ARRAY_TASK_ID == 3 || $SLURM_RESTART_COUNT ]] || srun -r1 sh -c 'scontrol requeue $SLURM_JOB_ID; sleep 900'
+[[ $SLURM_ARRAY_TASK_ID == 3 || $SLURM_RESTART_COUNT ]] ||
+    srun -r1 -n1 sh -c 'scontrol requeue $SLURM_JOB_ID; sleep 900'
 srun sh -c 'exit $((SLURM_NODEID * SLURM_ARRAY_TASK_ID))'
 """
     job = submit(script)
@@ -343,8 +349,8 @@ srun sh -c 'exit $((SLURM_NODEID * SLURM_ARRAY_TASK_ID))'
 
 def test_a_rank_on_another_node_is_limited_and_accounted_for(call, submit):
     script = """#SBATCH --mem=200M
-srun -r1 python -c 'kept = b"x" * 110_000_000'
-srun -r1 python -c 'kept = b"x" * 300_000_000; import time; time.sleep(900)'
+srun -r1 -n1 python -c 'kept = b"x" * 110_000_000'
+srun -r1 -n1 python -c 'kept = b"x" * 300_000_000; import time; time.sleep(900)'
 """
     job = submit(script)
     call(f"wait {job}", code=None)
@@ -379,7 +385,7 @@ def test_names_that_resolve_on_all_nodes_are_kept(lab, call, submit):
 def test_the_lease_ends_the_ranks_of_a_host_that_is_cut_off_and_the_job_runs_again(
     lab, call, submit, signals, wait_until
 ):
-    job = submit("[[ $SLURM_RESTART_COUNT ]] || srun -r1 flock $SIGNALS/held sh -c 'hostname; sleep 900'")
+    job = submit("[[ $SLURM_RESTART_COUNT ]] || srun -r1 -n1 flock $SIGNALS/held sh -c 'hostname; sleep 900'")
     host = wait_until(lambda: call(f"logs {job}.0", code=None))
     lab.network.cut(host, lab.masters)
     subprocess.run(["flock", signals / "held", "true"], timeout=100, check=True)

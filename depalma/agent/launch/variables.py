@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from depalma.agent.core.worker_key import THREAD_VARIABLES
 from depalma.model.hash_seeds import DEFAULT_OF_WORKERS, HASH_SEED
+from depalma.model.set_variables import quoted, record_of, users_variables
 
 #: Those of Depalma's defaults that Python, the loader or a preloaded library reads when a worker starts.
 _DEFAULTS_AT_START = ("PYTHONUNBUFFERED", "LD_LIBRARY_PATH", *THREAD_VARIABLES)
@@ -33,7 +34,7 @@ class Source(IntEnum):
     DEFAULT = 0  #: Depalma's suggestions, such as the number of threads
     ACTIVATION = 1  #: what activates the job's Python environment
     JOB = 2  #: what the user has submitted
-    #: Facts about this task. They overrule the job, because a task that submits a job may pass on all its variables.
+    #: Facts about this task. They overrule the job, which cannot know them.
     TASK = 3
 
 
@@ -53,6 +54,12 @@ class Variables:
         self._by_source: tuple[dict[str, str], ...] = ({}, {}, {}, {})
         self._extensions: list[_Extension] = []
         self._withheld: list[str] = []
+        self.submitted: Mapping[str, str] = {}  #: the user's own
+
+    def submit(self, values: Mapping[str, str]) -> None:
+        """Sets the variables of the job, except those that Depalma had set for the task that has submitted it."""
+        self.submitted = users_variables(values)
+        self.set(Source.JOB, self.submitted)
 
     def set(self, source: Source, values: Mapping[str, str]) -> None:
         """Sets variables, unless a stronger source sets them too."""
@@ -84,9 +91,23 @@ class Variables:
             resolved.update(values)
         for source, name, before, after in self._extensions:
             if source <= strongest:
+                path = self._search_path(name, resolved)
+                # A path must not grow along a chain of jobs that submit each other.
+                new = [entry for entry in after if entry not in path.split(os.pathsep)]
                 # An empty entry would stand for the working directory.
-                resolved[name] = os.pathsep.join(filter(None, (*before, self._search_path(name, resolved), *after)))
+                resolved[name] = os.pathsep.join(filter(None, (*before, path, *new)))
         return resolved
+
+    def record(self) -> str:
+        """Returns the record of what `resolve` has besides the user's own variables (model/set_variables.py)."""
+        plain = {name: value for values in self._by_source for name, value in values.items()}
+        added = {
+            f"{name}+={quoted(entry)}"
+            for _, name, before, after in self._extensions
+            for entry in {*before, *after}.difference(self._search_path(name, plain).split(os.pathsep))
+        }
+        ours = {name: value for name, value in plain.items() if self.submitted.get(name) != value}
+        return " ".join((*sorted(added), record_of(ours, self.submitted)))
 
     def _search_path(self, name: str, resolved: Mapping[str, str]) -> str:
         """Returns the value of a search path that is about to be extended."""

@@ -8,10 +8,16 @@ from pathlib import Path
 from depalma.model.shell_variables import DEFINE_EXEC
 
 _HERE = Path(__file__).parent
+_TOP = _HERE.parents[1]
 ON_HOST = _HERE / "on_host"
-_PACKAGES = ("depalma", "depalma/ctl", "depalma/ctl/slurm")
-#: What steps/ imports from here.
-_SHARED = ("options.py", "host_lists.py", "ignored_variables.py")
+_PACKAGES = ("depalma", "depalma/model", "depalma/ctl", "depalma/ctl/slurm")
+#: What steps/ imports from outside.
+_SHARED = (
+    "ctl/slurm/options.py",
+    "ctl/slurm/host_lists.py",
+    "ctl/slurm/refused_variables.py",
+    "model/set_variables.py",
+)
 
 
 def write_bundle(directory: Path) -> None:
@@ -23,8 +29,8 @@ def write_bundle(directory: Path) -> None:
         copy.chmod(0o755)
     (directory / "exec.sh").write_bytes(f"{DEFINE_EXEC}\n".encode())
     files = {f"{package}/__init__.py": b"" for package in _PACKAGES}
-    for path in [*(_HERE / name for name in _SHARED), *sorted(_HERE.glob("steps/*.py"))]:
-        name = path.name if path.name == "__main__.py" else f"{_PACKAGES[-1]}/{path.relative_to(_HERE).as_posix()}"
+    for path in [*(_TOP / name for name in _SHARED), *sorted(_HERE.glob("steps/*.py"))]:
+        name = path.name if path.name == "__main__.py" else f"depalma/{path.relative_to(_TOP).as_posix()}"
         files[name] = path.read_bytes()
     with zipfile.ZipFile(directory / "steps.pyz", "w") as archive:
         for name, content in files.items():

@@ -11,7 +11,7 @@ from types import ModuleType
 import click
 
 from depalma import __version__
-from depalma.ctl.slurm import ignored_variables
+from depalma.ctl.slurm import refused_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SLURM_RELEASE, UnknownOption
 from depalma.errors import DepalmaError
@@ -41,13 +41,12 @@ class SlurmCommand(click.Command):
                 click.echo(f"slurm {SLURM_RELEASE} (depalma {__version__})")
             else:
                 lab = Lab(ctx.obj)
+                refused_variables.check(str(self.name), os.environ)
                 if self.name not in _SUBMITTING:  # These have to weigh variables against a script's directives.
                     of_variables = module.OPTIONS.in_environment(os.environ).items()
                     # The command line keeps its order, which decides between --me and --user.
                     options = {name: value for name, value in of_variables if name not in options} | options
-                    _warn_of_other_clusters(lab, options.get("clusters") or os.environ.get("SLURM_CLUSTERS") or "all")
-                    for warning in ignored_variables.warnings_of(str(self.name), os.environ):
-                        lab.session.warn(warning)
+                    lab.check_cluster(options.get("clusters") or os.environ.get("SLURM_CLUSTERS", ""))
                 return int(module.main(lab, options, words))
         except BrokenPipeError:
             raise
@@ -63,11 +62,3 @@ class SlurmCommand(click.Command):
         description = inspect.cleandoc(module.main.__doc__).split("\n\n")
         paragraphs = [f"Usage: {self.name} [OPTIONS] ...", *description, f"Options, as in Slurm: {options}"]
         return "\n\n".join(textwrap.fill(text, 80, break_on_hyphens=False) for text in paragraphs)
-
-
-def _warn_of_other_clusters(lab: Lab, names: str) -> None:
-    """Warns if Slurm's `--clusters` names another cluster than that of the context, which is always used."""
-    if names != "all" and names != lab.settings["cluster"]:
-        lab.session.warn(
-            f"--clusters={names} is ignored: the command goes to {lab.settings['cluster']}, of your context"
-        )

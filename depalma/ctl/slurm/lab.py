@@ -44,6 +44,12 @@ class Lab:
         """The name that the caller's jobs have."""
         return self.session.run(users.whoami())["name"] or login_name()
 
+    def check_cluster(self, names: str) -> None:
+        """Refuses a value of Slurm's --clusters that names another cluster than this. Errors: ValueError."""
+        for name in set(names.split(",")) - {"", "all"}:
+            if name != (own := self.settings["cluster"]):
+                raise ValueError(f"this cluster is {own}, not {name}; choose another with: depalmactl context use")
+
     def cards_by_host(self, model: str) -> Counter[str]:
         """Returns how many GPUs of a model each host offers."""
         return Counter(gpu["host"] for gpu in self.session.run(gpus.gpus(model=model)) if gpu["state"] != "kept")

@@ -5,14 +5,13 @@ from __future__ import annotations
 import posixpath
 import re
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 
 #: The release whose manual the commands follow; tools read it from --version.
 SLURM_RELEASE = "22.05.8"
 _EXPORT_ENTRY = re.compile(r"""(?:"[^"]*"|'[^']*'|[^,])+""")
-#: An entry that is in quotes, or whose value is.
-_QUOTED_ENTRY = re.compile(r"""(?s)^(?P<start>\w+=)?(?P<quote>["'])(?P<text>.*)(?P=quote)$""")
+_QUOTED_ENTRY = re.compile(r"""(?s)^(["'])(.*)\1$""")
 _WORDS_FOR_NO = re.compile(r"(?i)[-+]?0+|no?|f(alse)?|off")
 
 
@@ -49,7 +48,7 @@ class OptionTable:
         return sorted(self._kinds)
 
     def in_environment(self, environ: Mapping[str, str]) -> dict[str, str]:
-        """Returns the options that variables set."""
+        """Returns the options that variables set. Errors: ValueError."""
         options = {}
         for variable, name in self.variables.items():
             is_bare = self._kinds[name] == "?" and environ.get(variable) == ""
@@ -57,15 +56,11 @@ class OptionTable:
                 options[name] = environ[variable]
             elif not self._kinds[name] and variable in environ:
                 value = environ[variable]
-                if _sets_flag_in_slurm(variable, value) or _sets_flag_only_here(variable, value):
+                if _sets_flag(variable, value):
                     options[name] = ""
+                elif variable.startswith("SBATCH_") and not _WORDS_FOR_NO.fullmatch(value):
+                    raise ValueError(f"{variable}={value}: Slurm would ignore this value; write 1 or 0")
         return options
-
-    def warnings_of_flags(self, environ: Mapping[str, str]) -> Iterator[str]:
-        """Yields a sentence for each variable that sets a flag, although Slurm would ignore it."""
-        for variable, name in self.variables.items():
-            if not self._kinds[name] and variable in environ and _sets_flag_only_here(variable, environ[variable]):
-                yield f"{variable}={environ[variable]} sets --{name}, but Slurm ignores that value; both take 1 and 0"
 
     def with_letters(self) -> str:
         """Returns the options that also have a letter, as a list for the help."""
@@ -129,14 +124,7 @@ class OptionTable:
         return rest.popleft() if follows else ""
 
 
-def _sets_flag_only_here(variable: str, value: str) -> bool:
-    """Returns whether a value such as `true` sets a flag of `sbatch` here, although Slurm would ignore it."""
-    return variable.startswith("SBATCH_") and not (
-        _sets_flag_in_slurm(variable, value) or _WORDS_FOR_NO.fullmatch(value)
-    )
-
-
-def _sets_flag_in_slurm(variable: str, value: str) -> bool:
+def _sets_flag(variable: str, value: str) -> bool:
     """Returns whether a variable sets its option without a value. Slurm's commands have three rules for that."""
     if variable.startswith("SQUEUE_"):
         return True
@@ -144,11 +132,6 @@ def _sets_flag_in_slurm(variable: str, value: str) -> bool:
         return value.lower() in ("t", "true")
     is_nonzero_number = re.fullmatch(r"[-+]?0*[1-9][0-9]*", value) is not None
     return is_nonzero_number or value.lower() in ("", "yes")
-
-
-def asks_for_no_binding(text: str) -> bool:
-    """Returns whether the value of --cpu-bind or its like leaves the tasks unbound, as Depalma does."""
-    return set(text.split(",")) <= {"no", "none", "q", "quiet", "v", "verbose"}
 
 
 STREAM_OPTIONS = ("input", "output", "error")
@@ -172,62 +155,46 @@ def is_file_of_srun(value: str) -> bool:
 
 
 def export_entries(text: str) -> list[str]:
-    """Returns the parts of the value of --export. A comma in quotes belongs to a variable's value."""
-    return [_QUOTED_ENTRY.sub(r"\g<start>\g<text>", entry) for entry in _EXPORT_ENTRY.findall(text)]
+    """Returns the parts of the value of --export. As in Slurm, quotes are removed only around a whole part."""
+    return [_QUOTED_ENTRY.sub(r"\2", entry) for entry in _EXPORT_ENTRY.findall(text)]
 
 
-def export_differences(text: str, environ: Mapping[str, str], *, of_step: bool) -> Iterator[str]:
-    """Yields a sentence for each way in which Slurm would give the variables of --export other values."""
-    in_quotes = filter(None, map(_QUOTED_ENTRY.match, _EXPORT_ENTRY.findall(text)))
-    if unquoted := [entry["start"].removesuffix("=") for entry in in_quotes if entry["start"]]:
-        yield f"--export drops the quotes around the value of {', '.join(unquoted)}, whereas Slurm keeps them"
-    entries = export_entries(text)
-    in_capitals = [entry.upper() for entry in entries]
-    if "ALL" in in_capitals:
-        # Slurm's ALL overrules every entry for a step, and those that precede it for a job.
-        overruled = entries if of_step else entries[: in_capitals.index("ALL")]
-        values = dict(entry.split("=", 1) for entry in overruled if "=" in entry)
-        if replaced := [name for name, value in values.items() if environ.get(name, value) != value]:
-            yield f"--export replaces {', '.join(replaced)}, whereas Slurm keeps a variable that is set"
+def _names(table: str) -> list[str]:
+    return [entry.rpartition(":")[2].rstrip("=?") for entry in table.split()]
 
 
-#: Options without a counterpart, by what happens instead.
-_INSTEAD = {
-    "processes are not bound to cores, memory or devices": """S:core-spec= cores-per-socket= m:distribution= hint=
-        B:extra-node-info= gpu-bind= gres-flags= mem-bind= ntasks-per-core= ntasks-per-socket= sockets-per-node=
-        thread-spec= threads-per-core= tres-bind= cpu-bind= cpu_bind=""",
-    "hosts are chosen wherever they are in the network": """contiguous network= segment= spread-job switches=
-        consolidate-segments spread-segments resv-ports? stepmgr batch=""",
-    "the loss of a host ends the job on all": "k:no-kill?",
-    "the host is used as it is": "cpu-freq= gpu-freq= power= reboot delay-boot=",
-    "there are no burst buffers; $DEPALMA_SCRATCH is a local directory": "bb= bbf=",
-    "the job goes to the cluster of your context": "M:clusters= cluster-constraint=",
-    "OCI bundles are not used; name an image with --container-image": "container= container-id= container-type=",
-    "an image sees the job's directory and the cluster's shared_folders": "container-mounts= container-mount-home",
-    "the job gets a new, writable root, which is not saved": "container-name= container-save= container-readonly",
-    "the job runs under the host's account, which owns all files of the image": "container-remap-root",
-    "peak memory and processor time are measured, nothing else": "acctg-freq= profile=",
-    "the job runs under the account that the host uses for you": "uid= gid= mcs-label=",
-    "no login files are read; begin the script with #!/bin/bash -l": "get-user-env?",
-    "it cannot choose which ulimits are passed on": "propagate?",
-    "the job has its slots to itself": "s:oversubscribe",
-    "the job gets the whole of --time": "time-min=",
-    "the job waits its turn like any other": "reservation=",
-    "free disk space is not checked": "tmp=",
-    "the whole task ends when it exceeds its memory": "oom-kill-step?",
-    "the job has no display": "x11?",
-    "it has no effect": "extra= resources=",
+#: The options that cannot change a result. They alone are accepted without effect; docs/slurm.md gives the reasons.
+_WITHOUT_EFFECT = """S:core-spec= cores-per-socket= hint= B:extra-node-info= gpu-bind= gres-flags= mem-bind=
+    ntasks-per-core= ntasks-per-socket= sockets-per-node= thread-spec= threads-per-core= tres-bind= cpu-bind= cpu_bind=
+    contiguous network= segment= spread-job switches= consolidate-segments spread-segments stepmgr
+    cpu-freq= gpu-freq= power= delay-boot= acctg-freq= profile= extra= v:verbose
+    reservation= time-min= tmp= s:oversubscribe k:no-kill? oom-kill-step? get-user-env? propagate? kill-on-invalid-dep=
+    container-writable no-container-mount-home no-container-remap-root"""
+WITHOUT_EFFECT = frozenset(_names(_WITHOUT_EFFECT))
+#: Options without a counterpart that can change a result, by their remedy.
+_REFUSED = {
+    "an image sees the job's directory and the cluster's shared_folders, under their own paths; keep the files there": (
+        "container-mounts= container-mount-home"
+    ),
+    "each job gets a new copy of its image; build what it needs into the image": (
+        "container-name= container-save= container-readonly container-remap-root"
+    ),
+    "name an image with --container-image": "container= container-id= container-type=",
+    "use the local directory $DEPALMA_SCRATCH": "bb= bbf=",
+    "choose the hosts with --constraint, and the cluster with: depalmactl context use": "batch= cluster-constraint=",
+    "ask for a port with #DEPALMA --port": "resv-ports?",
+    "a job runs as its submitter, so submit it with that user's token": "uid= gid= mcs-label=",
+    "leave it out": "reboot x11? resources=",
 }
-INSTEAD = {entry.rpartition(":")[2].rstrip("=?"): text for text, table in _INSTEAD.items() for entry in table.split()}
+REFUSED = {name: f"it is not supported; {remedy}" for remedy, table in _REFUSED.items() for name in _names(table)}
 _OF_JOBS = """A:account= b:begin= D:chdir= workdir= comment= C:constraint= cpus-per-gpu= c:cpus-per-task= deadline=
     d:dependency= e:error= x:exclude= exclusive? export= export-file= G:gpus= gpus-per-node= gpus-per-socket=
-    gpus-per-task= gres= H:hold i:input= J:job-name= kill-on-invalid-dep= L:licenses= mail-type+ mail-user= mem=
+    gpus-per-task= gres= H:hold i:input= J:job-name= L:licenses= mail-type+ mail-user= mem=
     mem-per-cpu= mem-per-gpu= mincpus= nice? no-requeue F:nodefile= w:nodelist= N:nodes= n:ntasks= ntasks-per-gpu=
     ntasks-per-node= tasks-per-node= open-mode= o:output= O:overcommit p:partition= prefer= priority= q:qos= Q:quiet
-    requeue? signal= test-only t:time= tres-per-task= use-min-nodes v:verbose wckey= h:help usage V:version
-    container-image= container-workdir= container-entrypoint no-container-entrypoint container-writable
-    container-env= no-container-mount-home no-container-remap-root
-    """ + " ".join(_INSTEAD.values())
+    requeue? signal= test-only t:time= tres-per-task= use-min-nodes wckey= h:help usage V:version
+    container-image= container-workdir= container-entrypoint no-container-entrypoint container-env= M:clusters=
+    m:distribution= """ + " ".join((_WITHOUT_EFFECT, *_REFUSED.values()))
 #: `SBATCH_JOB_NAME` stands for --job-name, and so on.
 _NAMED_VARIABLES = """account acctg-freq batch clusters constraint container core-spec cpus-per-gpu delay-boot
     distribution error exclusive export get-user-env gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres gres-flags
@@ -236,7 +203,7 @@ _NAMED_VARIABLES = """account acctg-freq batch clusters constraint container cor
     wckey"""
 SBATCH = OptionTable(
     f"{_OF_JOBS} a:array= ignore-pbs parsable W:wait wait-all-nodes= wrap=",
-    variables="SBATCH_TIMELIMIT=time SBATCH_MEM_PER_NODE=mem SBATCH_ARRAY_INX=array "
+    variables="SLURM_CLUSTERS=clusters SBATCH_TIMELIMIT=time SBATCH_MEM_PER_NODE=mem SBATCH_ARRAY_INX=array "
     + " ".join(f"SBATCH_{name.upper().replace('-', '_')}={name}" for name in _NAMED_VARIABLES.split()),
 )
 _OF_SRUN = f"""{_OF_JOBS} pty l:label u:unbuffered exact overlap mpi= K:kill-on-bad-exit? E:preserve-env
@@ -245,11 +212,14 @@ SRUN = OptionTable(
     _OF_SRUN,
     variables="""SLURM_ACCOUNT=account SLURM_CONSTRAINT=constraint SLURM_DEPENDENCY=dependency SLURM_GPUS=gpus
     SLURM_EXCLUSIVE=exclusive SLURM_GPUS_PER_NODE=gpus-per-node SLURM_GPUS_PER_TASK=gpus-per-task SLURM_GRES=gres
-    SLURM_JOB_NAME=job-name SLURM_MEM_PER_CPU=mem-per-cpu SLURM_MEM_PER_NODE=mem SLURM_NNODES=nodes SLURM_NTASKS=ntasks
+    SLURM_JOB_NAME=job-name SLURM_MEM_PER_CPU=mem-per-cpu SLURM_MEM_PER_NODE=mem SLURM_JOB_NUM_NODES=nodes
+    SLURM_NNODES=nodes SLURM_NPROCS=ntasks SLURM_NTASKS=ntasks
     SLURM_NTASKS_PER_NODE=ntasks-per-node SLURM_PARTITION=partition SLURM_QOS=qos SLURM_RESERVATION=reservation
-    SLURM_TIMELIMIT=time SRUN_CPUS_PER_TASK=cpus-per-task""",
+    SLURM_TIMELIMIT=time SRUN_CPUS_PER_TASK=cpus-per-task SLURM_CLUSTERS=clusters SLURM_CPUS_PER_GPU=cpus-per-gpu
+    SLURM_EXPORT_ENV=export SRUN_EXPORT_ENV=export SLURM_MEM_PER_GPU=mem-per-gpu SLURM_NTASKS_PER_GPU=ntasks-per-gpu
+    SLURM_OVERCOMMIT=overcommit""",
 )
-#: `srun` within a job. It has to know even the options that it ignores, to find where the command begins.
+#: `srun` within a job. It has to know even the options that it refuses, since `mpirun` may give any.
 STEP = OptionTable(
     f"""{_OF_SRUN} export+ accel-bind= async bcast? bcast-exclude= compress? epilog= het-group= ignore-signals=
     I:immediate? interactive jobid= mem-update= mem_bind= msg-timeout= multi-prog Z:no-allocate parsable prolog=
@@ -258,6 +228,6 @@ STEP = OptionTable(
     # The variables that describe the job or an outer step are read where they are needed (steps/request.py).
     variables="""SLURM_IMMEDIATE=immediate SLURM_KILL_BAD_EXIT=kill-on-bad-exit SLURM_LABELIO=label SLURM_WAIT=wait
     SLURM_STDERRMODE=error SLURM_STDINMODE=input SLURM_STDOUTMODE=output SLURM_UNBUFFEREDIO=unbuffered
-    SRUN_CPUS_PER_TASK=cpus-per-task SRUN_EXPORT_ENV=export""",
+    SRUN_CPUS_PER_TASK=cpus-per-task SLURM_EXPORT_ENV=export SRUN_EXPORT_ENV=export""",
     is_open=True,
 )

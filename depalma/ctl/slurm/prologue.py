@@ -8,7 +8,7 @@ import socket
 from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
 from shlex import quote
-from typing import Any
+from typing import Any, NamedTuple
 
 from depalma.client.login import login_name
 from depalma.ctl.slurm import task_ids
@@ -21,8 +21,10 @@ from depalma.ctl.slurm.translation import Translation
 from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.images import Image, variables_left_to
+from depalma.model.set_variables import users_variables
+from depalma.model.slurm_scripts import LIMIT_S
 
-#: Variables about the submitter's session or task, which would be wrong on the host, and the cluster's secrets.
+#: Variables about the submitter's session, which would be wrong on the host, and the cluster's secrets.
 _NOT_EXPORTED = re.compile(
     r"(DEPALMA_|SLURMD_|SSH_|XDG_|DBUS_|BASH_FUNC_).*|HOME|USER|LOGNAME|HOSTNAME|TMPDIR|PWD|OLDPWD|SHLVL|_"
     r"|DISPLAY|XAUTHORITY|KRB5CCNAME|SLURM_(CONF|JWT|CPUS_PER_TASK)|(CUDA|ROCR|HIP)_VISIBLE_DEVICES"
@@ -47,31 +49,45 @@ _AS_GIVEN = (
 )  # fmt: skip
 
 
-def exported(values: Mapping[str, str], environ: Mapping[str, str], image: Image | None = None) -> dict[str, str]:
-    """Returns the variables that --export, --export-file and --container-env ask for. Errors: OSError, BadText.
+class Exported(NamedTuple):
+    """The variables that a Slurm script takes from its submitter."""
 
-    As with Pyxis, the variables of an image win over those that are exported without being named.
+    named: dict[str, str]  #: by --export, --export-file or --container-env
+    others: dict[str, str]  #: by `ALL`, which is the default
+
+
+def exported(values: Mapping[str, str], environ: Mapping[str, str], image: Image | None = None) -> Exported:
+    """Returns the variables that Slurm's options ask for. Errors: OSError, BadText.
+
+    As in Slurm, `ALL` wins over the values before it. As with Pyxis, an image wins over variables that are not named.
     """
-    entries = export_entries(values.get("export", ""))
+    entries = export_entries(values.get("export") or ("" if "export-file" in values else "ALL"))
     if file := values.get("export-file"):
         data = whole_files.read(f"/dev/fd/{file}" if file.isdecimal() else file)
         entries += [saved_text.decode(entry, file) for entry in data.split(b"\0") if entry]
-    found = {}
-    if "ALL" in map(str.upper, entries):
-        found = {name: value for name, value in environ.items() if not _NOT_EXPORTED.fullmatch(name)}
-        if "SLURM_JOB_ID" in environ:  # Slurm's variables describe the submitting job then.
-            found = {name: value for name, value in found.items() if not name.startswith("SLURM_")}
     if image is not None:
-        if image.digest and not image.platforms:  # Only the masters know the variables of a copied job's image.
-            found = {}
-        of_image = variables_left_to(image)
-        found = {name: value for name, value in found.items() if name not in of_image}
         entries = [*values.get("container-env", "").split(","), *entries]
+    named: dict[str, str] = {}
+    others: dict[str, str] = {}
     for entry in entries:
         name, equals, value = entry.partition("=")
-        if equals or name in environ:
-            found[name] = value if equals else environ[name]
-    return found
+        if entry.upper() == "ALL":
+            others = _of_user(environ)
+            named = {name: others.get(name, value) for name, value in named.items()}
+        elif equals or name in environ:
+            named[name] = value if equals else environ[name]
+    left_out = {*named, *(variables_left_to(image) if image else ())}
+    return Exported(named, {name: value for name, value in others.items() if name not in left_out})
+
+
+def _of_user(environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that `ALL` means. Within a job of a real Slurm, its variables describe that job."""
+    of_job = ("SLURM_",) if "SLURM_JOB_ID" in environ else ()
+    return {
+        name: value
+        for name, value in users_variables(environ).items()
+        if not (_NOT_EXPORTED.fullmatch(name) or name.startswith(of_job))
+    }
 
 
 def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
@@ -108,15 +124,18 @@ def variables(slurm: Translation, spec: Mapping[str, Any]) -> dict[str, str]:
         found["depalma-ntasks"] = slurm.tasks
     if "overcommit" in values:
         found["overcommit"] = 1
-    if "ALL" not in values.get("export", "ALL").upper().split(","):
-        found["export-env"] = "NONE"  # Slurm's steps would get only these variables, so ours say that they get more.
+    if "ALL" not in (values.get("export") or "ALL").upper().split(","):
+        # As in Slurm, it is the default of the steps. They also get what other options have named.
+        listed = values["export"], values.get("container-env"), *spec.get("env", ())
+        found["export-env"] = ",".join(filter(None, listed))
     if "ntasks-per-node" in values:
         found["ntasks-per-node"] = tasks_by_node[0]
     if spec.get("memory_bytes") and not found.keys() & {"mem-per-cpu", "mem-per-gpu"}:
         found["mem-per-node"] = spec["memory_bytes"] >> 20
     if spec.get("gpus"):
         found["gpus-on-node"] = ceil(spec["gpus"])
-    return {f"SLURM_{name.upper().replace('-', '_')}": str(value) for name, value in found.items()}
+    named = {f"SLURM_{name.upper().replace('-', '_')}": str(value) for name, value in found.items()}
+    return named | {LIMIT_S: str(int(spec.get("timeout_s", 0)))}
 
 
 def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
@@ -146,7 +165,7 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
         yield f"adopt_umask {quote(login_name())} {_umask():03o}"
         if slurm.passes_on_limits:
             yield from _raised_limits()
-    yield f"begin_job {limit_s} {slurm.nodes}"
+    yield f"begin_job {slurm.nodes}"
     directory = '"$PWD"' if "cwd" in spec else '"$SLURM_SUBMIT_DIR"'
     streams = {"input": "stdin", "output": "stdout", "error": "stderr"}
     files = ["" if field in spec else slurm.values.get(name, "") for name, field in streams.items()]
@@ -164,7 +183,8 @@ def prologue(slurm: Translation, spec: Mapping[str, Any]) -> Iterator[str]:
     if slurm.signal and limit_s > slurm.signal.before_s and "warn_signal" not in spec:
         for_script, signal, before_s = slurm.signal
         when = f"{signal} $((SLURM_JOB_END_TIME - {before_s}))"
-        yield f"signal_at {when} $$" if for_script else f'export DEPALMA_STEP_SIGNAL="{when}"'
+        line = f"signal_at {when} $$" if for_script else f'export DEPALMA_STEP_SIGNAL="{when}"'
+        yield f'[ -z "$SLURM_JOB_END_TIME" ] || {line}'  # A copy may have no time limit.
 
 
 def _umask() -> int:

@@ -125,7 +125,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     table = []
     rows = _rows(lab, options)
     if "duplicates" in options and any(FIELDS["restarts"](row) for row in rows):
-        lab.session.warn("despite --duplicates, a job that was started again is listed once; see: depalmactl show JOB")
+        raise ValueError("--duplicates is not supported for jobs that were started again; see: depalmactl show JOB")
     for row in rows:
         if ".batch" not in options.get("jobs", ""):
             table.append([_cell(row, name, units, of_step=False) for name in names])

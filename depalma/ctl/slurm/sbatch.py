@@ -11,14 +11,12 @@ import click
 
 from depalma.client.routes import submissions
 from depalma.ctl.commands.submit import submit
-from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SBATCH
 from depalma.ctl.slurm.translation import COMMAND_LINE, Given, add_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.script import Script
 from depalma.ctl.spec.script_job import script_spec
-from depalma.model.nesting import JOB_IMAGE
 
 OPTIONS = SBATCH
 
@@ -30,11 +28,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     script = Script(options["wrap"], name="wrap") if "wrap" in options else Script.read(words[0] if words else "-")
     given = script.sbatch
     add_options(given, COMMAND_LINE, SBATCH.in_environment(os.environ))
-    for warning in (*SBATCH.warnings_of_flags(os.environ), *ignored_variables.warnings_of("sbatch", os.environ)):
-        lab.session.warn(warning)
     is_array = "array" in {*given, *options}
-    if "SLURM_ARRAY_TASK_ID" in os.environ and "SLURM_ARRAY_" in script.text and not is_array:
-        lab.session.warn("the job does not inherit this task's SLURM_ARRAY_… variables; pass their values as arguments")
     given.setdefault("output", Given(0, "slurm-%A_%a.out" if is_array else "slurm-%j.out"))
     spec = job_of(lab, script, options, words[1:])
     if spec is None:
@@ -61,15 +55,11 @@ def job_of(lab: Lab, script: Script, options: Mapping[str, str], arguments: Sequ
     script.for_slurm = True
     if "quiet" in options or not sys.stderr.isatty():  # programs expect no more than Slurm says
         lab.session.quiet = True
-    if "export-file" not in {*script.sbatch, *options}:
-        script.sbatch.setdefault("export", Given(0, "ALL"))
     add_options(script.sbatch, COMMAND_LINE, options)
     ctx = submit.make_context("submit", [], parent=click.get_current_context().parent)
     spec = script_spec(
         ctx, script, script.fields(arguments), default_name=script.name, upload="test-only" not in script.sbatch
     )
-    if JOB_IMAGE in os.environ and not spec.get("image"):
-        lab.session.warn("the job does not run in this task's image; give --container-image if it should")
     if "test-only" not in script.sbatch:
         return spec
     from depalma.ctl.spec.dry_run import show_trial

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import os
-
 import click
 
 from depalma.client.routes import job_control
-from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.filters import FILTERS
 from depalma.ctl.slurm.host_lists import entries
 from depalma.ctl.slurm.lab import Lab
@@ -31,7 +28,6 @@ _TARGETS = {"full": "all", "batch": "main"}
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
     """Cancel or signal jobs (42), tasks of arrays (42_7, 42_[1-3]), or those of your jobs that the options choose."""
-    ignored_variables.check_for_scancel(os.environ)
     try:
         signal = signal_named(options.get("signal", "KILL"))
     except ValueError as error:
@@ -48,13 +44,11 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         partly |= {row.job.id for row in rows if row.index is not None}
     found = {row.job.id for row in rows}
     target = next((target for option, target in _TARGETS.items() if option in options), "steps")
-    signalled = [task for row in rows if row.is_on_host and not _cancels(row, signal, target) for task in row.members]
-    lab.signal(signalled, f"{target}:{signal}")
-    partly |= {task["job"] for task in signalled}
-    cancelled = [row for row in rows if _cancels(row, signal, target)]
-    _cancel(lab, cancelled, partly)
-    if cancelled and signal == "TERM" and "quiet" not in options:
-        lab.session.warn("TERM has cancelled the job, whereas Slurm only passes it on; for that, add --full or --batch")
+    cancelled = rows if signal == "KILL" else []
+    if cancelled:
+        _cancel(lab, cancelled, partly)
+    else:
+        lab.signal([task for row in rows if row.is_on_host for task in row.members], f"{target}:{signal}")
     if "verbose" in options:
         for row in cancelled:
             click.echo(f"scancel: Terminating job {FIELDS['id'](row)}", err=True)
@@ -65,35 +59,15 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
 
 
 def _chosen(lab: Lab, ids: str, options: dict[str, str]) -> list[Row]:
-    """Returns the unfinished rows that the ids and options choose.
-
-    Unlike Slurm's scancel, ours has always taken lists. But a name such as `lr=1,seed=2` is no list if a job has it.
-    """
-    lists = [option for option in FILTERS if "," in options.get(option, "")]
-    names = options["name"].split(",") if "name" in options else None
-    if "name" in lists and select(lab, "", CODES, {}, exact_names=[options["name"]], since=_LONG_AGO):
-        lists.remove("name")
-        names = [options["name"]]
+    """Returns the unfinished rows that the ids and options choose. Errors: ValueError."""
+    names = [options["name"]] if "name" in options else None
+    for option in (option for option in FILTERS if "," in options.get(option, "")):
+        # A name such as `lr=1,seed=2` is no list if a job has it.
+        if option != "name" or not select(lab, "", CODES, {}, exact_names=names, since=_LONG_AGO):
+            raise ValueError(f"--{option} takes one value, so nothing was cancelled; run scancel once for each")
     rows = select(lab, ids, ACTIVE & parse_states(options.get("state", "all")), options, exact_names=names)
-    if "partition" in options and any("," in row.job.tag("partition") for row in rows):
-        lab.session.warn(
-            "--partition has also chosen jobs that name several, which Slurm does only once they run there"
-        )
-    for option in lists if rows else ():
-        lab.session.warn(f"--{option} was read as a list, whereas Slurm's scancel takes one value")
-    return rows
-
-
-def _cancels(row: Row, signal: str, target: str) -> bool:
-    """Returns whether scancel cancels a row for this signal, instead of sending the signal.
-
-    KILL always cancels. Scripts commonly cancel by TERM too, so TERM is sent as a signal only if the job evidently
-    handles signals.
-    """
-    if signal != "TERM":
-        return signal == "KILL"
-    is_handled = target != "steps" or row.job.tag("slurm-signal")
-    return not (is_handled and row.is_on_host)
+    # As in Slurm, a job that names several partitions is in none of them until it runs.
+    return [row for row in rows if "partition" not in options or row.is_on_host or "," not in row.job.tag("partition")]
 
 
 def _cancel(lab: Lab, rows: list[Row], partly: set[int]) -> None:

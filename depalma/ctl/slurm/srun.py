@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import shlex
 import stat
 import sys
@@ -11,7 +10,6 @@ from pathlib import PurePath
 
 from depalma.ctl.commands.run import attend
 from depalma.ctl.interruptions import attending
-from depalma.ctl.slurm import ignored_variables
 from depalma.ctl.slurm.lab import Lab
 from depalma.ctl.slurm.options import SRUN, STREAM_OPTIONS, is_file_of_srun, streams_of_srun
 from depalma.ctl.slurm.outside_image import IN_SUBMIT_DIRECTORY, outside_image, start_of, stream_word
@@ -26,11 +24,9 @@ from depalma.model.shell_variables import EXEC
 OPTIONS = SRUN
 _OF_THE_STEP = ("label", "output", "error", "input", "open-mode", "mpi", "kill-on-bad-exit", "unbuffered")
 _ASK_FOR_GPUS = frozenset({"gpus", "gpus-per-node", "gpus-per-task", "gres"})
-_DIRECTORY_MISSING = (
-    "srun: the host does not have your directory, so the files of --input, --output and --error are those in --chdir"
-)
-#: A pipe that was only inherited may stay open and silent for ever.
-_SILENT_PIPE_S = 2.0
+_DIRECTORY_MISSING = "srun: error: the host lacks your directory; give the files of the streams by absolute paths"
+#: With --pty there is no step, and the only task has the terminal.
+_NOT_WITH_PTY = frozenset({"label", *STREAM_OPTIONS})
 
 
 def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
@@ -43,13 +39,11 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         if options.keys() & _ASK_FOR_GPUS:
             of_variables = {name: value for name, value in of_variables.items() if name not in _ASK_FOR_GPUS}
         options = of_variables | options
-        for warning in ignored_variables.warnings_of("srun", os.environ):
-            session.warn(warning)
     if "chdir" in options and "container-image" in options:  # Their directories have to be mounted.
         options = options | streams_of_srun(options, os.getcwd())
     given, options = options, {name: value for name, value in options.items() if name not in _OF_THE_STEP}
-    if "pty" in given and (dropped := given.keys() - options.keys() - {"unbuffered"}):
-        session.warn(f"--pty starts one task on your terminal, so --{', --'.join(sorted(dropped))} has no effect")
+    if "pty" in given and (rivals := given.keys() & _NOT_WITH_PTY):
+        raise ValueError(f"--pty starts one task on your terminal; leave out --{', --'.join(sorted(rivals))}")
     text = 'exec "$@"' if "pty" in options else _step_line(given)
     options = {"job-name": PurePath(words[0]).name, "no-requeue": ""} | options
     # The comment names the functions that have to be sent along.
@@ -62,7 +56,7 @@ def main(lab: Lab, options: dict[str, str], words: list[str]) -> int:
         from depalma.ctl.interactive import run_interactive
 
         return run_interactive(session, spec)
-    if data := _stdin(lab):
+    if data := _stdin(given.get("input", "all")):
         spec["stdin"] = stored(session, data)
     job = post_job(session, spec)
     session.quiet = "quiet" in options
@@ -82,16 +76,14 @@ def _step_line(options: dict[str, str]) -> str:
         words[name] = f"--{name}={stream_word(name, options[name], options, start)}"
     srun = f"{EXEC} srun"
     if "chdir" in options and streams_of_srun(options, os.getcwd()):
-        warning = f"[ -d {shlex.quote(os.getcwd())} ] || echo {shlex.quote(_DIRECTORY_MISSING)} >&2"
-        srun = f'{warning}; cd "$SLURM_SUBMIT_DIR" && {EXEC} srun --chdir="$OLDPWD"'
+        check = f"[ -d {shlex.quote(os.getcwd())} ] || {{ echo {shlex.quote(_DIRECTORY_MISSING)} >&2; exit 1; }}"
+        srun = f'{check}; cd "$SLURM_SUBMIT_DIR" && {EXEC} srun --chdir="$OLDPWD"'
     line = f'{LOAD_EXEC}; {srun} --export=ALL {" ".join(words.values())} -- "$@"'
     return f"{LOAD_FUNCTIONS}; {line}" if streams else line
 
 
-def _stdin(lab: Lab) -> bytes:
-    """Returns the input to send with the job: all of a file or pipe on stdin, and nothing from a terminal."""
-    mode = os.fstat(sys.stdin.fileno()).st_mode
-    if stat.S_ISFIFO(mode) and os.name == "posix" and not select.select([sys.stdin], [], [], _SILENT_PIPE_S)[0]:
-        lab.session.warn(f"nothing came on stdin within {_SILENT_PIPE_S:g} s: the command gets no input")
+def _stdin(readers: str) -> bytes:
+    """Returns the input to send with the job: all of stdin, unless that is a terminal or --input leaves it unread."""
+    if is_file_of_srun(readers) or readers.lower() == "none" or stat.S_ISCHR(os.fstat(sys.stdin.fileno()).st_mode):
         return b""
-    return whole_files.read_or_stdin("-", whole_files.STDIN_BYTES) if stat.S_ISFIFO(mode) or stat.S_ISREG(mode) else b""
+    return whole_files.read_or_stdin("-", whole_files.STDIN_BYTES)

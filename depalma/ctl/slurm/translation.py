@@ -1,17 +1,15 @@
-"""Turns the options of `sbatch` into arguments of `submit`, and notes each one that is not honoured as written.
+"""Turns the options of `sbatch` into arguments of `submit`, and refuses each one that cannot be honoured.
 
 A Slurm script is written for another cluster. It names partitions, features and resources that may not exist here, and
 asks for things that Depalma does not do, such as binding to cores. It also counts CPUs, GPUs and memory per task or per
 job, whereas a job here asks for the same amount on each of its hosts.
 
-So each option has one of three outcomes. It becomes arguments of `submit`; or it gets a note that says what happens
-instead; or, if its value is wrong, it is an error. All three carry the option's line, so that the user learns of
-everything at once. The cluster's setting `slurm` has the first say on any option. The amounts for a host depend on the
-number of nodes, so `_choose_nodes` works them out for each candidate number until enough hosts fit, and otherwise puts
-the whole job on one host.
+So each option has one of three outcomes. It becomes arguments of `submit`; or it cannot change a result, and has no
+effect; or it is an error. Errors carry the option's line, so that the user learns of all at once. The cluster's setting
+`slurm` has the first say on any option. The amounts for a host depend on the number of nodes, so `_choose_nodes` works
+them out for each candidate number until enough hosts fit.
 
-Refusing what cannot be honoured was rejected, because typical scripts were then refused one directive at a time. The
-translation happens in the client and yields an ordinary command job, so the daemons need to know nothing of Slurm.
+The translation happens in the client and yields an ordinary command job, so the daemons need to know nothing of Slurm.
 """
 
 from __future__ import annotations
@@ -25,8 +23,9 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from depalma.ctl.slurm import notation
 from depalma.ctl.slurm.host_lists import parse_hosts
-from depalma.ctl.slurm.lab import DEFAULT_PARTITION, UNFINISHED, Lab
-from depalma.ctl.slurm.options import INSTEAD, STREAM_OPTIONS
+from depalma.ctl.slurm.lab import UNFINISHED, Lab
+from depalma.ctl.slurm.options import REFUSED, STREAM_OPTIONS
+from depalma.ctl.slurm.steps.layout import distribution_of
 from depalma.files import whole_files
 from depalma.model import saved_text, slurm_arrays
 from depalma.model.quantities import parse_size
@@ -64,6 +63,7 @@ _ENDS = {"afterok": "ok", "afternotok": "fail", "afterany": "any", "aftercorr": 
 _MOMENTS = {"elevenses": "11:00", "fika": "15:00", "teatime": "16:00", "tomorrow": "tomorrow 00:00", "today": "now"}
 _SIGNALS = "HUP|INT|QUIT|ABRT|KILL|ALRM|TERM|USR1|USR2|URG|CONT|STOP|TSTP|TTIN|TTOU|XCPU|[1-9][0-9]?"
 _MAX_PRIORITY = 1_000_000
+_ADD_TO_HOSTS = "leave it out, or add it to the hosts that have it with: depalmactl host set"
 
 
 class Given(NamedTuple):
@@ -107,12 +107,11 @@ def at_line(line: int, text: str) -> str:
 
 
 class Translation:
-    """The arguments of `submit` that options of `sbatch` mean, with notes and errors, each with its script line."""
+    """The arguments of `submit` that options of `sbatch` mean, and the errors, each with its script line."""
 
     def __init__(self, given: Mapping[str, Given], lab: Lab, *, may_span: bool = True) -> None:
         self.values = {name: one.value for name, one in given.items()}
         self.arguments: list[tuple[int, list[str]]] = []
-        self.notes: list[tuple[int, str]] = []
         self.errors: list[tuple[int, str]] = []
         self.cluster = lab.settings["cluster"]
         self._given, self._lab = given, lab
@@ -189,9 +188,9 @@ class Translation:
         line, value = self._given[name]
         return line, f"--{name}{value and '='}{value[:80]}: {text}"
 
-    def _note(self, name: str, text: str) -> None:
-        """Notes that an option is not honoured as written. `text` says what happens instead."""
-        self.notes.append(self._about(name, text))
+    def _refuse(self, name: str, text: str) -> None:
+        """Records that an option cannot be honoured. `text` names the remedy."""
+        self.errors.append(self._about(name, text))
 
     def _add(self, name: str, *arguments: str) -> None:
         """Adds arguments of `submit` on behalf of Slurm's option `name`."""
@@ -226,18 +225,16 @@ class Translation:
                 self._add(name, _RENAMED[name], value)
             elif name in _FLAGS:
                 self._add(name, _FLAGS[name])
-            elif name == "propagate" and not self.passes_on_limits:
-                continue  # The prologue obeys that.
-            elif name in INSTEAD:
-                self._note(name, INSTEAD[name])
-            elif name == "qos":
-                self._note(name, f"the job is tagged qos:{value}; its priority stays as it is")
-            elif name == "kill-on-invalid-dep" and value.lower() != "yes":
-                self._note(name, "a job whose dependency can no longer be met is cancelled")
+            elif name in REFUSED:
+                self._refuse(name, REFUSED[name])
+            elif name == "clusters":
+                self._read(name, self._lab.check_cluster)
+            elif name == "distribution":  # The steps read it from a variable.
+                self._read(name, distribution_of)
             elif name == "wait-all-nodes" and value not in ("0", "1"):
-                self.errors.append(self._about(name, "write 0 or 1"))
+                self._refuse(name, "write 0 or 1")
             elif name == "open-mode" and value.lower()[:1] not in ("a", "t"):
-                self.errors.append(self._about(name, "write append or truncate"))
+                self._refuse(name, "write append or truncate")
             elif name in ("nice", "priority") and (number := self._read(name, _priority)) is not None:
                 self._add(name, "--priority", str(-number if name == "nice" else number))
 
@@ -256,7 +253,7 @@ class Translation:
         if deadline := self._read("deadline", _moment):
             left_s = deadline - time.time() - (limit_s or 0)
             if left_s < 1:
-                self.errors.append(self._about("deadline", "with its --time the job cannot end by then"))
+                self._refuse("deadline", "with its --time the job cannot end by then")
             self._add("deadline", "--task-start-within", f"{left_s:.0f}")
 
     # ------------------------------------------------------------ where
@@ -271,44 +268,33 @@ class Translation:
         self._features("constraint", "--label")
         self._features("prefer", "--prefer")
 
+    def _listed_hosts(self) -> list[str]:
+        """Returns the hosts of --nodelist or --nodefile."""
+        return self._read("nodelist", _host_names) or self._read("nodefile", _host_file) or []
+
     def _named_hosts(self) -> None:
         """Translates --nodelist, --nodefile and --exclude as far as `--on-host`, with its one host, allows."""
-        if name := self._first("nodelist", "nodefile"):
-            names = self._read(name, _host_names if name == "nodelist" else _host_file) or []
-            if self.nodes > 1:
-                if {host["name"] for host in self._hosts()} != set(names):
-                    self._note(name, "the job may get other hosts; choose them by a group (--partition) or a label")
-                return
-            if len(names) > 1:
-                known = {host["name"] for host in self._hosts()}
-                names.sort(key=lambda host: host not in known)
-                self._note(name, f"the job runs on {names[0]} alone")
-            if names:
-                self._add(name, "--on-host", names[0])
-        elif excluded := set(self._read("exclude", _host_names) or ()):
-            left = [host for host in self._hosts() if host["name"] not in excluded]
-            if len(left) == 1:
-                self._add("exclude", "--on-host", left[0]["name"])
-            elif len(left) < len(self._hosts()):
-                self._note("exclude", "the job may run there too; choose hosts by a group (--partition) or a label")
+        known = [host["name"] for host in self._hosts()]
+        listed, excluded = self._listed_hosts(), self._read("exclude", _host_names) or ()
+        name = self._first("nodelist", "nodefile") if listed else "exclude"
+        # Of more hosts than the job has nodes, any will do.
+        left = sorted((host for host in listed or known if host not in excluded), key=lambda host: host not in known)
+        if self.nodes == 1 and left and (listed or len(left) == 1 < len(known)):
+            self._add(name, "--on-host", left[0])
+        elif set(left) != set(known):
+            self._refuse(name, "only one host or all can be chosen by name; choose by --partition or --constraint")
 
     def _partition(self, text: str) -> None:
-        """Translates --partition into the first of its names that is a group of hosts, and notes if none or several
-        are.
-        """
+        """Translates --partition into the first of its names that is a group of hosts. Any other name is only a tag."""
         groups = {group for host in self._lab.hosts for group in host["groups"]}
         if known := [name for name in text.split(",") if name in groups]:
             self._group = known[0]
             self._add("partition", "--group", known[0])
-            if len(known) > 1 or (DEFAULT_PARTITION in text.split(",") and known[0] != DEFAULT_PARTITION):
-                self._note("partition", f"only the group {known[0]} is used")
-        elif text != DEFAULT_PARTITION:
-            self._note("partition", "there is no such group, so the job runs on any host (see: depalmactl group set)")
 
     def _features(self, name: str, option: str) -> None:
         """Translates the features of --constraint or --prefer into rules for labels, given as `option` of `submit`.
 
-        A feature matches the name of a label, or its value.
+        A feature matches the name of a label, or its value. Of alternatives, those of one label are used.
         """
         text = re.sub(r"[\[\]()\s]|\*[0-9]+", "", self._open.get(name, ""))
         for term in filter(None, re.split("[&,]", text)):
@@ -317,42 +303,43 @@ class Translation:
             rules = [key for key, _ in labels if key in features]
             rules += [f"{key} in {','.join(features)}" for key, value in labels if value in features]
             if not rules:
-                self._note(name, f"no host has a label {term}, so any will do (see: depalmactl host set)")
+                if name == "constraint":
+                    self._refuse(name, f"no host has the label {term}; {_ADD_TO_HOSTS}")
                 continue
             self._add(name, option, rules[0])
             if option == "--label":
                 key, _, values = rules[0].partition(" in ")
                 self._require("labels", key, features if values else None)
-            if len(set(rules)) > 1:
-                self._note(name, f"only hosts with the label {rules[0]} count")
 
     # ------------------------------------------------------------ how much
 
     def _choose_nodes(self) -> tuple[int, int]:
-        """Sets `nodes` to the number that the job asks for, or to 1 if fewer hosts fit, and asks for their resources.
+        """Sets `nodes` to the number that the job asks for, and asks for their resources.
 
         Returns the number of Slurm's tasks in the job, and the CPUs of each.
         """
         tasks, per_node = self._read("ntasks", _count), self._read("ntasks-per-node", _count)
         asked = self._read("nodes", lambda text: _count(re.split("[-,]", text)[0]))
+        if not asked and len(listed := self._listed_hosts()) > 1:
+            asked = len(listed)
         if tasks:
             asked = min(asked, tasks) if asked else per_node and ceil(tasks / per_node)
         # With only a number of tasks, Slurm takes as many nodes as they need.
-        is_open = not asked and tasks and tasks > 1 and not self._first("nodelist", "nodefile")
-        choices = range(1, min(tasks or 1, len(self._hosts())) + 1) if is_open else [asked or 1]
-        arguments, notes = len(self.arguments), len(self.notes)
-        for nodes in choices:
+        is_open = not asked and tasks and not self._first("nodelist", "nodefile")
+        arguments = len(self.arguments)
+        for nodes in range(1, min(tasks or 1, len(self._hosts())) + 1) if is_open else ():
             self.nodes = nodes
-            found = self._resources(nodes)
-            if (nodes == 1 and not is_open) or self._fitting_hosts() >= nodes:
+            found = self._resources()
+            if self._fitting_hosts() >= self.nodes:
                 return found
-            # Too few hosts fit, so undo what `_resources` has added for this number of nodes.
-            del self.arguments[arguments:], self.notes[notes:]
-        if asked:
-            text = f"fewer than {asked} hosts can take part, so all tasks run on one host"
-            self._note(self._first("nodes", "ntasks"), f"{text}, which must have the resources of all {asked}")
-        self.nodes = 1
-        return self._resources(asked or 1)
+            del self.arguments[arguments:]  # Too few hosts fit, so this number of nodes is undone.
+        self.nodes = asked or 1
+        found = self._resources()
+        if self.nodes > 1 and (fitting := self._fitting_hosts()) < self.nodes:
+            cause = f"only {fitting} can take part" if self._may_span else "its options of submit do not allow that"
+            name = self._first("nodes", "ntasks-per-node", "nodelist", "nodefile")
+            self._refuse(name, f"the job needs {self.nodes} hosts, but {cause}; ask for fewer, as with --nodes=1")
+        return found
 
     def _require(self, field: Literal["labels", "resources"], key: str, values: list[str] | None = None) -> None:
         """Marks hosts as unfit that lack this label or resource, or whose value is not among the given `values`."""
@@ -369,17 +356,16 @@ class Translation:
             if host["name"] not in excluded and (self.nodes == 1 or self._may_span)
         )
 
-    def _resources(self, asked_nodes: int) -> tuple[int, int]:
+    def _resources(self) -> tuple[int, int]:
         """Adds the arguments for the CPUs, memory, GPUs and other resources that the job needs on each host.
 
-        `asked_nodes` is Slurm's number of nodes. If it exceeds `self.nodes`, one host takes the share of all. Returns
-        the number of Slurm's tasks in the job, and the CPUs of each.
+        Returns the number of Slurm's tasks in the job, and the CPUs of each.
         """
         self._needs.clear()
-        all_tasks = self._read("ntasks", _count) or asked_nodes * (self._read("ntasks-per-node", _count) or 1)
-        nodes, tasks = asked_nodes // self.nodes, ceil(all_tasks / self.nodes)  # on one host
+        all_tasks = self._read("ntasks", _count) or self.nodes * (self._read("ntasks-per-node", _count) or 1)
+        tasks = ceil(all_tasks / self.nodes)  # on one host
         counted: dict[str, float] = {}
-        factors = {"licenses": 1, "gres": nodes, "gpus-per-socket": nodes, "gpus-per-node": nodes}
+        factors = dict.fromkeys(("licenses", "gres", "gpus-per-socket", "gpus-per-node"), 1)
         for name, factor in (factors | {"tres-per-task": tasks, "gpus-per-task": tasks, "gpus": 1}).items():
             counted |= self._countable(name, factor)
         gpus = counted.get("gpu", 0)
@@ -394,24 +380,22 @@ class Translation:
             "ntasks-per-gpu", "nodes",
         )  # fmt: skip
         if memory := self._first(*_MEMORY):
-            size_bytes = (self._read(memory, notation.parse_memory) or 0) * (nodes, cpus, gpus)[_MEMORY.index(memory)]
+            size_bytes = (self._read(memory, notation.parse_memory) or 0) * (1, cpus, gpus)[_MEMORY.index(memory)]
             self._add(memory, "--memory", notation.size_text(int(size_bytes)))
-            self._check_fit(memory, "memory_bytes", size_bytes, "so much memory")
+            self._needs["memory_bytes"] = size_bytes
         if name == "exclusive":
             largest = sorted(host["slots"] for host in self._hosts())[-self.nodes :]
             cpus = max([cpus, *largest[:1]])
-            which = "the largest host" if self.nodes == 1 else f"the smallest of the {self.nodes} largest hosts"
-            self._note(name, f"the job takes {cpus:g} slots, all that {which} has")
         if cpus != 1 or name == "cpus-per-task":
             self._add(name, "--cpus", f"{cpus:g}")
-            self._check_fit(name, "slots", cpus, f"{cpus:g} slots")
+            self._needs["slots"] = cpus
         self.cpus = cpus
         return all_tasks, max(1, int(each))
 
     def _countable(self, name: str, factor: int) -> dict[str, float]:
         """Translates an option that counts resources, such as --gres, and returns each resource's amount on one host.
 
-        `factor` is how many nodes or tasks on one host the option's numbers apply to.
+        `factor` is how many tasks on one host the option's numbers apply to.
         """
         counted: dict[str, float] = {}
         prefix = "gpu:" if name.startswith("gpus") else ""
@@ -421,12 +405,12 @@ class Translation:
             total = counted[kind] = counted.get(kind, 0) + number * factor
             if kind == "gpu":
                 self._add(name, "--gpus", str(total))
-                self._check_fit(name, "gpus", total, "so many GPUs")
+                self._needs["gpus"] = total
             elif any(kind in host["resources"] for host in self._lab.hosts):
                 self._add(name, "--resource", f"{kind}={total}")
                 self._require("resources", kind)
             elif kind != "cpu":
-                self._note(name, f"no host has a resource {kind}, so it is not counted (see: depalmactl host set)")
+                self._refuse(name, f"no host has the resource {kind}; {_ADD_TO_HOSTS}")
             if model and any(host["labels"].get(kind) == model for host in self._lab.hosts):
                 self._add(name, "--label", f"{kind}={model}")
                 self._require("labels", kind, [model])
@@ -434,23 +418,17 @@ class Translation:
                 self._add(name, "--gpu-model", model)
                 self._unfit.update(host["name"] for host in self._lab.hosts if cards[host["name"]] < total)
             elif model:
-                self._note(name, f"no host has this type or the label {kind}={model}, so any type will do")
+                self._refuse(name, f"no host has the type {model}, or the label {kind}={model}; {_ADD_TO_HOSTS}")
         return counted
-
-    def _check_fit(self, name: str, field: _Amount, amount: float, what: str) -> None:
-        """Records the amount that the job needs of a host, and adds a note if no host has that much."""
-        self._needs[field] = amount
-        if amount and all(host[field] < amount for host in self._hosts()):
-            self._note(name, f"no host has {what}; the job waits until one has")
 
     # ------------------------------------------------------------ after what
 
     def _dependency(self, text: str) -> None:
         """Translates --dependency. `singleton` waits for the user's unfinished jobs of the same name."""
         if "?" in text:
-            self._note("dependency", "the job waits for all of these, not for one of them")
+            raise ValueError("waiting for one of several jobs is not supported; with commas, the job waits for all")
         kind = "afterany"
-        for entry in filter(None, re.split("[,?]", text)):
+        for entry in filter(None, text.split(",")):
             if entry == "singleton":
                 name = self.values.get("job-name")
                 namesakes = (
@@ -465,33 +443,28 @@ class Translation:
                 self._after(kind, job)
 
     def _after(self, kind: str, text: str) -> None:
-        """Translates one dependency such as `afterok` on one job, and notes where that differs from Slurm."""
+        """Translates one dependency such as `afterok` on one job. Errors: ValueError."""
         text, _, delay = text.partition("+")
         job, indices, _ = self._lab.parse_job_id(text)
-        if indices is not None:
-            self._note("dependency", f"the job waits for the whole array {job}")
+        if indices is not None and kind != "afterany":  # For that kind, a longer wait changes nothing.
+            raise ValueError(f"waiting for single tasks of an array is not supported; write {kind}:{job} for all")
         if delay and not delay.isdecimal():
             raise ValueError("a delay is in whole minutes, as in after:42+10")
-        if delay and kind != "after":
-            self._note("dependency", "the delay is ignored, as in Slurm; only `after` takes one")
         if kind == "after":
             if started_at := self._lab.job(job)["started_at"]:
                 if delay:
                     self._earliest_starts.append((started_at + 60 * int(delay), "dependency"))
                 return
-            awaited = f"{delay} minutes after its start" if delay else "its start"
-            self._note("dependency", f"the job waits for the end of job {job}, not for {awaited}")
+            raise ValueError(f"waiting for the start of job {job} is not supported; write afterany:{job} for its end")
         if kind == "aftercorr" and self.array:
             other = self._lab.job(job)
             theirs = slurm_arrays.tagged_indices(other["tags"], other["tasks"]["total"])
-            if self.nodes > 1 or slurm_arrays.tagged_nodes(other["tags"], other["tasks"]["total"]) > 1:
-                self._note("dependency", f"an array has several nodes, so each task waits for all of job {job}")
-            elif (self.array.has_gaps or len(theirs) > 1) and list(theirs) != list(self.array.indices):
-                self._note("dependency", f"the arrays have different gaps, so each task waits for all of job {job}")
-            else:
-                self._add("dependency", "--after-each", str(job))
-                return
-        self._add("dependency", "--after", f"{job}:{_ENDS.get(kind, 'any')}")
+            has_nodes = self.nodes > 1 or slurm_arrays.tagged_nodes(other["tags"], other["tasks"]["total"]) > 1
+            if has_nodes or ((self.array.has_gaps or len(theirs) > 1) and list(theirs) != list(self.array.indices)):
+                raise ValueError(f"the arrays need one node and the same gaps; write afterok:{job} to wait for all")
+            self._add("dependency", "--after-each", str(job))
+            return
+        self._add("dependency", "--after", f"{job}:{_ENDS[kind]}")
 
 
 def _count(text: str) -> int:

@@ -81,7 +81,7 @@ def test_a_step_has_what_its_script_has_changed_since_bash_env(shell, tmp_path, 
         'set -eu; export SHELLOPTS ACTIVE=mine; cd "$DEPALMA_SCRATCH"; say() { :; }; export -f say\n'
         f'{sh} "$(command -v srun)" -n1 printenv ACTIVE PWD BASH_ENV SHELLOPTS BASH_FUNC_say%%'
     )
-    said = shell("export BASH_ENV=$PWD/rc; . job.sh; begin_job 0 1; bash $PWD/script").splitlines()
+    said = shell("export BASH_ENV=$PWD/rc; . job.sh; begin_job 1; bash $PWD/script").splitlines()
     options = "braceexpand:errexit:hashall:interactive-comments:nounset"
     assert said == ["greeting", "mine", str(tmp_path), f"{tmp_path}/rc", options, "() {  :", "}"]
 

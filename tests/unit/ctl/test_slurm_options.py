@@ -1,6 +1,6 @@
 """No option of Slurm's commands is accepted and ignored in silence.
 
-Each is compared with real Slurm by a program, or gets a warning or an error, or the manual says that it does nothing.
+Each is compared with real Slurm by a program, or is refused, or the manual says that it does nothing.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from importlib import import_module
 import pytest
 
 from depalma.ctl.command import SLURM_COMMANDS
-from depalma.ctl.slurm.options import STEP
+from depalma.ctl.slurm.options import STEP, WITHOUT_EFFECT
+from depalma.ctl.slurm.steps import refusals
 from depalma.ctl.slurm.steps.nodes import Node
 from depalma.ctl.slurm.steps.request import Request
-from depalma.ctl.slurm.steps.unhonoured import warnings_of
 from depalma.ctl.slurm.translation import Given
-from depalma.ctl.spec.script import Script, ScriptError
+from depalma.ctl.spec.script import Script
 from tests.support.differences import DOCS
 from tests.support.slurm_programs import PROGRAMS, recorded_answers
 from tests.unit.ctl.test_ctl_script import lab
@@ -30,6 +30,8 @@ NOT_IN_DEBIAN = {
     "tres-per-task", "external-launcher",  # of later releases
     "workdir",  # of earlier ones
 }  # fmt: skip
+#: These are honoured, but no recorded program has them.
+BY_OTHER_TESTS = {"sbatch": {"distribution"}, "step": {"time", "pty"}}
 #: `sacct` has it since Slurm 23.02.
 NOT_IN_DEBIANS_SACCT = {"array"}
 
@@ -44,34 +46,35 @@ def compared(command):
 def without_effect(command):
     section = (DOCS / "slurm.md").read_text().split("### Options without an effect\n")[1].split("\n#")[0]
     rows = re.findall(r"(?m)^\|(.*?)\|(.*?)\|", section)
-    return {name for commands, options in rows if command in commands for name in re.findall(r"--([\w-]+)", options)}
+    of_command = (options for commands, options in rows if re.search(command.replace("step", "step|srun"), commands))
+    return set(re.findall(r"--([\w-]+)", "".join(of_command)))
 
 
-def is_named(command, option):
-    """Returns whether an error or a warning names the option."""
-    said = ""
+def is_refused(command, option):
     try:
         if command == "step":
-            request = Request({option: "1"}, ["true"], {}, [Node("h1", "h1", "h1")])
-            said = " ".join(warnings_of(request, {}, has_piped_input=False))
+            refusals.check(Request({option: "1"}, ["true"], {}, [Node("h1", "h1", "h1")]), {})
         elif command in ("sbatch", "srun"):
             script, cluster = Script("#SBATCH\n"), lab()
             cluster.settings["translations"] = {}
             script.sbatch[option] = Given(1, "1")
             script.directives(cluster)
-            said = " ".join(text for _, text in script.notes)
-    except ScriptError:  # It is about the value, which says nothing about a valid one.
-        return False
-    except ValueError as error:
-        said = str(error) if "not supported" in str(error) else ""
-    return f"--{option}" in said
+    except ValueError as error:  # An error about the value says nothing about a valid one.
+        return "it is not supported" in str(error)
+    return False
+
+
+def test_the_manual_lists_the_options_without_effect():
+    assert without_effect("sbatch") == WITHOUT_EFFECT
+    assert without_effect("step") == refusals.WITHOUT_EFFECT_ON_STEPS
 
 
 @pytest.mark.parametrize("command", TABLES)
 def test_no_option_is_ignored_in_silence(command):
     known = compared(command) | without_effect(command) | OF_ALL_COMMANDS | NOT_IN_DEBIAN
     known |= NOT_IN_DEBIANS_SACCT if command == "sacct" else set()
-    assert [name for name in TABLES[command].names() if name not in known and not is_named(command, name)] == []
+    known |= BY_OTHER_TESTS.get(command, set())
+    assert [name for name in TABLES[command].names() if name not in known and not is_refused(command, name)] == []
     assert without_effect(command) - set(TABLES[command].names()) == set()
 
 
@@ -100,9 +103,6 @@ def test_a_variable_turns_a_flag_on_as_in_slurm_22_05(command, variable, on, off
 
 
 @pytest.mark.parametrize("value", ["true", "True", "on", "y"])
-def test_the_words_for_yes_that_sbatch_of_0_5_took_still_count(value):
-    environ = {"SBATCH_WAIT": value, "SBATCH_JOB_NAME": value}
-
-    assert TABLES["sbatch"].in_environment(environ) == {"wait": "", "job-name": value}
-    (warning,) = TABLES["sbatch"].warnings_of_flags(environ)
-    assert f"SBATCH_WAIT={value}" in warning
+def test_a_word_for_yes_that_slurm_would_ignore_is_refused(value):
+    with pytest.raises(ValueError, match=f"SBATCH_WAIT={value}: .* write 1 or 0"):
+        TABLES["sbatch"].in_environment({"SBATCH_WAIT": value})

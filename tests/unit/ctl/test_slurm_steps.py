@@ -19,30 +19,26 @@ NODES = [nodes.Node(f"10.0.0.{number}", f"h{number}", f"pc{number}.lab") for num
 
 
 @pytest.mark.parametrize(
-    ("options", "hosts", "arguments", "note"),
+    ("options", "hosts", "arguments"),
     [
-        ("-N 2 --ntasks-per-node=2 -c 2 --mem=1G", 2, "--memory 1G --cpus 4", ""),
-        ("-N 2-4 -n 3 --gpus=4", 2, "--gpus 2 --cpus 2", ""),
-        ("-n 4 --ntasks-per-node=2", 2, "--cpus 2", ""),
-        ("-n 2 --tres-per-task=cpu=2,gres/gpu=1", 1, "--gpus 2 --cpus 4", ""),
-        ("--workdir /a", 1, "--cwd /a", ""),
-        ("-n 8", 1, "--cpus 8", ""),
-        ("-n 12", 2, "--cpus 6", ""),
-        ("-N 2 -n 1", 1, "", ""),
-        ("-N 2 -w n[01-02]", 2, "", ""),
-        ("-N 2 -w n01", 2, "", "may get other hosts"),
-        ("-N 3 --mem=1G", 1, "--memory 3G --cpus 3", "all tasks run on one host"),
-        ("-N 2 -C amd|intel", 2, "--label cpu in amd,intel", ""),
-        ("-N 2 -C avx", 1, "--label avx --cpus 2", "all tasks run on one host"),
-        ("-N 2 -x n01", 1, "--cpus 2 --on-host n02", "all tasks run on one host"),
+        ("-N 2 --ntasks-per-node=2 -c 2 --mem=1G", 2, "--memory 1G --cpus 4"),
+        ("-N 2-4 -n 3 --gpus=4", 2, "--gpus 2 --cpus 2"),
+        ("-n 4 --ntasks-per-node=2", 2, "--cpus 2"),
+        ("-n 2 --tres-per-task=cpu=2,gres/gpu=1", 1, "--gpus 2 --cpus 4"),
+        ("--workdir /a", 1, "--cwd /a"),
+        ("-n 8", 1, "--cpus 8"),
+        ("-n 12", 2, "--cpus 6"),
+        ("-N 2 -n 1", 1, ""),
+        ("-N 2 -w n[01-02]", 2, ""),
+        ("-w n[01-02]", 2, ""),
+        ("-N 2 -C amd|intel", 2, "--label cpu in amd,intel"),
     ],
 )
-def test_the_hosts_of_a_job(options, hosts, arguments, note):
+def test_the_hosts_of_a_job(options, hosts, arguments):
     cluster, script = lab(), Script(f"#SBATCH {options}\n")
     cluster.hosts = [host | {"version": "0.4.0"} for host in cluster.hosts]
     assert " ".join(word for directive in script.directives(cluster) for word in directive.arguments) == arguments
     assert script.slurm.nodes == hosts
-    assert [note in text for _, text in script.notes] == [True] * bool(note)
 
 
 def request(line):

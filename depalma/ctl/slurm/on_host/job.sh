@@ -21,15 +21,23 @@ raise_limit() {
     fi 2>/dev/null
 }
 
-# begin_job LIMIT_S NODES: sets the variables that only the host knows.
+# suggest NAME VALUE: sets a variable unless the user has, and records it (model/set_variables.py).
+suggest() {
+    eval "[ -z \"\${$1+set}\" ]" || return 0
+    export "$1=$2"
+    DEPALMA_SET_FOR_SCRIPT="$DEPALMA_SET_FOR_SCRIPT $1=$2"
+}
+
+# begin_job NODES: sets the variables that only the host knows.
 begin_job() {
     _d_bin=$DEPALMA_SCRATCH/.depalma/slurm _d_machine=$(uname -n)
     [ -x "$_d_bin/srun" ] || chmod +x "$_d_bin"/* "$_d_bin"/*/* # sent from Windows
     [ -d "$SLURM_SUBMIT_DIR" ] || SLURM_SUBMIT_DIR=$PWD
     export PATH="$_d_bin:$PATH" SLURM_JOB_ID SLURM_JOBID="$SLURM_JOB_ID" SLURM_JOB_USER="${DEPALMA_JOB_USER:-$USER}" \
         SLURMD_NODENAME="$_d_machine" SLURM_NODELIST="$_d_machine" SLURM_JOB_NODELIST="$_d_machine" \
-        SLURM_NNODES="$2" SLURM_JOB_NUM_NODES="$2" SLURM_NODEID=0 SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_GTIDS=0 \
+        SLURM_NNODES="$1" SLURM_JOB_NUM_NODES="$1" SLURM_NODEID=0 SLURM_PROCID=0 SLURM_LOCALID=0 SLURM_GTIDS=0 \
         SLURM_TASK_PID=$$ SLURM_TMPDIR="$DEPALMA_SCRATCH" SLURM_JOB_START_TIME="$(date +%s)"
+    export DEPALMA_SET_FOR_SCRIPT='SLURM_* SLURMD_* _d_* PATH+=*/.depalma/slurm* PATH+=*/.depalma/steps/*'
     export USER="${USER:-$SLURM_JOB_USER}" # An image gets none of the host's variables.
     export LOGNAME="${LOGNAME:-$USER}"
     _d_user=$(id -u 2>/dev/null) && export SLURM_JOB_UID="$_d_user" SLURM_JOB_GID="$(id -g)"
@@ -38,7 +46,7 @@ begin_job() {
     elif [ -n "$BASH_ENV" ]; then
         PATH=$_d_bin/with-bash-env:$PATH
     fi
-    [ "$1" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + $1))
+    [ "${SLURM_DEPALMA_LIMIT_S:-0}" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + SLURM_DEPALMA_LIMIT_S))
     [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS" \
         _d_cuda_devices="$CUDA_VISIBLE_DEVICES" _d_rocm_devices="$ROCR_VISIBLE_DEVICES"
     _d_restarts=$((DEPALMA_ATTEMPT - 1 - ${SLURM_DEPALMA_RETURNED:-0}))
@@ -47,7 +55,7 @@ begin_job() {
     for _d_name in JOB_ID JOB_NAME JOB_USER JOB_ACCOUNT JOB_PARTITION JOB_NODELIST JOB_NUM_NODES NODEID CPUS_ON_NODE; do
         eval "export _d_kept_$_d_name=\"\$SLURM_$_d_name\""
     done
-    [ "$2" = 1 ] || join_nodes
+    [ "$1" = 1 ] || join_nodes
 }
 
 # join_nodes: starts the step daemon. It returns only on the first node, when the daemons of all nodes are ready.
@@ -57,11 +65,12 @@ join_nodes() {
     "$DEPALMA_PYTHON" -E -P -m depalma.ctl.slurm.step_identity "$_d_state/identity" || exit
     export PATH="$_d_state/bin:$PATH"
     # MPICH's mpirun would send all ranks this machine's name and variables, with its GPUs. srun gives them their own.
-    [ -z "$DEPALMA_GANG_INTERFACE" ] || export HYDRA_IFACE="${HYDRA_IFACE-$DEPALMA_GANG_INTERFACE}"
-    export HYDRA_ENV="${HYDRA_ENV-none}"
+    [ -z "$DEPALMA_GANG_INTERFACE" ] || suggest HYDRA_IFACE "$DEPALMA_GANG_INTERFACE"
+    suggest HYDRA_ENV none
     # Open MPI would bind the ranks of all jobs to the first cores. Version 5 reads only the second name.
-    export OMPI_MCA_hwloc_base_binding_policy="${OMPI_MCA_hwloc_base_binding_policy-none}"
-    export PRTE_MCA_hwloc_default_binding_policy="${PRTE_MCA_hwloc_default_binding_policy-$OMPI_MCA_hwloc_base_binding_policy}"
+    suggest OMPI_MCA_hwloc_base_binding_policy none
+    suggest PRTE_MCA_hwloc_default_binding_policy "$OMPI_MCA_hwloc_base_binding_policy"
+    [ -n "${PET_RDZV_CONF+set}" ] || DEPALMA_SET_FOR_SCRIPT="$DEPALMA_SET_FOR_SCRIPT PET_RDZV_CONF" # steps/variables.py
     set -- "$DEPALMA_PYTHON" -I -S "$_d_bin/steps.pyz" stepd
     [ "$DEPALMA_GANG_RANK" = 0 ] || exec "$@"
     # The daemon is no child of the script, whose `wait` would wait for it.

@@ -105,7 +105,8 @@ class Children:
             try:
                 os.chdir(directory)
             except OSError as error:
-                _complain(environ, f"{directory}: {error.strerror}; the task runs in {os.getcwd()}")
+                _complain(environ, f"{directory}: {error.strerror}; start srun in a directory that all nodes have")
+                os._exit(1)
             _execute(argv, {**environ, "SLURM_TASK_PID": str(os.getpid())})
         except OSError as error:
             exit_code = _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE

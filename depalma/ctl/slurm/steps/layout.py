@@ -13,6 +13,13 @@ def spread(tasks: int, nodes: int) -> list[int]:
     return [each + (node < rest) for node in range(nodes)]
 
 
+def distribution_of(text: str) -> str:
+    """Returns how --distribution spreads tasks over nodes. Its further levels only bind them. Errors: ValueError."""
+    if (kind := re.split("[:,]", text)[0]) not in ("", "*", "block", "cyclic"):
+        raise ValueError(f"the distribution {kind} is not supported; use block or cyclic")
+    return kind
+
+
 def ranks_by_node(tasks: int, nodes: int, *, cyclic: bool) -> list[Sequence[int]]:
     """Returns the ranks on each node: neighbours together, or dealt out in turn."""
     if cyclic:

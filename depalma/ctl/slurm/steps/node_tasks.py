@@ -81,8 +81,8 @@ class NodeTasks:
         gpus = launch.gpus[local_id * each : (local_id + 1) * each] if each else launch.gpus
         if launch.tasks_per_gpu and gpus and not each:
             gpus = [gpus[local_id // launch.tasks_per_gpu % len(gpus)]]
-        environ = {**launch.environ, **variables.of_gpus(gpus, launch.environ), **launch.variables}
-        environ |= {"SLURM_PROCID": str(rank), "SLURM_LOCALID": str(local_id)}
+        of_task = {**variables.of_gpus(gpus, launch.environ), **launch.variables}
+        of_task |= {"SLURM_PROCID": str(rank), "SLURM_LOCALID": str(local_id)}
         is_over = asyncio.get_running_loop().create_future()
         streams, copiers = [], []
         with contextlib.ExitStack() as far_ends:
@@ -102,8 +102,9 @@ class NodeTasks:
             if launch.serves_pmi:
                 ours, theirs = socket.socketpair()
                 streams.append(far_ends.enter_context(theirs).fileno())
-                environ |= {"PMI_FD": str(theirs.fileno()), "PMI_RANK": str(rank)}
+                of_task |= {"PMI_FD": str(theirs.fileno()), "PMI_RANK": str(rank)}
                 self._spawn(self._copy_pmi(rank, ours))
+            environ = variables.with_record(launch.environ, of_task)
             pid, exit_code = self._children.start(launch.argv, environ, launch.directory, streams, launch.limits)
         self._pids.append(pid)
         self._spawn(self._report_exit(rank, exit_code, copiers, is_over))

@@ -12,7 +12,6 @@ from depalma.ctl.slurm.options import export_entries
 from depalma.ctl.slurm.steps.layout import total_of
 from depalma.ctl.slurm.steps.nodes import Node
 
-_UNSUPPORTED = re.compile(r"async|multi-prog|het-group|(task-)?(pro|epi)log|container(?!-image).*")
 #: What `mpirun` starts on each host through srun. These take no CPUs, as their ranks stand in for them.
 _MPI_DAEMONS = ("orted", "prted", "hydra_pmi_proxy", "hydra_bstrap_proxy", "pmi_proxy")
 _MPI_LAUNCHERS = ("mpirun", "mpiexec")
@@ -24,8 +23,6 @@ class Request:
     def __init__(
         self, options: Mapping[str, str], argv: Sequence[str], environ: Mapping[str, str], nodes: Sequence[Node]
     ) -> None:
-        for name in filter(_UNSUPPORTED.fullmatch, options):
-            raise ValueError(f"--{name} is not supported")
         if image := options.get("container-image"):
             of_job = json.loads(environ.get("DEPALMA_JOB_IMAGE", "{}")).get("reference")
             if of_job not in (image, image.rpartition("/")[2]):  # A job names an archive without its directory.
@@ -36,6 +33,8 @@ class Request:
             raise ValueError("--jobid: a step can only be started within its own job")
         self.options, self.argv = options, list(argv)
         self._environ, self._nodes = environ, nodes
+        program = argv[0].rpartition("/")[2]
+        self.is_for_mpirun = "external-launcher" in options or program in _MPI_DAEMONS
         #: The numbers of the job's nodes that it must use, and that it may use.
         self.required, self.allowed = self._places()
         self.tasks_per_node = self._number("ntasks-per-node") or self._number("tasks-per-node")
@@ -51,8 +50,7 @@ class Request:
         #: How long tasks may run after the first has ended, and how long the step may wait for CPUs; 0 = any time.
         self.wait_s = _seconds(options.get("wait", "0"), "--wait")
         self.immediate_s = _seconds(options.get("immediate", "0") or "1", "--immediate")
-        program = argv[0].rpartition("/")[2]
-        self.is_for_mpirun = "external-launcher" in options or program in _MPI_DAEMONS
+        self.limit_s = _time_limit_s(options.get("time", "0"))
         self.overlaps = bool(
             self.is_for_mpirun or "overlap" in options or environ.keys() & {"SLURM_STEP_ID", "SLURM_OVERLAP"}
         )
@@ -81,10 +79,10 @@ class Request:
         """Returns how many GPUs the step locks on its node number `position`, where it has `tasks` tasks."""
         return 0 if self.hides_gpus else self._gpus_on_nodes[position] or tasks * self.gpus_per_task
 
-    def exports(self) -> dict[str, str]:
-        """Returns the variables that --export sets."""
-        entries = (entry.partition("=") for entry in export_entries(self.options.get("export", "")))
-        return {name: value for name, equals, value in entries if name and equals}
+    @property
+    def exports(self) -> list[str]:
+        """The parts of --export. The daemons of `mpirun` always get all variables, which their ranks inherit."""
+        return export_entries(self.options.get("export") or "ALL") + (["ALL"] if self.is_for_mpirun else [])
 
     def _number(self, option: str, variable: str = "") -> int:
         """Returns the count that an option gives, or else an environment variable, or 0 if neither is set."""
@@ -93,7 +91,7 @@ class Request:
 
     def _places(self) -> tuple[list[int], list[int]]:
         """Returns the numbers of the nodes that the step must use, and of those that it may use."""
-        if len(self._nodes) == 1:  # The only node stands in for any that the script names.
+        if len(self._nodes) == 1 and self.is_for_mpirun:  # It may know the only node by another name.
             return [], [0]
         required: list[int] = []
         for name in parse_hosts(self.options.get("nodelist") or self.options.get("nodefile", "")):
@@ -121,7 +119,7 @@ class Request:
         if "nodes" in self.options:
             counts = [_count(part, "--nodes") for part in self.options["nodes"].split("-", 1)]
             least, most = min(counts), max(counts)
-        if least > len(self.allowed) and len(self._nodes) > 1:
+        if least > len(self.allowed):
             raise ValueError(f"the step asks for {least} nodes, but the job has {len(self.allowed)} for it")
         nodes = min(most, len(self.allowed))
         tasks = tasks or per_node * nodes or -(-self.usual_tasks * nodes // usual_nodes)
@@ -157,6 +155,18 @@ def _seconds(text: str, name: str) -> int:
     if not re.fullmatch(r"[0-9]{1,9}", text):
         raise ValueError(f"{name} takes a whole number of seconds, not {text!r}")
     return int(text)
+
+
+def _time_limit_s(text: str) -> int:
+    """Reads `M`, `M:S`, `H:M:S`, `D-H`, `D-H:M` or `D-H:M:S`. The result is 0 for no limit."""
+    if text.upper() in ("UNLIMITED", "INFINITE", "-1"):
+        return 0
+    if not re.fullmatch(r"([0-9]{1,6}-)?[0-9]{1,9}(:[0-9]{1,9}){0,2}", text):
+        raise ValueError(f"--time takes minutes, or a time such as 1:30:00 or 2-12, not {text!r}")
+    days, _, clock = text.rpartition("-")
+    parts = list(map(int, clock.split(":")))
+    units = (3600, 60, 1) if days or len(parts) == 3 else (60, 1)
+    return int(days or 0) * 86_400 + sum(part * unit for part, unit in zip(parts, units, strict=False))
 
 
 def _gpus(text: str) -> int:

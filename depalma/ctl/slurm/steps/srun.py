@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
 import sys
-import zlib
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 
 from depalma.ctl.slurm.options import SLURM_RELEASE, STEP, streams_of_srun
-from depalma.ctl.slurm.steps import allocation, limits, nodes, unhonoured, variables
+from depalma.ctl.slurm.steps import allocation, limits, nodes, refusals, variables
 from depalma.ctl.slurm.steps.children import run_with_children
 from depalma.ctl.slurm.steps.node_tasks import Launch
 from depalma.ctl.slurm.steps.request import Request
@@ -38,19 +35,11 @@ def main(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
         environ["PWD"] = os.getcwd()
     job_nodes, own = nodes.load(environ)
     request = Request(options, argv, environ, job_nodes)
-    for warning in unhonoured.warnings_of(request, environ, has_piped_input=Path("/proc/self/fd/0").is_fifo()):
-        _say_once(warning, environ)
+    refusals.check(request, environ)
     if "test-only" in options:
         sys.stderr.write(f"srun: the step would run {request.tasks} task(s) on {request.node_count} node(s)\n")
         return 0
     return run_with_children(_step(request, environ, job_nodes, own).run())
-
-
-def _say_once(warning: str, environ: Mapping[str, str]) -> None:
-    """Prints a warning unless another step of the job has, since a script may start thousands."""
-    with contextlib.suppress(FileExistsError):
-        os.makedirs(nodes.state_path(environ, f"warnings/{zlib.crc32(os.fsencode(warning))}"))
-        sys.stderr.write(f"srun: {warning}\n")
 
 
 def _answer(options: Mapping[str, str]) -> str:
@@ -70,13 +59,14 @@ def _step(request: Request, environ: dict[str, str], job_nodes: Sequence[nodes.N
     shares = allocation.allocate(request, environ, own)
     if turn := environ.pop("_d_turn", ""):  # see on_host/srun
         os.close(int(turn))
-    shared = variables.of_step(request, step_id, shares, job_nodes, own) | request.exports()
+    shared = variables.of_step(request, step_id, shares, job_nodes, own)
+    exported = variables.exported(request, environ)
     launches = {
         share.node: Launch(
             origin=own,
             argv=request.argv,
             directory=os.getcwd(),
-            environ=environ,
+            environ=exported,
             variables=variables.of_node(request, job_nodes[share.node], position, share) | shared,
             ranks=list(share.ranks),
             gpus=share.gpus,

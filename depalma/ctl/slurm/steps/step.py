@@ -96,6 +96,12 @@ class Step:
         for node, connection in remote.items():  # last, since no thread may run while tasks are forked
             for rank in self._launches[node].ranks:
                 self._feed(rank, connection)
+        loop = asyncio.get_running_loop()
+        self._streams.shared_input.start(
+            lambda error: loop.call_soon_threadsafe(self._fail, f"cannot pass on the input: {error.strerror}", 1)
+        )
+        if limit_s := self._request.limit_s:
+            loop.call_later(limit_s, self._fail, "the step has reached its time limit", 128 + signal.SIGTERM)
 
     def _feed(self, rank: int, connection: Channel) -> None:
         """Sends a task its input piece by piece, so that signals never queue behind input that it does not read."""

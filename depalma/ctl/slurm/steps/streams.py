@@ -10,7 +10,8 @@ from collections.abc import Mapping, Sequence
 
 from depalma.ctl.slurm.steps.allocation import Share
 from depalma.ctl.slurm.steps.channel import Kind
-from depalma.ctl.slurm.steps.nodes import Node
+from depalma.ctl.slurm.steps.nodes import Node, state_path
+from depalma.ctl.slurm.steps.shared_input import SharedInput
 
 _MAX_LINE_BYTES = 64 * 1024
 #: job.sh knows the patterns, for the files of the script itself.
@@ -35,6 +36,7 @@ class Streams:
         self._are_direct = len(shares) == 1 and not self._has_labels
         self.descriptors: dict[tuple[int, Kind], int] = {}
         self.nothing = os.open(os.devnull, os.O_RDONLY)  #: the input of tasks that have none
+        self.shared_input = SharedInput(state_path(environ))
         #: By rank and stream, the beginning of a line that is held back until its end arrives.
         self._begun: dict[tuple[int, Kind], bytes] = {}
         self._files = dict(_OWN_STREAMS)
@@ -52,8 +54,10 @@ class Streams:
             )
             if source:
                 self.descriptors[rank, Kind.STDIN] = os.open(source, os.O_RDONLY)
+            elif tasks == 1 or chosen[0] is not None:
+                self.descriptors[rank, Kind.STDIN] = 0
             else:
-                self.descriptors[rank, Kind.STDIN] = 0 if rank == (chosen[0] or 0) else self._copy_of_input()
+                self.descriptors[rank, Kind.STDIN] = self._copy_of_input(rank)
             self.descriptors[rank, Kind.STDOUT] = self._open(output or "/dev/stdout")
             self.descriptors[rank, Kind.STDERR] = self._open(error or "/dev/stderr")
 
@@ -89,15 +93,16 @@ class Streams:
             except BlockingIOError:  # another process has made our stream non-blocking
                 select.select([], [descriptor], [])
 
-    def _copy_of_input(self) -> int:
-        """Opens srun's input for a further task if it is a file. A pipe would block all tasks once one did not read."""
-        if not stat.S_ISREG(os.fstat(0).st_mode):
-            return self.nothing
-        try:
-            copy = os.open("/proc/self/fd/0", os.O_RDONLY)
-        except PermissionError:  # Another account has opened it for the job.
-            os.write(2, b"srun: the input cannot be opened again, so a task gets none\n")
-            return self.nothing
+    def _copy_of_input(self, rank: int) -> int:
+        """Returns a descriptor from which one of several tasks reads all of srun's input. A terminal is task 0's."""
+        mode = os.fstat(0).st_mode
+        if stat.S_ISCHR(mode):
+            return self.nothing if rank else 0
+        if not (stat.S_ISREG(mode) and os.access("/proc/self/fd/0", os.R_OK)):  # Another account may have opened it.
+            return self.shared_input.new_pipe()
+        if rank == 0:
+            return 0
+        copy = os.open("/proc/self/fd/0", os.O_RDONLY)
         os.lseek(copy, os.lseek(0, 0, os.SEEK_CUR), os.SEEK_SET)
         return copy
 

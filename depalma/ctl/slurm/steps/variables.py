@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 
 from depalma.ctl.slurm.steps.allocation import Share
 from depalma.ctl.slurm.steps.layout import counts_text
 from depalma.ctl.slurm.steps.nodes import Node
 from depalma.ctl.slurm.steps.request import Request
+from depalma.model.set_variables import RECORD, depalmas_variables, record_of
 
 _KEPT = "_d_kept_"  # see on_host/job.sh
 #: Without a PMIx server, Open MPI 5 makes each task a world of its own, and succeeds. A PMIx plugin that does not
@@ -19,14 +21,38 @@ def inherited(environ: Mapping[str, str]) -> dict[str, str]:
     """Returns the environment from which a step starts, given that of srun.
 
     Slurm's variables that a tool has removed or emptied are restored from the copies that on_host/job.sh keeps. If srun
-    runs within another step, that step's PMI variables are dropped.
+    runs within another step, that step's PMI variables are dropped. Otherwise, as in Slurm, the step sees the job's
+    GPUs whatever the script has chosen.
     """
     kept = {f"SLURM_{name.removeprefix(_KEPT)}": value for name, value in environ.items() if name.startswith(_KEPT)}
     found = {**environ, **{name: value for name, value in kept.items() if value and not environ.get(name)}}
     if found.get("PMIX_SECURITY_MODE") == _NO_PMIX:
         for name in ("PMIX_SECURITY_MODE", "PMI_FD", "PMI_RANK", "PMI_SIZE"):
             found.pop(name, None)
+    if found.get("_d_cuda_devices") and "SLURM_STEP_ID" not in found:
+        found["CUDA_VISIBLE_DEVICES"] = found["_d_cuda_devices"]
     return found
+
+
+def exported(request: Request, environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that --export gives the tasks. As in Slurm, `ALL` wins over a value in that option.
+
+    Without `ALL`, the tasks still get PATH, and the variables of Slurm, of Depalma and of the job's image.
+    """
+    entries = [entry.partition("=") for entry in request.exports]
+    named = {name: value if equals else environ[name] for name, equals, value in entries if equals or name in environ}
+    if "ALL" in map(str.upper, request.exports):
+        return named | dict(environ)
+    platforms = json.loads(environ.get("DEPALMA_JOB_IMAGE", "{}")).get("platforms", ())
+    names = {"PATH"}.union(*(platform.get("env", ()) for platform in platforms))
+    kept = {name: value for name, value in environ.items() if name in names or name.startswith(("DEPALMA_", "SLURM"))}
+    return kept | depalmas_variables(environ) | named
+
+
+def with_record(environ: Mapping[str, str], of_task: Mapping[str, str]) -> dict[str, str]:
+    """Adds the variables that srun sets for a task, and their record. That of job.sh has all of Slurm's names."""
+    record = record_of({name: value for name, value in of_task.items() if not name.startswith("SLURM")}, {})
+    return {**environ, **of_task, f"{RECORD}STEP": f"{environ.get(f'{RECORD}STEP', '')} {record}".strip()}
 
 
 def of_job(nodes: Sequence[Node], own: int) -> dict[str, str]:
