@@ -37,8 +37,10 @@ class OutsideImage(Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 
 
 class SlurmScript(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """Where the file of a job's Slurm script was."""
+    """Where the file of a job's Slurm script was, and what came with it."""
 
     #: Below `submit_dir` it is relative, since a host may replace that. It is empty if the script was no file.
     path: str = ""
     submit_dir: str = ""
+    #: The variables of the job that came from its submitter's shell without being named. A copy may replace them.
+    exported: tuple[str, ...] = ()

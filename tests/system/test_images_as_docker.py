@@ -655,7 +655,7 @@ def test_slurms_commands_need_no_bash_and_the_images_variables_win(ctl, image, t
     ctl("sbatch", "--wait", option, "--output=out", "--error=err", "--wrap", "srun solver", env=mine)
     assert (tmp_path / "out").read_text() == "environment\n"
     (tmp_path / "again.sh").write_text("#!/bin/sh\n#SBATCH --export=ALL --output=out --error=err\necho $A $D\n")
-    assert "keeps the variables" in ctl("submit", "--wait", "--like", "last", "again.sh", env=mine).stderr
+    ctl("submit", "--wait", "--like", "last", "again.sh", env=mine)
     assert (tmp_path / "out").read_text() == "image mine\n"
 
 
@@ -791,11 +791,6 @@ def test_a_host_may_have_its_scratch_directories_behind_a_link(fresh_cluster, im
         assert f"the host's {tmp_path}/moved covers the image's" in job.logs(stream="stderr")
 
 
-def test_sbatch_in_an_image_says_that_its_job_runs_outside(ctl, image):
-    done = ctl("run", "--image", image(), "--", "depalmactl", "sbatch", "--test-only", "--wrap", "true")
-    assert "does not run in this task's image" in done.stderr
-
-
 def test_a_slurm_log_follows_a_link_or_falls_back_to_the_scratch_directory(ctl, client, image, tmp_path):
     for name in ("code", "disk"):
         (tmp_path / name).mkdir()
@@ -817,11 +812,20 @@ def test_the_copy_of_a_slurm_job_treats_a_new_image_as_sbatch_would(ctl, image, 
     (tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --output=out --error=err\necho $A $B $C\n")
     job = ctl("sbatch", "--parsable", "--wait", "job.sh", env=dict.fromkeys("ABC", "mine")).stdout.strip()
 
-    for script in ([], ["job.sh"]):
-        said = ctl("submit", "--wait", "--like", job, "--image", first, "--env", "B=named", *script).stderr
-        assert (tmp_path / "out").read_text() == "first named mine\n"
-        assert "does not inherit A" in said
-        assert ("name the script again" in said) == (not script)
+    assert "name the script again" in ctl("submit", "--like", job, "--image", first, code=5).stderr
+    ctl(
+        "submit",
+        "--wait",
+        "--like",
+        job,
+        "--image",
+        first,
+        "--env",
+        "B=named",
+        "job.sh",
+        env=dict.fromkeys("AC", "mine"),
+    )
+    assert (tmp_path / "out").read_text() == "first named mine\n"
     ctl("submit", "--wait", "--like", "last", "--image", second)
     assert (tmp_path / "out").read_text() == "second named mine\n"
 

@@ -206,15 +206,12 @@ def test_a_warning_about_packages_also_reaches_a_script_and_a_log(root, caplog):
     assert "not looked for" in caplog.text
 
 
-def test_sbatch_warns_that_the_exported_path_hides_the_python_of_a_job_and_its_advice_works(root):
+def test_the_exported_path_does_not_hide_the_python_of_a_job(root):
     script = "#!/bin/sh\n#SBATCH -o out\n{}\npython3 -c 'import apple; print(apple.VERSION)'\n"
-    write(root, {"plain.sh": script.format(""), "with.sh": script.format("#DEPALMA --with apple==1.0")})
-    assert "--export=NONE" in call("sbatch with.sh").stderr
-    call("wait last", code=1)
-    assert "PATH" not in call("sbatch --wait plain.sh", code=1).stderr
-    for line in ("sbatch --wait --export=NONE with.sh", "submit --wait with.sh"):
-        (root / "out").unlink()
-        assert "PATH" not in call(line).stderr
+    write(root, {"with.sh": script.format("#DEPALMA --with apple==1.0")})
+    for line in ("sbatch --wait with.sh", "submit --wait with.sh"):
+        (root / "out").unlink(missing_ok=True)
+        call(line)
         assert (root / "out").read_text() == "1.0\n"
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -14,6 +15,7 @@ from depalma.model.hub import JOB_REPOSITORIES
 from depalma.model.job_paths import HostCwd
 from depalma.model.jobs import hub_data, may_get_gpus, wants_gpus
 from depalma.model.kept_state import worker_owner
+from depalma.model.set_variables import users_variables
 
 #: Libraries that start a thread for each core of the machine, unless these say otherwise when they are loaded.
 THREAD_VARIABLES = (
@@ -103,11 +105,11 @@ def _importable_files(spec: JobSpec) -> bytes:
 @lru_cache(maxsize=8)
 def _key_of_environment(cpus: float, variables: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
     """Returns a job's variables with the thread defaults, sorted."""
-    of_job = dict(variables)
+    of_job = dict(users_variables(dict(variables)))
     return tuple(sorted((thread_variables(cpus, of_job) | of_job).items()))
 
 
-def thread_variables(cpus: float, variables: dict[str, str]) -> dict[str, str]:
+def thread_variables(cpus: float, variables: Mapping[str, str]) -> dict[str, str]:
     """Returns the defaults that limit threads to the `cpus` of a job with these variables."""
     # Libraries prefer their own variable to that of OpenMP: ours must not overrule a user who sets only that one.
     wanted = variables.get("OMP_NUM_THREADS", "").partition(",")[0]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-import re
 from collections.abc import Mapping, Sequence
 
 import msgspec
@@ -29,7 +28,6 @@ def variables(repositories: Sequence[DataVersion], given: Mapping[str, str]) -> 
         return {}
     home = given.get("HF_HOME") or posixpath.join(given.get("XDG_CACHE_HOME") or "~/.cache", "huggingface")
     usual = given.get(_CACHE) or posixpath.join(home, "datasets")
-    usual = re.sub(r"/depalma-[0-9a-f]{16}$", "", usual)  # It may come from the task that has submitted the job.
     return {_CACHE: posixpath.join(usual, f"depalma-{hashlib.sha256(msgspec.json.encode(data_sets)).hexdigest()[:16]}")}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from pathlib import Path
 
@@ -9,7 +10,6 @@ from depalma.agent.core.events import LocalAttempt
 from depalma.agent.core.worker_key import thread_variables
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan
-from depalma.agent.launch.submitting_task import own_variables
 from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.model import JobSpec
@@ -39,8 +39,8 @@ class Basics(Feature):
         spec, variables = plan.spec, plan.variables
         # Buffered output would come late, and be lost when the task is killed.
         variables.set(Source.DEFAULT, {"PYTHONUNBUFFERED": "1"})
-        variables.set(Source.DEFAULT, thread_variables(spec.cpus, spec.env))
-        variables.set(Source.JOB, own_variables(spec))
+        variables.submit(spec.env)
+        variables.set(Source.DEFAULT, thread_variables(spec.cpus, variables.submitted))
         variables.set(Source.JOB, _of_options(spec))
         variables.withhold(TASK_ID, FEW_PROCESSES)  # They would be those of the task that has submitted this job.
         facts = {
@@ -58,6 +58,8 @@ class Basics(Feature):
         variables.set(Source.TASK, facts)
         if spec.slurm_script is not None:
             plan.attempt_variables.append((Source.TASK, _of_slurm_script))
+            if "PATH" in spec.slurm_script.exported and spec.image is None:  # The host's own programs are still found.
+                variables.append(Source.JOB, "PATH", *os.get_exec_path())
 
 
 def _of_options(spec: JobSpec) -> dict[str, str]:

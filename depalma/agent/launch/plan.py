@@ -6,12 +6,14 @@ import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
+from functools import cached_property
 from typing import NamedTuple
 
 import depalma
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.launch.variables import Source, Variables
 from depalma.model.nesting import TASK_ID
+from depalma.model.set_variables import RECORD, record_of
 from depalma.model.typed_commands import typed_words
 
 _PACKAGE_DIRECTORY = os.path.dirname(depalma.__file__)
@@ -77,12 +79,20 @@ class LaunchPlan:
         #: The endings of the directories beside the scratch directory that are thrown away when a worker ends.
         self.scratch_suffixes: list[str] = []
 
+    @cached_property
+    def job_variables(self) -> dict[str, str]:
+        """The variables that all attempts share, once every feature has added its own."""
+        # The monitor and the worker set PWD.
+        return self.variables.resolve() | {f"{RECORD}JOB": f"{self.variables.record()} PWD"}
+
     def variables_of(self, attempt: LocalAttempt) -> dict[str, str]:
         """Returns the variables that an attempt has besides those of its job and its own numbers."""
         variables: dict[str, str] = {}
         for source, values_of in self.attempt_variables:
             if values := values_of(attempt):
                 variables |= self.variables.winning(source, values)
+        if variables:
+            variables[f"{RECORD}ATTEMPT"] = record_of(variables, self.variables.submitted)
         return variables
 
     def command(self, attempt: LocalAttempt, extra: Mapping[str, str]) -> Process:
@@ -101,7 +111,7 @@ class LaunchPlan:
 
     def _of_attempt(self, role: Role, attempt: LocalAttempt, argv: Sequence[str], extra: Mapping[str, str]) -> Process:
         """Returns a process of an attempt, with all its variables and wrappers."""
-        variables = {**self.variables.resolve(), **_numbers_of(attempt), **self.variables_of(attempt), **extra}
+        variables = {**self.job_variables, **_numbers_of(attempt), **self.variables_of(attempt), **extra}
         return self._wrapped(Process(role, argv, variables, self.cwd, attempt))
 
     def _wrapped(self, process: Process) -> Process:

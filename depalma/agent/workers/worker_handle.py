@@ -75,7 +75,7 @@ class WorkerHandle:
         spec = plan.spec
         inline = spec.function_pickle.inline if spec.function_pickle is not None else b""
         limits = (tuple(self.worker_key.limits), exit_limit_s(spec)) if self.worker_key.isolated else ()
-        settings = plan.variables.resolve(), plan.cwd, limits, spec.log_levels or {}, spec.unset_env
+        settings = plan.job_variables, plan.cwd, limits, spec.log_levels or {}, spec.unset_env
         shared = (plan.job.key, spec.function, inline, function_path, *settings)
         has_one_task = spec.count == 1 and not spec.open
         rest = self.worker_key.user_code, has_one_task, spec.outputs, spec.preload

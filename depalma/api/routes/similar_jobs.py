@@ -139,8 +139,8 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
             spec = replace(spec, name=_name_for(spec))
     if "inputs" in changes and spec.script and not changes.get("script"):
         raise Problem("bad_field", f"the script of job {job.id} is among its inputs; to replace these, name it again")
-    spec, of_slurm = fitted_to_prologue(job, with_normalised_names(spec), changes)
-    spec, of_image = fitted_to_image(earlier, spec, changes)
+    spec = fitted_to_prologue(job, with_normalised_names(spec), changes)
+    spec = fitted_to_image(earlier, spec, changes)
     if earlier.image is not None and spec.image is None and spec.argv == (IMAGE_COMMAND,):
         raise Problem("bad_field", f"job {job.id} ran the command of its image, so a copy without it needs a command")
     if not api.caller.claims_names and "user" not in changes:
@@ -154,8 +154,6 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     check_spec(spec)  # The notes and warnings rely on sound numbers.
     warnings = (
         of_command,
-        of_slurm,
-        of_image,
         *software_warnings(earlier, spec, changes),
         of_partners,
         _warning_of_directory(job, spec),

@@ -140,7 +140,7 @@ def _must_be_sent(path: str, head: bytes, options: dict[str, Any]) -> bool:
         return False  # the path names a file of that directory
     if not os.access(path, os.X_OK) or not re.match(rb"#![^\r\n]+\n", head):
         return True
-    if b"\n#DEPALMA" in head or b"\n# /// script" in head:
+    if b"\n#DEPALMA" in head or b"\n#SBATCH" in head or b"\n# /// script" in head:
         return True
     runs_in_scratch = any(options[name] for name in ("in_scratch", "outputs", "scratch", "checkpoint"))
     may_be_found = options["inputs"] or options["data"] or options["cwd"] or os.path.isabs(path)

@@ -42,7 +42,6 @@ class Script:
         self.for_slurm = bool(_USES_SLURM.search(text))
         self.sbatch: dict[str, Given] = {}
         self.slurm: Translation | None = None  #: set by `directives`
-        self.notes: list[tuple[int, str]] = []  #: what is not honoured as written, by line
         self._own: list[Directive] = []
         self._of_other_systems: list[tuple[int, str]] = []
         self._read_lines()
@@ -63,46 +62,37 @@ class Script:
     def directives(self, lab: Lab, *, may_span: bool = True) -> list[Directive]:
         """Returns the script's directives as arguments of `submit`, by line. Errors: ScriptError.
 
-        This translates the `#SBATCH` lines, and sets `slurm` and `notes`. Without `may_span`, the job stays on one
-        host.
+        This translates the `#SBATCH` lines, and sets `slurm`. Without `may_span`, the job has to fit on one host.
         """
+        if self._of_other_systems and "ignore-pbs" not in self.sbatch:
+            raise ScriptError(listed(self._of_other_systems))
         found = list(self._own)
         if self.for_slurm:
             if "singleton" in self.sbatch.get("dependency", Given(0, "")).value:  # It matches jobs by their name.
                 self.sbatch.setdefault("job-name", Given(0, self.name))
-            if self.slurm:  # A second translation replaces the notes of the first.
-                self.notes = [note for note in self.notes if note not in self.slurm.notes]
             self.slurm = Translation(self.sbatch, lab, may_span=may_span)
             if self.slurm.errors:
                 raise ScriptError(listed(self.slurm.errors))
-            if "ignore-pbs" not in self.sbatch:  # Slurm reads these too.
-                self.slurm.notes += self._of_other_systems
-            self.notes += self.slurm.notes
             found += [Directive(*one) for one in self.slurm.arguments]
         return sorted(found, key=lambda directive: directive.line)
 
     def _read_lines(self) -> None:
-        """Collects the directives before the first command, and notes the `#SBATCH` lines that are ignored."""
-        errors, known, too_late = [], "", ""
+        """Collects the directives before the first command. As in Slurm, later and indented ones are comments."""
+        errors, known = [], ""
         for number, line in enumerate(saved_text.lines(self.text), 1):
             line = line.replace("\xa0", " ")  # as copied from a web page
             if line.strip() and not line.lstrip().startswith("#"):
-                too_late = "it follows the first command"
-            elif re.match(r"#SBATCH\s+(hetjob|packjob)", line):
-                too_late = "only the first part of a heterogeneous job is used"
-            elif line.lstrip().startswith("#SBATCH") and (too_late or line[0] != "#"):
-                self.notes.append((number, f"{line.strip()}: ignored, as {too_late or 'it is indented'}"))
-            elif not too_late:
-                try:
-                    self._read_directive(number, line)
-                except ValueError as error:
-                    errors.append((number, f"{line.split()[0]} {error}"))
-                    known = f"; there are: {SBATCH}" if isinstance(error, UnknownOption) else known
+                break
+            try:
+                self._read_directive(number, line)
+            except ValueError as error:
+                errors.append((number, f"{line.split()[0]} {error}"))
+                known = f"; there are: {SBATCH}" if isinstance(error, UnknownOption) else known
         if errors:
             raise ScriptError(listed(errors) + known)
 
     def _read_directive(self, number: int, line: str) -> None:
-        """Records the options of a `#DEPALMA` or `#SBATCH` line, and a note for one of PBS or LSF.
+        """Records the options of a `#DEPALMA` or `#SBATCH` line, and an error for one of PBS, LSF or Grid Engine.
 
         Errors: ValueError.
         """
@@ -110,11 +100,14 @@ class Script:
             self._own.append(Directive(number, shlex.split(line.removeprefix("#DEPALMA"), comments=True)))
         elif line.startswith("#SBATCH"):
             values, others = SBATCH.parse(shlex.split(line.removeprefix("#SBATCH"), comments=True))
+            if others[:1] in (["hetjob"], ["packjob"]):
+                raise ValueError(f"{others[0]}: a job of unlike parts is not supported; submit each part as a job")
             if others:
                 raise ValueError(f"{others[0]}: not an option")
             add_options(self.sbatch, number, values)
-        elif re.match(r"#(PBS|BSUB)\s", line):
-            self._of_other_systems.append((number, f"{line.strip()}: ignored; write it as #SBATCH"))
+        elif re.match(r"#(PBS|BSUB|\$)\s+-", line):
+            remedy = "write it as #SBATCH, or add #SBATCH --ignore-pbs to make it a comment"
+            self._of_other_systems.append((number, f"{line.strip()}: it is not supported; {remedy}"))
 
 
 def listed(messages: Iterable[tuple[int, str]]) -> str:

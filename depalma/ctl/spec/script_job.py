@@ -17,7 +17,6 @@ from depalma.client.job_inputs import split_inputs
 from depalma.ctl.session import CliSession
 from depalma.ctl.slurm.bundle import write_bundle
 from depalma.ctl.slurm.lab import Lab
-from depalma.ctl.slurm.options import export_differences
 from depalma.ctl.slurm.outside_image import outside_image, start_of
 from depalma.ctl.slurm.prologue import exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
@@ -29,7 +28,7 @@ from depalma.ctl.spec.project_options import (
     image_of,
     project_of,
 )
-from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
+from depalma.ctl.spec.script import Directive, Script, ScriptError
 from depalma.ctl.spec.script_files import is_for_uv, is_python, named_interpreter, write_files
 from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.images import Image
@@ -46,7 +45,7 @@ def script_spec(
     upload: bool,
     defaults: bool = False,
 ) -> dict[str, Any]:
-    """Returns the job of a script with the options of `ctx`. Warns of what is not honoured. Errors: ScriptError."""
+    """Returns the job of a script with the options of `ctx`. Errors: ScriptError."""
     session: CliSession = ctx.obj
     is_wrapped_line = script.for_slurm and script.path is None  # It gets bash wherever there is one.
     if not named_interpreter(script) and not is_wrapped_line:
@@ -80,22 +79,14 @@ def script_spec(
             script.slurm.array = None
             spec["tags"] = [tag for tag in spec["tags"] if not tag.startswith(ARRAY_TAG)]
         spec = script.slurm.warning_fields(spec.get("timeout_s", 0)) | spec
-        taken = exported(script.slurm.values, os.environ, image)
-        for difference in export_differences(script.slurm.values.get("export", ""), os.environ, of_step=False):
-            session.warn(difference)
-        if not is_new_image and "ALL" in script.slurm.values.get("export", "").upper().split(","):
-            session.warn("despite --export=ALL, a copy in an image keeps the variables of its job; use --env for more")
-        if "PATH" in taken and "PATH" not in spec.get("env", {}):  # the host's own programs are still found
-            lines.append(f"PATH={shlex.quote(taken.pop('PATH'))}:$PATH")
-            if image is None and (project or earlier.project):
-                session.warn(
-                    "your PATH is exported and comes first, so the script may run your Python instead of the one with "
-                    "the job's packages; to get that, give --export=NONE"
-                )
+        named, others = exported(script.slurm.values, os.environ, image)
+        taken = others | named
         for name in [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:  # a spec holds only UTF-8
             lines.append("export " + shlex.quote(f"{name}={taken.pop(name)}"))
-        spec["env"] = taken | variables(script.slurm, spec) | spec.get("env", {})
+        stated = variables(script.slurm, spec) | spec.get("env", {})
+        spec["env"] = taken | stated
         spec["slurm_script"] = {"path": _path_of(script), "submit_dir": spec["env"]["SLURM_SUBMIT_DIR"]}
+        spec["slurm_script"]["exported"] = sorted(taken.keys() - named.keys() - stated.keys())
         stdin = script.slurm.values.get("input", "")
         is_here = os.path.isfile(stdin) and (os.path.isabs(stdin) or "chdir" not in script.slurm.values)
         if not options["stdin"] and is_here and "after" not in spec:  # else the host opens it
@@ -107,8 +98,6 @@ def script_spec(
     if earlier.inputs and not split_inputs(options["inputs"]).paths:
         lost = f"the job's input files, such as {earlier.inputs[0]}"
         session.warn(f"a copy that names a script does not inherit {lost}; give --input again")
-    if script.notes:
-        session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
         with tempfile.TemporaryDirectory() as directory:
             around = project or earlier.project

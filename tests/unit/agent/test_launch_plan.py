@@ -79,8 +79,7 @@ def test_facts_of_the_task_that_has_submitted_a_job_do_not_reach_that_job():
     spec = JobSpec(kind="command", argv=("true",), checkpoint="ckpt", env={"OMP_NUM_THREADS": "1"})
     plan = plan_of(spec, CheckpointFeature())
     expected = plan.command(attempt_of(plan), {}).variables
-    stale = {name: "stale" for name in (*expected, "DEPALMA_TASK_ID") if name.startswith("DEPALMA_")}
-    stale["PWD"] = "stale/project"
+    stale = expected | dict.fromkeys(("DEPALMA_SCRATCH", "DEPALMA_CPUS", "DEPALMA_TASK_ID", "PWD"), "stale")
     plan = plan_of(JobSpec(kind="command", argv=("true",), checkpoint="ckpt", env=stale), CheckpointFeature())
     assert plan.command(attempt_of(plan), {}).variables == expected
 
@@ -115,7 +114,8 @@ def test_older_variables_do_not_hide_the_cache_of_the_hub(monkeypatch):
     of_task = variables_of({}, data=from_hub("hf://org/model"), env={"SENTENCE_TRANSFORMERS_HOME": "/of/job"})
     assert of_task["TRANSFORMERS_CACHE"] == of_task["SENTENCE_TRANSFORMERS_HOME"] == of_task["HF_HUB_CACHE"]
     assert "PYTORCH_TRANSFORMERS_CACHE" not in of_task  # transformers warns of each that is set.
-    assert not {"TRANSFORMERS_CACHE", "SENTENCE_TRANSFORMERS_HOME"} & variables_of({}, env=of_task).keys()
+    nested = variables_of({}, env=of_task)
+    assert (nested.get("TRANSFORMERS_CACHE"), nested["SENTENCE_TRANSFORMERS_HOME"]) == (None, "/of/job")
 
 
 @pytest.mark.parametrize(
@@ -142,6 +142,13 @@ def test_a_job_over_several_hosts_does_not_join_the_one_that_has_submitted_it(of
     of_task = variables_of(gang_at("127.0.0.1"), hosts=1, env=of_user)
     own_gang = gang_at("first.invalid", "second.invalid")
     assert variables_of(own_gang, hosts=2, env=of_task) == variables_of(own_gang, hosts=2, env=of_user)
+
+
+def test_a_single_job_gets_no_rank_gpus_or_threads_of_its_submitter_but_what_the_program_has_set():
+    of_task = variables_of(gang_at("127.0.0.1") | {"gpus": (1,)}, hosts=1, gpus=1, cpus=4, env={"A": "1"})
+    assert {"RANK", "CUDA_VISIBLE_DEVICES"} < of_task.keys()
+    changed = {"MKL_NUM_THREADS": "3", "B": "2"}
+    assert variables_of({}, env=of_task | changed) == variables_of({}, env={"A": "1"} | changed)
 
 
 def test_a_session_has_the_commands_variables_and_keeps_its_own_words(tmp_path):

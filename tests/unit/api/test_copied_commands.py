@@ -122,12 +122,32 @@ async def test_a_slurm_script_is_not_run_as_an_array_without_knowing_it(ctl: Ctl
     await ctl("submit --like 2 --array 3-3 t.sh")
 
 
-async def test_a_copy_says_what_its_slurm_script_does_not_learn(ctl: Ctl) -> None:
-    await write_script("#SBATCH --time=5")
+async def test_a_stored_slurm_script_learns_what_its_copy_changes_or_is_refused(lab: Lab, ctl: Ctl) -> None:
+    await write_script("#SBATCH --time=5 --mem-per-cpu=9")
     await ctl("submit t.sh")
-    assert "does not learn of the new --cpus and --timeout" in await ctl("submit --like 2 --cpus 2 --timeout 1h")
-    for change in ("--cpus 2 t.sh", "--retries 2"):
-        assert "does not learn" not in await ctl(f"submit --like 2 {change}")
+    assert "with its --cpus; for others, name the script again" in await ctl("submit --like 2 --cpus 2", 5)
+    await ctl("submit --like 2 --timeout 1h --memory 1G")
+    names = "SLURM_DEPALMA_LIMIT_S", "SLURM_MEM_PER_NODE", "SLURM_MEM_PER_CPU"
+    assert list(map(lab.newest().env.get, names)) == ["3600", "1024", None]
+
+
+async def test_a_slurm_script_gets_the_variables_of_the_shell_that_names_it(lab: Lab, ctl: Ctl, monkeypatch) -> None:
+    def seen() -> list[str | None]:
+        return list(map(lab.newest().env.get, ("GONE", "CHANGED", "NAMED")))
+
+    await write_script("#SBATCH --time=5")
+    for name in ("GONE", "CHANGED", "NAMED"):
+        monkeypatch.setenv(name, "old")
+    for command in ("submit --env NAMED=mine", "sbatch --export=ALL,NAMED=mine"):
+        await ctl(f"{command} t.sh")
+        assert seen() == ["old", "old", "mine"]
+    monkeypatch.delenv("GONE")
+    monkeypatch.setenv("CHANGED", "new")
+    await ctl("submit --like 2")
+    assert seen() == ["old", "old", "mine"]
+    for like in (2, 3, 5):
+        await ctl(f"submit --like {like} t.sh")
+        assert seen() == [None, "new", "mine"]
 
 
 async def test_the_tasks_of_a_slurm_array_show_their_indices_also_with_other_tags(ctl: Ctl, bench) -> None:
@@ -233,7 +253,7 @@ async def test_a_count_in_a_pattern_is_no_place_for_a_tasks_value(
 
 @pytest.mark.parametrize(
     ("before", "after"),
-    [("-n 2", "-c 2"), ("-c 2", "-n 2"), ("--ntasks-per-node=2", "-n 1"), ("--mem=9M", "--mem-per-cpu=2M")],
+    [("-n 2", "-n 1 -c 2"), ("-c 2", "-n 2"), ("--ntasks-per-node=2", "-n 1"), ("--mem=9M", "--mem-per-cpu=2M")],
 )
 async def test_an_edited_slurm_script_forgets_its_former_tasks(lab: Lab, ctl: Ctl, before: str, after: str) -> None:
     await write_script(f"#SBATCH {before}")
@@ -259,11 +279,10 @@ async def test_a_literal_heading_stays_literal(lab: Lab, ctl: Ctl) -> None:
     assert what_runs(lab) == [["echo", "new", "{lr}", "1"]]
 
 
-async def test_a_copy_says_that_it_lacks_the_former_number_of_tasks(lab: Lab, ctl: Ctl) -> None:
+async def test_a_copy_does_not_lose_the_former_number_of_tasks(ctl: Ctl) -> None:
     await write_script("#SBATCH -c 1")
     await ctl("sbatch -n 2 t.sh")
-    assert "--ntasks=2" in await ctl("submit --like 2 t.sh")
-    assert "--ntasks" not in await ctl("submit --like 3 t.sh")
+    assert "--ntasks=2" in await ctl("submit --like 2 t.sh", 5)
 
 
 async def test_edited_words_in_an_image_go_to_its_entry_point(lab: Lab, ctl: Ctl) -> None:

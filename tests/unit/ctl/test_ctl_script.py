@@ -117,10 +117,7 @@ def test_bad_directive_names_its_line(line: str, words: str) -> None:
     assert words in str(caught.value)
 
 
-def test_all_that_differs_is_in_one_list_and_so_is_all_that_is_wrong() -> None:
-    script = Script("#SBATCH -p gpu\n  # a remark\n#SBATCH -c 99\n #SBATCH -H\n#SBATCH --reboot\nls\n#SBATCH -t 1\n")
-    script.directives(lab())
-    assert sorted(line for line, _ in script.notes) == [1, 3, 4, 5, 7]
+def test_all_that_is_wrong_is_in_one_list() -> None:
     with pytest.raises(ScriptError, match=r"line 1: --mem=x.*\n  line 2: --array=3-1.*\n  line 3: --dependency"):
         directives("#SBATCH --mem=x\n#SBATCH -a 3-1\n#SBATCH -d afterok:\n")
 
@@ -146,9 +143,10 @@ def test_the_tags_of_an_array_keep_its_indices() -> None:
 
 def test_export() -> None:
     mine = {"A": "1", "B": "2", "DEPALMA_TOKEN": "secret", "SLURM_JOB_ID": "7", "SLURM_NTASKS": "3"}
-    assert exported({"export": "ALL,B='x,y'"}, mine) == {"A": "1", "B": "x,y"}
-    assert exported({"export": "B,C=,D"}, mine) == {"B": "2", "C": ""}
-    assert exported({"export": "NONE"}, mine) == {}
+    assert exported({}, mine) == ({}, {"A": "1", "B": "2"})
+    assert exported({"export": "A=0,ALL,'B=x,y'"}, mine) == ({"A": "1", "B": "x,y"}, {})
+    assert exported({"export": "B,C=,D"}, mine) == ({"B": "2", "C": ""}, {})
+    assert exported({"export": "NONE"}, mine) == ({}, {})
 
 
 def run(scratch: Path, script: Script, before: Sequence[str] = (), project=None, cwd="", **env: str) -> str:
