@@ -31,6 +31,7 @@ OF_A_PROCESS = {
     MARKER,  # The monitor tells process trees apart by this.
     "DEPALMA_REPORT_FD",  # Only a command has that descriptor.
     "DEPALMA_PIP_PYTHON",  # A function's pip installs for its own interpreter.
+    "DEPALMA_SET_FOR_JOB",  # It repeats the other variables.
 }
 #: The values of these differ between any two jobs.
 OF_A_JOB = {"DEPALMA_JOB_ID", "DEPALMA_FENCE", "DEPALMA_PORT_WEB"}
