@@ -253,13 +253,12 @@ def _read_output(ask: AskOutput, stem: Path, stable_bytes: int, *, running: bool
     offset, limit_bytes = _range_of(ask)
     try:
         output = SavedOutput(stem, ask.stream, stable_bytes, running=running)
+        size_bytes, gap = output.size_bytes, None if running else output.gap()
         if ask.search is not None:
             hits, searched_to = search_output(output, offset, ask.search)
-            return Output(
-                ask.request, b"", output.size_bytes, ended, hits=tuple(hits), searched_to=searched_to, runs=()
-            )
+            return Output(ask.request, b"", size_bytes, ended, "", tuple(hits), searched_to, runs=(), gap=gap)
         piece = output.read(offset, limit_bytes)
         lines = output.lines_before(offset, (ask.job, ask.task, ask.attempt)) if ask.count_lines else None
-        return Output(ask.request, piece.data, output.size_bytes, ended, runs=piece.runs, lines_before=lines)
+        return Output(ask.request, piece.data, size_bytes, ended, runs=piece.runs, lines_before=lines, gap=gap)
     except OSError as error:
         return Output(ask.request, b"", 0, ended=True, error=f"output cannot be read: {error.strerror}")

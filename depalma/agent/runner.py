@@ -704,11 +704,11 @@ def _staging_paths(plan: LaunchPlan, attempt: LocalAttempt) -> tuple[str, str]:
     return directory if plan.has_staged_files else "", f"{directory}.done"
 
 
-def stdin_of(spec: JobSpec, blob_path: Callable[[str], str]) -> bytes | str:
-    """Returns what the commands of a job read: the bytes themselves, or the file with them; empty = nothing."""
+def stdin_of(spec: JobSpec, blob_path: Callable[[str], str]) -> bytes | str | None:
+    """Returns what the commands of a job read: the bytes, or the file with them; empty = nothing, None = an error."""
     given = spec.stdin
     if given is None:
-        return b""
+        return None if spec.unreadable_stdin else b""
     return blob_path(given.digest) if given.digest else given.inline
 
 

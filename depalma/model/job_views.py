@@ -155,6 +155,7 @@ class OutputWindow(Struct, frozen=True, kw_only=True):
     lines: list[Line]
     line: int | None = None  #: the number of the first of them, counted from 1; None = not known
     stderr: list[int] = []  #: with `stream=both`, the offsets of the lines that are from stderr
+    gap_at: int | None = None  #: with a `note`: the offset before which output is missing
 
 
 class OutputHits(Struct, frozen=True):

@@ -391,6 +391,7 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     #: modules that a worker imports before its first call, and so before it forks an isolated one
     preload: Annotated[tuple[str, ...], Option(kind="texts", label="Preloaded")] = ()
     calls_per_worker: int = 0  #: an executor's `max_tasks_per_child`; 0 = any number
+    unreadable_stdin: bool = False  #: without `stdin`, a read fails as under `nohup`, instead of finding nothing
     # fmt: on
 
     def __post_init__(self) -> None:

@@ -168,6 +168,7 @@ class Output(Frame, frozen=True, tag="output"):
     lines_before: int | None = None  #: line feeds before the offset, if they were asked for and could be counted
     modified_ns: int = 0  #: when the file of a running attempt was last changed
     cause: str = ""  #: of `error`, if programs act on it (model/working_directory.py)
+    gap: tuple[int, int] | None = None  #: if output was cut for its size: the offset after that, and the missing bytes
 
 
 class Samples(Frame, frozen=True, tag="samples"):

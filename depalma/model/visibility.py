@@ -74,7 +74,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         owner="env function_pickle arguments inputs stdin",
         # Views show the paths of a submission to readers, in fields of their own.
         nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "
-        "client calls_per_worker attachments outside_image slurm_script unset_env",
+        "client calls_per_worker attachments outside_image slurm_script unset_env unreadable_stdin",
     ),
     Columns: _seen_by(readers="count names in_rows literal_braces"),
     Attached: _seen_by(nobody="code data"),

@@ -40,6 +40,20 @@ def shorten(path: str, limit_bytes: int, *, running: bool = False) -> None:
         os.close(fd)
 
 
+def gap_in(path: str) -> tuple[int, int] | None:
+    """Returns where the end of a file that was cut begins, and how many bytes are missing before it. Errors: OSError.
+
+    Such a file has exactly the size of its limit, which gives the only place where the note can be.
+    """
+    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        start = beginning_bytes(os.fstat(fd).st_size)
+        noted = _NOTED.match(os.pread(fd, _LEAST_BYTES, start))
+    finally:
+        os.close(fd)
+    return (start + noted.end(), int(noted[1])) if noted else None
+
+
 def punch_hole(fd: int, start: int, stop: int) -> bool:
     """Frees the disk blocks of a byte range without changing the file's size. Returns whether that worked."""
     if stop <= start:

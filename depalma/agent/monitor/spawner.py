@@ -586,11 +586,13 @@ class Spawner:
             scratch = f"{self.slots.scratch}/{os.path.basename(named[0][0]).partition('.')[0]}"
         return watched(self.groups, str(process.key), limits, scratch, list(dict(named).items()))
 
-    def _stdin(self, given: bytes | str, opened: list[int]) -> int:
-        """Returns the descriptor of the standard input: of bytes, of a file, or of nothing."""
-        if not given:
+    def _stdin(self, given: bytes | str | None, opened: list[int]) -> int:
+        """Returns the descriptor of the standard input: of bytes, of a file, of nothing, or one that cannot be read."""
+        if given is None:
+            opened.append(os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC))
+        elif not given:
             return self._null
-        if isinstance(given, str):
+        elif isinstance(given, str):
             opened.append(os.open(given, os.O_RDONLY | os.O_CLOEXEC))
         else:
             opened.append(fork_exec.memory_file(b"stdin"))

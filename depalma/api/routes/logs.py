@@ -43,6 +43,7 @@ class OutputPiece(NamedTuple):
     found: tuple[list[tuple[int, str]], int] | None = None  #: instead of data, if the host searched: lines, next offset
     runs: tuple[int, ...] = ()  #: the lengths of the stretches of the data, from stderr and stdout by turns
     lines_before: int | None = None  #: line feeds before the offset, if they are known
+    gap_at: int | None = None  #: with a `note`: the offset before which something is missing
 
 
 async def logs(api: Api, request: web.Request) -> web.StreamResponse:
@@ -63,7 +64,7 @@ async def logs(api: Api, request: web.Request) -> web.StreamResponse:
     }
     if piece.kept:
         headers["Depalma-Kept"] = str(piece.offset)
-    if piece.note:
+    if piece.gap_at is not None and piece.gap_at <= piece.offset + len(piece.data):
         headers["Depalma-Note"] = piece.note.encode("ascii", "replace").decode()
     return web.Response(body=piece.data, headers=headers)
 
@@ -99,10 +100,8 @@ class OutputReader:
                     return OutputPiece(b"", True, offset, complete=True)  # it never ran and never will
             else:
                 piece = await self._piece(host, offset, limit, search)
-                if not wait_s:  # A client that follows the output reports a lost attempt by itself.
+                if piece.data or piece.ended or not wait_s:
                     return self._with_note_of_loss(piece, host)
-                if piece.data or piece.ended:
-                    return piece
             left_s = deadline - loop.time()
             if left_s <= 0:
                 return OutputPiece(b"", False, offset)
@@ -113,14 +112,15 @@ class OutputReader:
             )
 
     def _with_note_of_loss(self, piece: OutputPiece, host: str) -> OutputPiece:
-        """Adds a warning to the last piece of output of an attempt that was lost with its host.
+        """Adds a note to the last piece of output of an attempt that was lost with its host.
 
         The host never reported the attempt's end, so its output may be incomplete.
         """
         is_last_piece = piece.ended or not piece.data
         if piece.kept or not is_last_piece or self._ending() != ("lost", None):
             return piece
-        return piece._replace(note=f"{self._where}: the end may be missing, because the attempt was lost with {host}")
+        note = f"{self._where}: the end may be missing, because the attempt was lost with {host}"
+        return piece._replace(note=note, gap_at=piece.size_bytes)
 
     def _ending(self) -> tuple[str, OutputTail | None]:
         """Returns the state in which the attempt ended, and the reference to its saved tail of output, if any."""
@@ -193,6 +193,10 @@ class OutputReader:
                 runs=output.runs or (),
                 lines_before=output.lines_before,
             )
+            if output.gap is not None and output.gap[0] >= offset:
+                missing = f"{output.gap[1]:,} bytes in the middle are missing, as it was over output_limit_bytes"
+                note = f"{self._where}: {missing}; a file has no limit: use `submit --stdout FILE`, or --output"
+                piece = piece._replace(note=note, gap_at=output.gap[0])
             return await self._checked(piece, host, limit) if was_over else piece
         if output is not None:
             problem, there = f"host {host} says: {output.error}", f"host {host} says: {output.error}"
@@ -246,15 +250,17 @@ class OutputReader:
             text = "and the attempt was lost before its output was saved; it can be read if the host comes back"
             raise Problem("log_unavailable", f"{self._where}: {problem}, {text}")
         if found is None:
-            return OutputPiece(
-                b"", True, offset, True, f"{self._where}: {problem}, and the masters have none of its output", 0, True
-            )
+            nothing = OutputPiece(b"", True, offset, kept=True, complete=True)
+            if state in ("succeeded", "failed") and not offset:  # Its host has reported that it printed nothing.
+                return nothing
+            note = f"{self._where}: {problem}, and the masters have none of its output"
+            return nothing._replace(note=note, gap_at=offset)
         if found.lost:
             raise Problem("log_unavailable", f"{self._where}: {problem}, and its tail was not saved: {found.lost}")
         return self._piece_of_tail(await self._tail(found), problem, offset, limit)
 
     def _piece_of_tail(self, tail: AttemptTail, problem: str, offset: int, limit: int) -> OutputPiece:
-        """Cuts the requested piece from the masters' tail, with a note if output before it is missing or reordered."""
+        """Cuts the requested piece from the masters' tail, with a note if output before it is missing."""
         data, begin = tail.of(self._stream)
         size_bytes = begin + len(data)
         start = max(begin, min(offset, size_bytes))
@@ -265,8 +271,6 @@ class OutputReader:
             note = f"{self._where}: only the last {len(data)} of {size_bytes} bytes are kept: {problem}"
             if offset:
                 note += f"; {start - offset} bytes are missing after the first {offset}"
-        elif self._stream == "both" and tail.stdout and tail.stderr:
-            note = f"{self._where}: stderr is shown after stdout, because {problem}"
         stdout_bytes = 0 if self._stream == "stderr" else len(tail.stdout[skipped : skipped + limit])
         return OutputPiece(
             some,
@@ -278,6 +282,7 @@ class OutputReader:
             complete=True,
             runs=(0, stdout_bytes, len(some) - stdout_bytes),
             lines_before=None if begin else data.count(b"\n", 0, skipped),
+            gap_at=start if note else None,
         )
 
     async def _tail(self, found: OutputTail) -> AttemptTail:

@@ -67,6 +67,7 @@ async def window(api: Api, request: web.Request) -> web.StreamResponse:
         lines=lines,
         line=None if piece.lines_before is None else piece.lines_before + piece.data.count(b"\n", 0, skipped) + 1,
         stderr=from_stderr,
+        gap_at=whole.gap_at,
     )
     return api.reply(request, answer)
 

@@ -7,6 +7,8 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, BinaryIO
 
+import click
+
 from depalma.client.routes import job_output
 from depalma.ctl.failures import Failure
 from depalma.ctl.follow_output import follow_attempt
@@ -61,18 +63,19 @@ class Printer:
 
     def print_rest(self, task: TaskViewJson) -> int:
         """Prints what is left of a task that has ended; returns the bytes of its stdout."""
-
-        def missing(text: str) -> None:
-            """Warns of output that is lost, and marks the task so that the joblog does not list it as done."""
-            self.incomplete.add(task["index"])
-            self._session.warn(clean(text))
-
         copies = self._copies(task)
-        self._finish(task, missing)
+        self._finish(task)
         return copies["stdout"].offset
 
-    def _finish(self, task: TaskViewJson, missing: Callable[[str], None]) -> None:
-        """Prints the rest of the attempt that a task's output was begun with. `missing` is told of lost output."""
+    def _finish(self, task: TaskViewJson, *, counts_gaps: bool = True) -> None:
+        """Prints the rest of the attempt that a task's output was begun with."""
+
+        def missing(text: str) -> None:
+            """Tells of output that is lost, and marks the task so that the map fails and the joblog lacks it."""
+            if counts_gaps:
+                self.incomplete.add(task["index"])
+                click.echo(f"error: {clean(text)}", err=True)
+
         attempt, copies = self._begun.pop(task["index"])
         for stream, copy in copies.items():
             try:
@@ -89,7 +92,9 @@ class Printer:
         """
         index = task["index"]
         if index in self._begun and self._begun[index][0] != task["attempt"]:
-            self._finish(task, lambda text: self._session.warn(clean(text)))
+            # The output of a lost attempt breaks off in any case, and a map must outlive a host.
+            lost = [one["number"] for one in task["attempts"] if one["state"] == "lost"]
+            self._finish(task, counts_gaps=self._begun[index][0] not in lost)
         if index not in self._begun:
             tag = self._tag_of(index).encode("utf-8", "surrogateescape")
             sinks = {"stdout": sys.stdout.buffer, "stderr": sys.stderr.buffer}
