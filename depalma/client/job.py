@@ -168,7 +168,8 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
             print(text, end="")
         ```
 
-        Errors: NoLeader if no master answers for the client's `deadline_s`.
+        Errors: NoLeader if no master answers for the client's `deadline_s`; Rejected (output_incomplete) after the last
+        piece, if a part was missing.
         """
         follower = self._run(self._follower(index, stream, tail, grep))
         while text := self._run(follower.read_text()):

@@ -188,7 +188,7 @@ class _NoticingSink:
         if self._is_echoed:
             self._notices.echo.tasks_ended(self._job, results)
         elif self._is_passed_on:
-            plain_output.pass_on(self._notices.connections, self._job, results)
+            results = [plain_output.pass_on(self._notices.connections, self._job, result) for result in results]
         for result in results:
             if result.leftover_files:
                 self._notices.warn_of_files(self._job, result)

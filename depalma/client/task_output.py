@@ -12,14 +12,12 @@ The stream `both` is stdout and stderr in the order of writing.
 from __future__ import annotations
 
 import codecs
-import re
 import time
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.client.api_call import ApiCall
-from depalma.client.http.transport import Response
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
 from depalma.errors import Rejected
@@ -30,6 +28,8 @@ if TYPE_CHECKING:
 
 Say = Callable[[str], None]
 BOTH = "both"
+#: The code of the error that follows output with a gap.
+INCOMPLETE = "output_incomplete"
 #: How long one read may block. It is short, because a frozen leader looks like a long wait.
 _WAIT_S = 3.0
 _RETRY_S = 0.3
@@ -40,8 +40,6 @@ _LOST_S = 2.0
 _WINDOW_BYTES = 32 * 1024
 _MOST_BYTES = 1024 * 1024
 _FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost"})
-#: What a host writes in the place of output beyond its limit.
-_CUT = re.compile(rb"\[depalma: (\d{1,20}) bytes are missing here")
 
 
 class Line(NamedTuple):
@@ -63,15 +61,6 @@ class Search(NamedTuple):
         return wanted in line if self.match_case else wanted.lower() in line.lower()
 
 
-def tell_missing(answer: Response, warn: Say) -> None:
-    """Warns if the answer says that some output is no longer kept."""
-    if "depalma-note" in answer.headers:
-        warn(answer.headers["depalma-note"])
-    cut = _CUT.search(answer.body)
-    if cut:
-        warn(f"{int(cut[1]):,} bytes in the middle of the output are missing; --stdout FILE has no limit")
-
-
 def _attempt_of(view: TaskViewJson, number: int | None) -> AttemptViewJson:
     """Returns what a task's view says about one attempt; an empty dictionary if the view no longer lists it."""
     for attempt in view["attempts"]:
@@ -81,12 +70,15 @@ def _attempt_of(view: TaskViewJson, number: int | None) -> AttemptViewJson:
 
 
 class AttemptOutput:
-    """A position in the output of one attempt (None: the latest). All methods may raise Rejected."""
+    """A position in the output of one attempt (None: the latest). All methods may raise Rejected.
 
-    def __init__(self, task: str, stream: str, attempt: int | None, warn: Say, offset: int = 0) -> None:
+    Whoever passes the output on must look at `gap` afterwards.
+    """
+
+    def __init__(self, task: str, stream: str, attempt: int | None, offset: int = 0) -> None:
         self._task = task
         self.attempt = attempt
-        self._warn = warn
+        self.gap = ""  #: what is missing in the output that was returned or searched, and why
         self._stream = stream
         self._offset = offset
         self._is_at_end = False
@@ -98,7 +90,7 @@ class AttemptOutput:
             self._task, self._stream, attempt=self.attempt, offset=self._offset, limit=_MOST_BYTES, wait_s=wait_s
         )
         self.attempt = int(answer.headers.get("depalma-attempt", 0)) or self.attempt
-        tell_missing(answer, self._warn)
+        self.gap = self.gap or answer.headers.get("depalma-note", "")
         # Without waiting, an empty answer means that all output so far is read. A follower has to ask again.
         if answer.headers.get("depalma-ended") == "true" or not (answer.body or wait_s):
             self._is_at_end = True
@@ -141,13 +133,10 @@ class AttemptOutput:
     def _window(self, limit_bytes: int, before: int | None = None) -> ApiCall[OutputWindowJson]:
         """Returns the lines that precede the offset `before`, by default the last lines of the stream.
 
-        The first answer pins the attempt, so that a retry of the task does not mix two outputs. Missing output is
-        reported only for the last lines, which are read first.
+        The first answer pins the attempt, so that a retry of the task does not mix two outputs.
         """
         window = yield from job_output.window(self._task, self._stream, self.attempt, limit_bytes, before)
         self.attempt = self.attempt or window["attempt"] or None
-        if window["note"] and before is None:
-            self._warn(window["note"])
         return window
 
     def find(self, search: Search) -> ApiCall[list[Line]]:
@@ -156,8 +145,7 @@ class AttemptOutput:
             found = yield from job_output.search(
                 self._task, self._stream, self.attempt, search.text, match_case=search.match_case, offset=self._offset
             )
-            if found["note"]:
-                self._warn(found["note"])
+            self.gap = self.gap or found["note"]
             if found["next"] is None:
                 self._is_at_end = True
             else:
@@ -184,14 +172,19 @@ class AttemptOutput:
             limit_bytes = min(2 * limit_bytes, _MOST_BYTES)
             window = yield from self._window(limit_bytes, before=window["offset"])
             lines[:0] = window["lines"]
-        return [Line(*line) for line in lines], end
+        wanted = [Line(*line) for line in lines[max(0, len(lines) - count) :]]
+        # A gap before the wanted lines does not matter.
+        gap_at = window.get("gap_at")
+        if count and gap_at is not None and (len(wanted) < count or gap_at >= wanted[0].offset):
+            self.gap = window["note"]
+        return wanted, end
 
 
 class OutputFollower:
     """What a task writes until it ends: each byte once, across retries and changes of the leader.
 
     It begins with the present attempt (with its last `tail` lines), or with the first. `note` is told when one attempt
-    follows another, and `warn` when output is missing.
+    follows another. If output was missing, the last read fails, unless that attempt was lost and another has followed.
     """
 
     def __init__(
@@ -200,13 +193,13 @@ class OutputFollower:
         stream: str,
         *,
         note: Say,
-        warn: Say,
         from_the_first: bool = False,
         tail: int | None = None,
         search: Search | None = None,
     ) -> None:
         self._task, self._stream = task, stream
-        self._note, self._warn = note, warn
+        self._note = note
+        self._gaps: dict[int, str] = {}  #: by attempt
         self._from_the_first = from_the_first
         self._tail, self._search = tail, search
         self.attempt = 0  #: the attempt that wrote the bytes that were returned last
@@ -228,11 +221,15 @@ class OutputFollower:
         while self._output is not None or (yield from self._begin_next_attempt()):
             data = yield from self._next_piece()
             if not data:
+                if self._output is not None and self._output.gap:
+                    self._gaps[self.attempt] = self._output.gap
                 self._output = None
             if self._search is not None:
                 data = self._matching_lines(data, self._search)
             if data:
                 return data
+        if self._gaps:
+            raise Rejected("; ".join(self._gaps.values()), code=INCOMPLETE)
         return b""
 
     def _next_piece(self) -> ApiCall[bytes]:
@@ -244,7 +241,7 @@ class OutputFollower:
         except Rejected as error:
             if error.code != "log_unavailable":
                 raise
-            self._warn(f"the rest is missing: {error}")
+            self._output.gap = f"the rest is missing: {error}"
             return b""
 
     def _matching_lines(self, data: bytes, search: Search) -> bytes:
@@ -269,12 +266,15 @@ class OutputFollower:
                 return False
             view, index = yield from job_routes.task_when_changed(self._task, index, _WAIT_S)
         if self.attempt:
-            how = _how_it_ended(_attempt_of(view, self.attempt))
+            earlier = _attempt_of(view, self.attempt)
+            if earlier.get("state") == "lost":  # Its output breaks off in any case, and a job must outlive a host.
+                self._gaps.pop(self.attempt, None)
+            how = _how_it_ended(earlier)
             self._note(f"{self._task}: attempt {self.attempt} has ended ({how}); attempt {self.attempt + 1} follows")
         self.attempt = view["attempt"] if is_joining and not self._from_the_first else self.attempt + 1
         self._is_last_attempt = view["state"] in _FINAL and view["attempt"] == self.attempt
         if _attempt_of(view, self.attempt).get("state") != "returned":  # a returned attempt never began
-            self._output = AttemptOutput(self._task, self._stream, self.attempt, self._warn)
+            self._output = AttemptOutput(self._task, self._stream, self.attempt)
             if is_joining and self._tail is not None:
                 yield from self._skip_to_tail(self._output, self._tail)
         return True
@@ -288,21 +288,21 @@ class OutputFollower:
                 raise
 
 
-def read_text(task: str, stream: str, tail: int | None, search: Search | None, warn: Say) -> ApiCall[str]:
-    """Returns what a task has written so far: all of it, or the selected lines. Errors: Rejected."""
-    output = AttemptOutput(task, stream, None, warn)
-    lines = []
+def read_text(task: str, stream: str, tail: int | None, search: Search | None) -> ApiCall[str]:
+    """Returns what a task has written so far: all of it, or the selected lines. Errors: Rejected, also for a gap."""
+    output = AttemptOutput(task, stream, None)
+    lines, pieces = [], []
     if tail is not None:
         lines = yield from output.tail(tail, search)
     elif search is not None:
         while found := (yield from output.find(search)):
             lines += found
     else:
-        pieces = []
         while data := (yield from output.read()):
             pieces.append(data)
-        return b"".join(pieces).decode("utf-8", "replace")
-    return "".join(f"{line.text}\n" for line in lines)
+    if output.gap:
+        raise Rejected(f"{output.gap}; follow() yields what is left", code=INCOMPLETE)
+    return b"".join(pieces).decode("utf-8", "replace") + "".join(f"{line.text}\n" for line in lines)
 
 
 def _how_it_ended(attempt: AttemptViewJson) -> str:

@@ -9,10 +9,8 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
-from depalma.client.task_output import tell_missing
-from depalma.ctl.follow_output import cleaned, follow_task
+from depalma.ctl.follow_output import follow_task
 from depalma.ctl.render.job_ending import FINAL
-from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError
@@ -29,15 +27,17 @@ _SHORT_BYTES = 4096
 _SLICE_S = 1.0
 
 
-def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO], task: int = 0) -> JobViewJson:
-    """Copies a task's output to `sinks` until the job has ended, and returns the job's last view.
+def copy_until_final(
+    session: CliSession, job: int, sinks: Mapping[str, BinaryIO], task: int = 0
+) -> tuple[JobViewJson, list[str]]:
+    """Copies a task's output to `sinks` until the job has ended, and returns its last view and the output's gaps.
 
     `sinks` has a file for each stream. Threads write to them, so they must come from `standard_streams.unbuffered`.
     Errors: OSError of a sink, DepalmaError.
     """
     view = session.run(job_routes.job_when_over(job, _AT_ONCE_S))
     if view["state"] in FINAL and _copy_if_short(session, f"{job}.{task}", sinks):
-        return view
+        return view, []
     pumps = [_Pump(session, f"{job}.{task}", stream, sink) for stream, sink in sinks.items()]
     for pump in pumps:
         pump.start()
@@ -47,29 +47,31 @@ def copy_until_final(session: CliSession, job: int, sinks: Mapping[str, BinaryIO
         notice.tell(view)
         if any(isinstance(pump.error, BrokenPipeError) for pump in pumps):
             raise BrokenPipeError
+    gaps = []
     for pump in pumps:
         while pump.is_alive():
             pump.join(_SLICE_S)
         if isinstance(pump.error, DepalmaError):
-            session.warn(f"{pump.stream} is incomplete: {clean(str(pump.error))}")
+            gaps.append(str(pump.error))
         elif pump.error is not None and not isinstance(pump.error, BrokenPipeError):
             raise pump.error
-    return view
+    return view, gaps
 
 
 def _copy_if_short(session: CliSession, task: str, sinks: Mapping[str, BinaryIO]) -> bool:
     """Copies all output of an ended task without starting threads, and returns True.
 
-    It copies nothing and returns False if the output is long, of several attempts, or out of reach.
+    It copies nothing and returns False if the output is long, of several attempts, incomplete, or out of reach.
     """
     answers = []
     for stream in sinks:
         answer = session.run(job_output.logs(task, stream, limit=_SHORT_BYTES, raw=True))
         if (answer.headers.get("depalma-attempt"), answer.headers.get("depalma-ended")) != ("1", "true"):
             return False
+        if "depalma-note" in answer.headers:
+            return False
         answers.append(answer)
     for answer, sink in zip(answers, sinks.values(), strict=True):
-        tell_missing(answer, cleaned(session.warn))
         with suppress(BrokenPipeError):  # the job has ended: its exit code says more
             sink.write(answer.body)
     return True
@@ -87,7 +89,7 @@ class _Pump(threading.Thread):
         self._sink = sink
 
     def run(self) -> None:
-        silent = self.stream != "stdout"  # or both pumps would print the same notes and warnings
+        silent = self.stream != "stdout"  # or both pumps would print the same notes
         try:
             for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, silent=silent):
                 self._sink.write(chunk.data)

@@ -20,7 +20,9 @@ WAIT_TIMED_OUT = 124
 OWN_FAILURE = 125
 
 #: The codes of refusals which mean that something is not there yet, or is gone. They exit with FAILED, not REFUSED.
-_FAILED_CODES = frozenset({"not_finished", "no_result", "log_unavailable", "events_gone", "result_gone", "output_gone"})
+_FAILED_CODES = frozenset(
+    {"not_finished", "no_result", "log_unavailable", "events_gone", "result_gone", "output_gone", "output_incomplete"}
+)
 
 
 #: The first words of click's own messages, which are put in lower case. Other messages may begin with a name, whose

@@ -27,19 +27,24 @@ def cleaned(say: Say) -> Say:
 def follow_task(
     session: CliSession, task: str, stream: str, *, silent: bool = False, **selection: Any
 ) -> Iterator[OutputChunk]:
-    """Yields what a task writes until it ends; `selection` is for `OutputFollower`. Errors: Rejected, NoLeader."""
-    note, warn = (_ignore, _ignore) if silent else (cleaned(session.narrate), cleaned(session.warn))
-    follower = OutputFollower(task, stream, note=note, warn=warn, **selection)
+    """Yields what a task writes until it ends; `selection` is for `OutputFollower`.
+
+    Errors: NoLeader; Rejected, also at the end of output that had a gap.
+    """
+    follower = OutputFollower(task, stream, note=_ignore if silent else cleaned(session.narrate), **selection)
     session.be_patient()
     while data := session.run(follower.read()):
         yield OutputChunk(follower.attempt, data)
 
 
 def follow_attempt(
-    session: CliSession, task: str, stream: str, attempt: int, warn: Say, offset: int = 0
+    session: CliSession, task: str, stream: str, attempt: int, missing: Say, offset: int = 0
 ) -> Iterator[OutputChunk]:
-    """Yields what one attempt writes, from an offset to its end. Errors: Failure if its host stays out of reach."""
-    output = AttemptOutput(task, stream, attempt, cleaned(warn), offset)
+    """Yields what one attempt writes, from an offset to its end, and then tells `missing` of a gap.
+
+    Errors: Failure if its host stays out of reach.
+    """
+    output = AttemptOutput(task, stream, attempt, offset)
     try:
         while data := session.run(output.follow()):
             yield OutputChunk(attempt, data)
@@ -47,7 +52,9 @@ def follow_attempt(
         if error.code != "log_unavailable":
             raise
         raise Failure(str(error), code=error.code) from error
+    if output.gap:
+        missing(clean(output.gap))
 
 
 def _ignore(_text: str) -> None:
-    pass  # A silent follower discards its notes and warnings.
+    pass  # A silent follower discards its notes.

@@ -11,8 +11,6 @@ import sys
 from collections.abc import Callable
 from typing import Any, BinaryIO, TextIO, cast
 
-from depalma.files import whole_files
-
 
 class _WaitingStream(io.RawIOBase):
     """Makes reads and writes block on a file descriptor that another program has made non-blocking.
@@ -83,20 +81,16 @@ def open_streams() -> None:
                 setattr(sys, name, _waiting(stream))
 
 
-def has_unread_input() -> bool:
-    """Returns whether data waits in a file or pipe that is the standard input. It reads nothing, and does not wait."""
-    if whole_files.bytes_left(sys.stdin.buffer) > 0:
-        return True
-    if sys.stdin.isatty():
-        return False
-    try:
-        import fcntl
-        import termios
+def is_input_redirected() -> bool:
+    """Returns whether the standard input is a pipe, a socket or a file, rather than a terminal or /dev/null.
 
-        waiting_bytes = fcntl.ioctl(sys.stdin, termios.FIONREAD, bytes(4))
-    except OSError, ImportError:  # neither /dev/null nor Windows can tell
+    Whether data has arrived yet does not count, since that depends on the speed of the program before the pipe.
+    """
+    try:
+        mode = os.fstat(sys.stdin.fileno()).st_mode
+    except OSError:  # The stream has no file descriptor.
         return False
-    return int.from_bytes(waiting_bytes, sys.byteorder, signed=True) > 0
+    return stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) or stat.S_ISREG(mode)
 
 
 def protect_stdout(warn: Callable[[str], None]) -> None:

@@ -107,8 +107,8 @@ def test_logs_why_and_doctor_tell_the_truth(lab: LabWithDisks, client: Client) -
     ctl(lab, "host", "lost", "h1")
     lab.wait_ready()
     assert ctl(lab, "logs", short.id) == "answer 42\n"
-    assert re.search(r"\n30000\n.*only the last 65536 of 168894 bytes.*power cut", ctl(lab, "logs", long.id))
-    assert "the end may be missing" in ctl(lab, "logs", running.id, "--attempt", 1)
+    assert re.search(r"\n30000\n.*only the last 65536 of 168894 bytes.*power cut", ctl(lab, "logs", long.id, code=1))
+    assert "the end may be missing" in ctl(lab, "logs", running.id, "--attempt", 1, code=1)
     doctor = ctl(lab, "doctor")
     assert "3 of 3 up" in doctor
     assert "has been waiting" not in doctor

@@ -7,6 +7,8 @@ import os
 import shlex
 import shutil
 import stat
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -142,12 +144,22 @@ def test_directives_that_a_command_cannot_honour_are_refused(call):
         assert "--array" in call(line, code=2).stderr
 
 
-def test_run_warns_of_input_that_it_does_not_pass_on(ctl):
-    dropped = ctl("run", "wc", "-l", stdin="b\na\n")
-    assert (dropped.stdout, dropped.stderr.count("-i passes")) == ("0\n", 1)
-    for words, stdin, lines in ((["-i"], "b\na\n", "2\n"), ([], "", "0\n")):
-        done = ctl("run", *words, "wc", "-l", stdin=stdin)
-        assert (done.stdout, "warning" in done.stderr) == (lines, False)
+def test_input_that_run_does_not_send_cannot_be_read(ctl):
+    dropped = ctl("run", "-q", "wc", "-l", stdin="b\na\n", code=1)
+    assert "Bad file descriptor" in dropped.stderr
+    assert "-i sends it" in dropped.stderr
+    assert ctl("run", "--like", "last").stdout == "0\n"
+    assert ctl("run", "-i", "--like", "last", stdin="b\na\n").stdout == "2\n"
+    assert "-i sends it" in ctl("run", "--like", "last", stdin="new\n", code=1).stderr
+    assert "stdin" not in ctl("run", "false", code=1).stderr
+
+
+def test_a_loop_around_run_keeps_its_input_and_gets_no_warning(environment):
+    loop = f'while read -r word; do {shlex.quote(sys.executable)} -m depalma.ctl run -q echo "$word" || exit; done'
+    done = subprocess.run(
+        ["sh", "-c", loop], input="a\nb\n", env=environment, capture_output=True, text=True, check=True
+    )
+    assert (done.stdout, done.stderr) == ("a\nb\n", "")
 
 
 @pytest.mark.parametrize(("source", "stdin"), [("", ""), ("", "\n\n"), (":::", ""), ("::: a :::: /dev/null", "")])

@@ -71,7 +71,7 @@ def test_output_is_followed_through_deaths_and_its_end_outlives_the_host(
     cluster.kill(second)
     wait_until(lambda: ctl("host", "show", second, "-o", "json").stdout, lambda shown: '"lost"' in shown)
     whole = len(written(2))
-    for done in (ctl("logs", job), ctl("-q", "logs", "-f", job)):
+    for done in (ctl("logs", job, code=1), ctl("-q", "logs", "-f", job, code=1)):
         assert done.stdout == written(2)[-KEPT_BYTES:]
         assert f"only the last {KEPT_BYTES} of {whole} bytes are kept: host {second} is lost" in done.stderr
     lost = ctl("logs", f"{job}.0", "--attempt", "1", code=1)
@@ -79,8 +79,8 @@ def test_output_is_followed_through_deaths_and_its_end_outlives_the_host(
 
     for host in (first, second):
         cluster.restart(host)
-    again = wait_until(lambda: ctl("logs", job), lambda done: done.stdout == written(2))
+    again = wait_until(lambda: ctl("logs", job, code=None), lambda done: done.stdout == written(2))
     assert "bytes are kept" not in again.stderr
-    kept = ctl("logs", job, "--attempt", "1").stdout
+    kept = ctl("logs", job, "--attempt", "1", code=None).stdout
     assert kept.startswith(begin)
     assert written(1).startswith(kept)

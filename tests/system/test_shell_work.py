@@ -17,7 +17,7 @@ import pytest
 from click.testing import CliRunner, Result
 from msgspec.structs import replace
 
-from depalma import Client, JobHandle, LocalCluster
+from depalma import Client, JobHandle, LocalCluster, Rejected
 from depalma.client import submit_directory
 from depalma.client.specs import PreparedJob
 from depalma.ctl.main import cli
@@ -132,11 +132,38 @@ def test_named_outputs_come_alone_unless_all_is_asked_for(call: Call) -> None:
 
 
 def test_long_output_keeps_its_beginning_and_its_end(call: Call) -> None:
-    done = call("run -q -- seq 1000000")
+    done = call("run -q -- seq 1000000", code=125)
     whole = "".join(f"{number}\n" for number in range(1, 1_000_001))
     beginning, missing, end = re.split(r"\n\[depalma: (\d+) .*\n", done.stdout)
     assert (beginning, end) == (whole[:50_000], whole[50_000 + int(missing) :])
     assert f"{int(missing):,} bytes in the middle" in done.stderr
+
+
+def test_whoever_prints_output_with_a_gap_fails(call: Call, client: Client) -> None:
+    call("map -q --print seq ::: 1000000", code=125)
+    assert "in the middle" in call("run -q 'seq 1000000 >&2; exit 7'", code=7).stderr
+    job = client.command(["seq", "1000000"]).wait(60)
+    for options in ("", "-f", "--both", "--grep 500000", "--grep 999999", "-n 100000", "-o json"):
+        assert "in the middle" in call(f"logs {options} {job.id}", code=1).stderr
+    for read in (job.logs, lambda: job.logs(grep="500000"), lambda: list(job.follow())):
+        with pytest.raises(Rejected, match="in the middle") as refused:
+            read()
+        assert refused.value.code == "output_incomplete"
+
+
+def test_output_that_is_whole_does_not_fail_beside_a_gap(call: Call, client: Client) -> None:
+    job = client.command(["seq", "1000000"]).wait(60)
+    assert call(f"logs -n 1 {job.id}").stdout == call(f"logs -f -n 1 {job.id}").stdout == "1000000\n"
+    assert (job.logs(tail=1), job.logs(stream="stderr")) == ("1000000\n", "")
+    quoted = "[depalma: 5 bytes are missing here; see output_limit_bytes]"
+    assert call("run -q -- echo", quoted).stdout == f"{quoted}\n"
+
+
+def test_a_call_fails_if_its_output_is_passed_on_with_a_gap(environment: dict[str, str]) -> None:
+    program = "import depalma\nwith depalma.Executor() as pool: pool.submit(print, 'x' * 200_000).result()"
+    done = subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert "its output is incomplete" in done.stderr
 
 
 def test_programs_of_the_guide_are_found_and_other_files_explained(call: Call) -> None:

@@ -100,7 +100,9 @@ def test_a_training_that_is_moved_behind_each_launcher_ends_with_the_same_weight
     move(2)
     move(3)
     assert job.wait(200).state == "succeeded", job.logs(stream="stderr")
-    output = "".join(ctl("logs", str(job.id), "--attempt", attempt).stdout for attempt in ("1", "2", "3", "4"))
+    output = "".join(
+        ctl("logs", str(job.id), "--attempt", attempt, code=None).stdout for attempt in ("1", "2", "3", "4")
+    )
     assert printed("signals", output) == ["1", "1", "1"], training.launchers
     assert printed("step", output) == [str(step) for step in range(12)], job.tasks()[0].attempts
     assert printed("weights", output) == printed("weights", training.unbroken_output) != []

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from depalma.agent.directory.agent_directory import read_slice
+from depalma.agent.monitor.output_limit import gap_in
 from depalma.agent.monitor.output_order import ENDING, MAX_TURNS, TURN
 from depalma.model import AttemptRef
 
@@ -97,6 +98,15 @@ class SavedOutput:
             if here == stop:
                 break
         return Piece(b"".join(stretches), tuple(map(len, stretches)))
+
+    def gap(self) -> tuple[int, int] | None:
+        """Returns the offset after the last place where output was cut for its size, and all the missing bytes."""
+        end = self._ends[-1]
+        of_stdout = gap_in(str(self._stdout)) if end.stdout else None
+        of_stderr = gap_in(str(self._stderr)) if end.stderr else None
+        if of_stderr:
+            return end.stdout + of_stderr[0], of_stderr[1] + (of_stdout[1] if of_stdout else 0)
+        return (self._stable_end.stderr + of_stdout[0], of_stdout[1]) if of_stdout else None
 
     def lines_before(self, offset: int, attempt: AttemptRef) -> int | None:
         """Returns the number of line feeds before `offset`, or None if that is too far to count."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import warnings
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Unpack
@@ -269,16 +268,18 @@ class JobHandleMethods:
     def logs(
         self, index: int | None = None, stream: str = "stdout", *, tail: int | None = None, grep: str | None = None
     ) -> ApiCall[str]:
-        """Returns what a task (default: the first) has written so far. A warning says if a part is no longer kept.
+        """Returns what a task (default: the first) has written so far.
 
         - `stream` is `stdout`, `stderr`, or `both` for the two in the order of writing.
         - `grep` keeps only the lines that contain this plain text, ignoring case.
         - `tail` keeps only so many lines from the end.
+
+        Errors: Rejected (output_incomplete) if a part of what is asked for is no longer kept.
         """
         search = _line_selection(tail, grep)
         if index is None:
             index, _ = yield from self._indices()
-        return (yield from read_text(f"{self.id}.{index}", stream, tail, search, warnings.warn))
+        return (yield from read_text(f"{self.id}.{index}", stream, tail, search))
 
     def _follower(self, index: int | None, stream: str, tail: int | None, grep: str | None) -> ApiCall[OutputFollower]:
         """Checks the arguments of `follow`, and returns a reader of a task's output; by default of the first task."""
@@ -286,7 +287,7 @@ class JobHandleMethods:
         if index is None:
             index, _ = yield from self._indices()
         note = logging.getLogger(__name__).info
-        return OutputFollower(f"{self.id}.{index}", stream, note=note, warn=warnings.warn, tail=tail, search=search)
+        return OutputFollower(f"{self.id}.{index}", stream, note=note, tail=tail, search=search)
 
     @api_method
     def reports(self, sort: str = "index", limit: int = 1000) -> ApiCall[list[TaskProgress]]:

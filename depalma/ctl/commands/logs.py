@@ -12,11 +12,11 @@ import click
 from depalma.client.api_call import ApiCall
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
-from depalma.client.task_output import BOTH, AttemptOutput, Line, Search
+from depalma.client.task_output import BOTH, INCOMPLETE, AttemptOutput, Line, Search
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
-from depalma.ctl.follow_output import cleaned, follow_task
+from depalma.ctl.follow_output import follow_task
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Row, is_read_at_terminal, print_document, print_json
@@ -63,7 +63,8 @@ def logs(
 ) -> None:
     """Print the output of a job, one task after the other.
 
-    A terminal gets stdout and stderr together. A pipe or a file gets stdout.
+    A terminal gets stdout and stderr together. A pipe or a file gets stdout. If a part of the output is no
+    longer kept, the rest is printed, and the exit code is 1.
     """
     search = None if text is None else _search(text, match_case)
     if both or (stdout and stderr):
@@ -79,6 +80,7 @@ def logs(
         output.print_all()
     else:
         output.print_lines(last, search)
+    output.fail_if_incomplete()
     if not follow:
         output.report_missing()
     if stream == "stdout" and not stdout and last != 0:
@@ -113,8 +115,8 @@ class _JobOutput:
         self._not_started = 0
         #: Whether a task has ended without any attempt.
         self._never_started = False
-        #: The ids of the tasks whose output is gone or out of reach.
-        self._unavailable: list[str] = []
+        #: Why output is missing, by the id of its task.
+        self._gaps: dict[str, str] = {}
 
     def _has_several_tasks(self) -> bool:
         return self._index is None and self._session.run(job_routes.job(self._job))["tasks"]["total"] > 1
@@ -128,7 +130,8 @@ class _JobOutput:
                 say_why_it_waits(self._session, self._job)
             self._first_readable = self._first_readable or task["id"]
             tail = last if task["attempt"] else None  # all output of a task that starts later is new
-            for chunk in follow_task(self._session, task["id"], self._stream, tail=tail, search=search):
+            chunks = follow_task(self._session, task["id"], self._stream, tail=tail, search=search)
+            for chunk in self._unless_unavailable(task["id"], chunks):
                 self._write(task["id"], chunk.attempt, chunk.data)
             if not (task["attempt"] or self._has_printed or self._never_started):
                 ended = self._session.run(job_routes.task(task["id"]))
@@ -163,14 +166,22 @@ class _JobOutput:
                     click.echo(f"{task}: {line.text}" if with_task else line.text)
         if session.output in ("json", "yaml"):
             print_document(session, documents)
-        if search and not self._has_printed:
+        if search and not (self._has_printed or self._gaps):
             hint = " in stdout" if self._stream == "stdout" else ""
             raise Failure(f"no line has {search.text!r}{hint}", code="not_found")
+
+    def fail_if_incomplete(self) -> None:
+        """Raises Failure if some of the output that was asked for could not be printed."""
+        if self._gaps:
+            first, *others = self._gaps
+            also = f"; output of {listed(others, limit=5)} is missing too" if others else ""
+            code = "log_unavailable" if self._first_readable is None else INCOMPLETE
+            raise Failure(clean(self._gaps[first]) + also, code=code)
 
     def report_missing(self) -> None:
         """Says how many tasks have no output because they have not started.
 
-        Errors: Failure if a single task was asked for and has not started, or if the output of all tasks is gone.
+        Errors: Failure if a single task was asked for and has not started.
         """
         if self._never_started and self._index is not None:
             raise Failure(f"{self._job}.{self._index} has no output", code="not_started")
@@ -179,8 +190,6 @@ class _JobOutput:
             raise Failure(f"{self._job}.{self._index} has not started; {advice}", code="not_started")
         if self._not_started:
             self._session.narrate(f"{count(self._not_started, 'task')} not started yet; {advice}")
-        if self._unavailable and self._first_readable is None:
-            raise Failure(f"no output of {listed(self._unavailable, limit=5)} is available", code="log_unavailable")
 
     def mention_stderr(self) -> None:
         """Explains an empty stdout, if the output went to stderr."""
@@ -193,10 +202,12 @@ class _JobOutput:
 
     def _started_tasks(self) -> Iterator[tuple[str, AttemptOutput]]:
         """Yields the id and the output of each task that has started, and notes the others for `report_missing`."""
-        warn = cleaned(self._session.warn)
         for task in ids.tasks(self._session, self._job, self._index):
             if task["attempt"]:
-                yield task["id"], AttemptOutput(task["id"], self._stream, self._attempt or task["attempt"], warn)
+                output = AttemptOutput(task["id"], self._stream, self._attempt or task["attempt"])
+                yield task["id"], output
+                if output.gap:
+                    self._gaps[task["id"]] = output.gap
             elif task["state"] in FINAL:
                 self._note_never_started(task)
             else:
@@ -218,15 +229,14 @@ class _JobOutput:
                 yield from lines
 
     def _unless_unavailable[T](self, task: str, items: Iterable[T]) -> Iterator[T]:
-        """Yields a task's output. In a whole job, output that is gone is only a warning, so other tasks are printed."""
+        """Yields a task's output. In a whole job, output that is gone fails only after the other tasks are printed."""
         try:
             yield from items
             self._first_readable = self._first_readable or task
         except Rejected as error:
-            if self._index is not None or error.code != "log_unavailable":
+            if self._index is not None or error.code not in ("log_unavailable", INCOMPLETE):
                 raise
-            self._unavailable.append(task)
-            self._session.warn(f"{task}: {clean(str(error))}")
+            self._gaps[task] = str(error)
 
     def _document(self, task: str, attempt: int | None, data: bytes) -> Row:
         return {"task": task, "attempt": attempt, "stream": self._stream, "text": data.decode("utf-8", "replace")}

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from depalma.client.routes import jobs
+from depalma.client.task_output import INCOMPLETE
+from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.copy_output import copy_until_final
@@ -23,7 +25,7 @@ from depalma.ctl.spec.command_words import job_spec, read_command
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.similar_job import LIKE, Earlier, changes_of, find_earlier, post_copy
-from depalma.ctl.standard_streams import has_unread_input, unbuffered
+from depalma.ctl.standard_streams import is_input_redirected, unbuffered
 from depalma.model.images import IMAGE_COMMAND
 
 if TYPE_CHECKING:
@@ -33,6 +35,7 @@ _MAIN_OPTIONS = main_spec_options(
     "--data", "--input", "--output", "--checkpoint", "--port", "--after", "--like", "--detach"
 )
 del _MAIN_OPTIONS["--cpus"]  # The screen is full, and the first example shows this one.
+_INPUT_WITHHELD = "your stdin was not sent, so reading it fails in the job; -i sends it, </dev/null an empty one"
 
 
 @command(
@@ -64,7 +67,7 @@ del _MAIN_OPTIONS["--cpus"]  # The screen is full, and the first example shows t
     is_flag=True,
     help="Give the command a terminal on its host, print the job's id, and return. `attach` leads there.",
 )
-@click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Pass your stdin to the command.")
+@click.option("-i", "--pass-stdin", "passes_stdin", is_flag=True, help="Send your stdin. Without -i, reading it fails.")
 @LIKE
 @click.argument("words", nargs=-1, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
@@ -131,6 +134,7 @@ def _run_new(ctx: click.Context, words: tuple[str, ...], *, tty: bool, detach: b
     if detach:
         _announce_detached(session, submit_detached(session, spec), spec)
     elif not tty:
+        spec |= _withheld_input(ctx, spec)
         _follow(ctx, post_job(session, spec), spec)
     elif spec.get("hosts", 0) > 1:
         raise click.UsageError("a terminal is on one host: leave out --hosts, or submit the job and use `exec`")
@@ -150,6 +154,8 @@ def _run_copy(ctx: click.Context, earlier: Earlier, words: tuple[str, ...], *, t
     changes.setdefault("ports", _asked(earlier.job)["ports"])
     if detach or tty:
         changes = with_terminal(changes, "detached" if detach else "attached")
+    else:
+        changes |= {"unreadable_stdin": False} | _withheld_input(ctx, changes)
     job = post_copy(session, earlier, changes)
     if detach:
         _announce_detached(session, job, changes)
@@ -157,6 +163,16 @@ def _run_copy(ctx: click.Context, earlier: Earlier, words: tuple[str, ...], *, t
         sys.exit(attend_terminal(session, job, changes))
     else:
         _follow(ctx, job, changes, _asked(session.run(jobs.job(job)))["first_index"])
+
+
+def _withheld_input(ctx: click.Context, spec: dict[str, Any]) -> dict[str, Any]:
+    """Returns the fields which keep a job from taking an input that is not sent for an empty one.
+
+    The input is not read unasked: loops such as `while read x; do depalmactl run …; done < list` rely on that.
+    """
+    if ctx.params["stdin"] or spec.get("stdin") or not is_input_redirected():
+        return {}
+    return {"stdin": None, "unreadable_stdin": True}
 
 
 def _asked(view: JobViewJson) -> AskedJson:
@@ -168,12 +184,9 @@ def _asked(view: JobViewJson) -> AskedJson:
 def _follow(ctx: click.Context, job: int, spec: dict[str, Any], task: int = 0) -> None:
     """Shows a job's output and forwards its ports until it ends, and then exits with its code."""
     session: CliSession = ctx.obj
-    # The input is not read unasked: loops such as `while read x; do depalmactl run …; done < list` rely on that.
-    is_settled = ctx.params["stdin"] or "stdin" in spec or _warn_of_unread_input(session)
+    hint = _INPUT_WITHHELD if spec.get("unreadable_stdin") else ""
     with attending(session, job), forwarded_ports(session, job, spec):
-        code = attend(session, job, task, explains_members=True)
-    if not is_settled:  # the program before the pipe may have been slow
-        _warn_of_unread_input(session)
+        code = attend(session, job, task, explains_members=True, hint=hint)
     sys.exit(code)
 
 
@@ -190,24 +203,17 @@ def _announce_detached(session: CliSession, job: int, spec: dict[str, Any]) -> N
             session.narrate(f"to reach its ports: depalmactl forward {job}")
 
 
-def _warn_of_unread_input(session: CliSession) -> bool:
-    """Warns if data waits on stdin, which the job does not get. Returns whether it has warned."""
-    if not has_unread_input():
-        return False
-    session.warn("the job does not get the data on stdin: -i passes it on, and </dev/null silences this warning")
-    return True
-
-
-def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bool = False) -> int:
+def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bool = False, hint: str = "") -> int:
     """Copies a task's output until the job is over, and returns the job's exit code.
 
     With a structured format, the output is collected and printed as part of one value at the end. With
-    `explains_members`, the failure of another task, whose output was not shown, is reported as by `wait`.
+    `explains_members`, the failure of another task, whose output was not shown, is reported as by `wait`. The `hint` is
+    printed if the command has failed. Errors: Failure if the job has succeeded, but its output has a gap.
     """
     sinks = [unbuffered(sys.stdout), unbuffered(sys.stderr)]
     if session.structured:
         sinks = [io.BytesIO(), io.BytesIO()]
-    view = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)), task)
+    view, gaps = copy_until_final(session, job, dict(zip(("stdout", "stderr"), sinks, strict=True)), task)
     tell_directories(session, view)
     failure = view["failure"]
     if session.structured:
@@ -224,4 +230,11 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
             click.echo(f"job {job} {view['state']}: {why}", err=True)  # It is an error, which -q does not silence.
         else:
             session.narrate(f"job {job} {view['state']}: {why}")
+    if hint and failure and failure["host"] and failure["state"] == "failed":
+        click.echo(hint, err=True)  # It belongs to the error, which -q does not silence.
+    if gaps:
+        incomplete = failures.Failure(clean("; ".join(gaps)), code=INCOMPLETE)
+        if view["state"] == "succeeded":
+            raise incomplete
+        failures.report(incomplete, as_json=session.structured, passes_job_code=True)
     return exit_code(session, view)

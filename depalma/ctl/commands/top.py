@@ -97,7 +97,9 @@ def _fetch_output(session: CliSession, job: int, index: int) -> TaskOutput:
     lines: list[str] = []
     if task["attempt"]:
         try:
-            found = session.run(AttemptOutput(task["id"], BOTH, task["attempt"], lines.append).tail(_OUTPUT_LINES))
+            output = AttemptOutput(task["id"], BOTH, task["attempt"])
+            found = session.run(output.tail(_OUTPUT_LINES))
+            lines += [output.gap] if output.gap else []
             lines += [line.text for line in found]
         except Rejected as error:  # its host is gone, or it belongs to another user
             lines.append(str(error))

@@ -250,7 +250,7 @@ async def test_why_nothing_is_kept_is_said(bench: Bench) -> None:
     assert "its tail was saved but cannot be read" in (await bench.get(f"/v1/tasks/{task}/logs", 404))["detail"]
     data, headers = await read(bench, f"{await ended_elsewhere(bench, None, 'h9')}/logs")
     assert (data, headers["Depalma-Ended"]) == (b"", "true")
-    assert headers["Depalma-Note"].endswith("host h9 is lost, and the masters have none of its output")
+    assert "Depalma-Note" not in headers, "it has printed nothing, so nothing is missing"
 
 
 async def test_an_attempt_that_was_lost_kept_nothing(bench: Bench) -> None:

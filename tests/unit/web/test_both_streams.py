@@ -23,4 +23,4 @@ async def test_a_kept_tail_has_stderr_last(bench: Bench, agent: Agent) -> None:
     window = await bench.get(f"{path}&limit=16")
 
     assert (window["lines"], window["line"], window["stderr"]) == ([[11, "second"], [18, "error"]], 2, [18])
-    assert "stderr is shown after stdout" in window["note"]
+    assert not window["note"], "nothing is missing"
