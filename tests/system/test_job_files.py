@@ -453,7 +453,7 @@ def test_run_says_how_to_get_files_and_force_replaces_them(ctl: Call, tmp_path: 
     ctl("result", "last", "--checkpoint", "--output", "ckpt", "--force")
 
     assert "get the output files with: depalmactl result" in told
-    assert "get the checkpoint with: depalmactl result" in told
+    assert "get the checkpoint with" not in told, "one line of advice is enough"
     assert [(tmp_path / name).read_text() for name in ("model", "ckpt/w", "ckpt/mine")] == ["new", "new", "mine"]
     assert "is a directory" in ctl("result", "last", "--output", "other", "--force", code=1).stderr
 

@@ -528,8 +528,12 @@ class Monitor:
         process = self.by_pid.pop(pid, None)
         if process is None:
             now = process_tree.stat(pid)
-            _, status = os.waitpid(pid, 0)
+            _, status, usage = os.wait4(pid, 0)
             if now is not None:
+                # The programs of a script that is killed end as orphans, and have done all of its work.
+                for task in self.by_key.values():
+                    if task.slot >= 0 and (pid in task.orphans or task.pid == now.session):
+                        task.add_usage(usage)
                 self._not_adopted[pid, now.start] = status
                 while len(self._not_adopted) > _REMEMBERED:
                     del self._not_adopted[next(iter(self._not_adopted))]

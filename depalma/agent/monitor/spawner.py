@@ -11,6 +11,7 @@ import contextlib
 import itertools
 import math
 import os
+import resource
 import signal
 import socket
 import time
@@ -209,8 +210,14 @@ class SpawnedProcess:
         self.ended_at = self.ended_at or time.time()  # It may have waited for its filters since.
         if doing and os.WIFSIGNALED(self.status):
             self.stuck = f"it had not begun: {doing}"
-        self.usage = usage.ru_utime + usage.ru_stime, _own_peak.above(usage.ru_maxrss) * 1024
+        self.add_usage(usage)
         return usage.ru_maxrss * 1024
+
+    def add_usage(self, usage: resource.struct_rusage) -> None:
+        """Counts a reaped process of the tree, which includes the descendants that it has reaped itself."""
+        cpu_s, peak_bytes = self.usage or (0.0, 0)
+        cpu_s += usage.ru_utime + usage.ru_stime
+        self.usage = cpu_s, max(peak_bytes, _own_peak.above(usage.ru_maxrss) * 1024)
 
     def start_failure(self) -> str:
         """Returns why a forked child failed to execute its program; empty if it did not fail or was not forked.

@@ -50,7 +50,7 @@ async def with_details(api: Api, request: web.Request, job: Job, view: JobView) 
     state, spec = api.state, job.spec
     return replace(
         view,
-        asked=_asked(spec, await _input_names(api, spec.inputs)),
+        asked=_asked(spec, await input_names(api, spec.inputs)),
         command_line=command_line_for_client(request.headers, spec) or view.command,
         uses=current_use(state, job),
         warnings=job_warnings(state, job),
@@ -83,7 +83,7 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     return Asked(**fields, inputs_bytes=spec.inputs.size_bytes if spec.inputs else 0)
 
 
-async def _input_names(api: Api, inputs: Payload | None) -> tuple[str, ...]:
+async def input_names(api: Api, inputs: Payload | None) -> tuple[str, ...]:
     """Returns the names of the first files in a job's archive of inputs; none if it cannot be read in time.
 
     A view must not wait for a transfer, so only the beginning is read of an archive that is on a host.

@@ -23,7 +23,7 @@ from depalma.jobarchive.results import DAMAGE, JobResults
 from depalma.model.id_lists import MAX_RANGE
 from depalma.model.progress import Progress
 from depalma.model.ranking import BY_INDEX, MAX_RANKED_ROWS, RankedTask, RankedTasks, caveat_of, standing
-from depalma.model.task_parameters import parameters_of
+from depalma.model.task_parameters import named_argument, parameters_of
 from depalma.state.jobs import Job
 from depalma.state.queries.progress import fraction_of, last_values, task_progress
 from depalma.state.queries.task_results import TaskResult, task_results
@@ -186,7 +186,9 @@ class Ranking:
                 ends_at = live.ends_at
         else:
             name, spec = source.name, source.command()
-        parameters = parameters_of(with_columns_in(spec, argument or ""), argument or "")
+        spec = with_columns_in(spec, argument or "")
+        parameters = parameters_of(spec, argument or "")
+        argument = argument and named_argument(spec, argument)
         if argument == "" and result.array_index is not None:
             argument = f"index {result.array_index}"
             parameters = {"array_index": str(result.array_index), **parameters}

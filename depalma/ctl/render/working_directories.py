@@ -83,7 +83,7 @@ def _file_notes(session: CliSession, job: int, directories: JobDirectoriesJson) 
     if loss is Loss.ALL and not others:
         return [line]
     which = "these files" if loss is Loss.NONE else "any that remain"
-    return [line, f"get {which} with: depalmactl result {job} --all --output DIR"]
+    return [f"{line}; get {which} with: depalmactl result {job} --all --output DIR"]
 
 
 def _data_notes(session: CliSession, job: JobViewJson) -> list[str]:
@@ -113,7 +113,7 @@ def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson
         )
     if directories["has_outputs"]:
         lines.append(f"get the output files with: depalmactl result {job['id']} --output DIR")
-    if directories["has_checkpoint"]:
+    elif directories["has_checkpoint"]:  # Beside outputs, a checkpoint is only the way to them.
         lines.append(f"get the checkpoint with: depalmactl result {job['id']} --checkpoint")
     if directories["tasks_with_files"]:
         lines += _file_notes(session, job["id"], directories)
