@@ -122,7 +122,7 @@ class Executor(RemoteExecutor):  # type: ignore[misc]
         else:
             try:
                 (task,) = job.tasks()
-                lines = [task.error, *job.logs(stream="stderr").splitlines()[-_ERROR_LINES:]]
+                lines = [task.error, *job.logs(stream="stderr", tail=_ERROR_LINES).splitlines()]
             except DepalmaError as error:
                 lines = [str(error)]
             self.report_job_error(info, msg="\n".join([f"Job {job_id} of the cluster: {job.state}.", *lines, ""]))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from aiohttp import web
 from msgspec import Struct
 from msgspec.structs import replace
@@ -15,6 +17,7 @@ from depalma.api.schemas import FunctionJob
 from depalma.api.views.function_jobs import function_jobs
 from depalma.event_loop import in_slices
 from depalma.model import JobSpec
+from depalma.model.amounts import counted
 from depalma.model.job_changes import JobChanges
 from depalma.state.commands import (
     AnyLogCommand,
@@ -117,6 +120,20 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     return await _done(api, request, command)
 
 
+def _running_again(api: Api, asked: Sequence[int], changed: Sequence[int]) -> list[int]:
+    """Returns the jobs of a retry without those that their dependencies have cancelled again at once.
+
+    Errors: Problem rejected if one of those was asked for.
+    """
+    reasons = {job.id: job.cancel_reason for job in map(api.state.jobs.get, changed) if job and job.cancel_reason}
+    running = [job for job in changed if job not in reasons]
+    if failed := next((job for job in asked if job in reasons), None):
+        advice = f"retry that job, or run this one without it: depalmactl submit --like {failed}"
+        others = f" ({counted(len(running), 'other job')} will run again)" if running else ""
+        raise Problem("rejected", f"job {failed} cannot run again: it {reasons[failed]}; {advice}{others}")
+    return running
+
+
 async def change(api: Api, request: web.Request) -> web.StreamResponse:
     """Changes unfinished jobs, or whether jobs are kept."""
     wanted: JobsToSet = checked(await api.parsed(request, _SET))
@@ -176,11 +193,10 @@ async def _done(api: Api, request: web.Request, command: AnyLogCommand) -> web.S
     """Commits a log command on jobs, and replies with those that changed, and with warnings if they can never start."""
     applied = await api.execute(command)
     assert isinstance(applied.value, tuple | list)
-    warnings = (
-        await in_slices(never_warnings(api.state, applied.value)) if isinstance(command, SetJobs | RetryJobs) else []
-    )
-    retried = function_jobs(api, applied.value) if isinstance(command, RetryJobs) else []
-    return api.reply(request, JobsChanged(list(applied.value), warnings, retried), version=applied.version)
+    changed = _running_again(api, command.jobs, applied.value) if isinstance(command, RetryJobs) else [*applied.value]
+    warnings = await in_slices(never_warnings(api.state, changed)) if isinstance(command, SetJobs | RetryJobs) else []
+    retried = function_jobs(api, changed) if isinstance(command, RetryJobs) else []
+    return api.reply(request, JobsChanged(changed, warnings, retried), version=applied.version)
 
 
 ROUTES = (

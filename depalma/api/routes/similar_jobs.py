@@ -36,6 +36,7 @@ from depalma.api.slurm_copies import fitted_to_image, fitted_to_prologue
 from depalma.api.software_warnings import software_warnings
 from depalma.api.submission import check_spec, prepare_command, prepare_payload
 from depalma.api.task_copies import chosen_arguments, first_argument, spec_of_task
+from depalma.api.views.job_details import input_names
 from depalma.blob_files.errors import UnknownBlob
 from depalma.blobs.attached import payloads_of_spec
 from depalma.model import JobSpec
@@ -79,6 +80,7 @@ class _Copy(msgspec.Struct):
     has_new_arguments: bool
 
 
+_NAMED_INPUTS = 5
 _SIMILAR = BodyDecoder(SimilarJob)
 _NOT_COPIED = {option.field: option.default for option in OPTIONS.values() if not option.copied}
 
@@ -162,10 +164,11 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         warning_of_newer_code(api.state, job, spec),
         warning_of_newer_inputs(api, spec),
     )
+    notes = await _note_on_inputs(api, earlier, spec), _note_on_checkpoint(job, wanted.task, earlier, spec)
     return _Copy(
         job.spec,
         spec,
-        _note_on_checkpoint(job, wanted.task, earlier, spec),
+        "; ".join(filter(None, notes)),
         "; ".join(filter(None, warnings)),
         "arguments" in changes,
     )
@@ -210,6 +213,20 @@ def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, st
 def _name_for(spec: JobSpec) -> str:
     """Returns the default name that a job gets from its command."""
     return default_name(spec.line.split() or spec.argv or [""])
+
+
+async def _note_on_inputs(api: Api, earlier: JobSpec, copy: JobSpec) -> str:
+    """Returns a sentence if the copy lacks inputs or data sets of the earlier job, since new ones have replaced all."""
+    before = {f"job:{one.job}" for one in earlier.after if one.files} | {data.name for data in earlier.data}
+    after = {f"job:{one.job}" for one in copy.after if one.files} | {data.name for data in copy.data}
+    if copy.inputs != earlier.inputs:
+        # Only the first files of an archive are listed, so a directory is named as a whole.
+        before |= {name.partition("/")[0] for name in await input_names(api, earlier.inputs)}
+        after |= {name.partition("/")[0] for name in await input_names(api, copy.inputs)}
+    if lost := sorted(before - after):
+        names = ", ".join(lost[:_NAMED_INPUTS]) + ", …" * (len(lost) > _NAMED_INPUTS)
+        return f"the new inputs replace the earlier ones ({names}); give again those that the copy needs"
+    return ""
 
 
 def _note_on_checkpoint(job: Job, task: int | None, earlier: JobSpec, copy: JobSpec) -> str:

@@ -14,7 +14,7 @@ from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.job_fields import bad_option, several, texts
 from depalma.client.job_results import JobResults
 from depalma.client.login import login_name
-from depalma.client.named_jobs import find_job
+from depalma.client.named_jobs import find_job, find_task
 from depalma.client.options import ChangeOptions
 from depalma.client.ranking import fetch_ranking, flat_table
 from depalma.client.routes import job_control, job_reports
@@ -80,10 +80,24 @@ class JobMethods:
     _core: ClientCore
 
     @api_method
-    def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
-        """Cancels jobs; returns the ids of those that were not over. Errors: Rejected (unknown_job), nothing is
-        cancelled."""
-        return (yield from job_control.cancel((yield from find_ids(jobs))))
+    def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int | str]]:
+        """Cancels jobs, and single tasks that are named like `"42.7"`. Returns the ids of those that were not over.
+
+        Errors: Rejected (unknown_job, unknown_task), nothing is cancelled.
+        """
+        whole, tasks = [], []
+        for given in jobs:
+            job, index = (yield from find_task(given)) if isinstance(given, str) else (ids_of([given])[0], None)
+            if index is None:
+                whole.append(job)
+            else:
+                tasks.append(f"{job}.{index}")
+        if not tasks:
+            return [*(yield from job_control.cancel(whole))]
+        for job in whole:  # An unknown job must fail before any task is cancelled.
+            yield from job_routes.job(job)
+        cancelled = yield from job_control.cancel_tasks(tasks)
+        return [*((yield from job_control.cancel(whole)) if whole else ()), *cancelled]
 
     @api_method
     def remove_jobs(self, *jobs: int | str | HasId, dry_run: bool = False) -> ApiCall[JobsRemoved]:

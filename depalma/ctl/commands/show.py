@@ -64,12 +64,12 @@ _TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
     Column("ATTEMPT", lambda task: task["attempt"] or None, right=True),
     Column("EXIT", lambda task: _how(task), right=True),
     Column("TIME", running_time, right=True),
-    Column("REASON", lambda task: _reason(task), cut=True),
+    Column("REASON", lambda task: _trouble(task), cut=True),
 )
 _FILTERED_TASK_COLUMNS: Sequence[Column[TaskWithParameters]] = (
     *_TASK_COLUMNS[:-1],
     Column(
-        "REASON", lambda task: failure_line(failure) if (failure := task.get("failure")) else _reason(task), cut=True
+        "REASON", lambda task: failure_line(failure) if (failure := task.get("failure")) else _trouble(task), cut=True
     ),
 )
 
@@ -238,7 +238,7 @@ def _show_tasks(
     """
     *columns, reason = _TASK_COLUMNS if state is None else _FILTERED_TASK_COLUMNS
     reported = reported_columns(tasks, step_last=is_read_at_terminal(session)) if view["tasks"]["total"] > 1 else []
-    if reported and state is None:  # the numbers say more than why a task was placed where it is
+    if reported and state is None:  # The numbers need the room.
         reason = reason._replace(optional=True)
         columns[3:5] = [column._replace(wide=True) for column in columns[3:5]]
     numbers = with_parameters(tasks, reported)
@@ -401,6 +401,13 @@ def _how(task: TaskViewJson) -> str | None:
         return f"signal {task['signal']}"
     code = task["exit_code"]
     return None if code is None else str(code)
+
+
+def _trouble(task: TaskViewJson) -> str:
+    """Returns what ended a task badly, or what it waits for. Why it was placed where it is would only hide those."""
+    reason = _reason(task)
+    is_placement = task["host"] and not task["cause"] and any(reason == one["reason"] for one in task["attempts"][-1:])
+    return "" if is_placement else reason
 
 
 def _reason(task: TaskViewJson) -> str:

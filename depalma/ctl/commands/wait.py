@@ -87,7 +87,9 @@ def wait_and_print(
 def print_endings(session: CliSession, views: Sequence[JobViewJson]) -> None:
     """Prints how the jobs ended. For programs, one job gives one object; several give a list."""
     for view in views:
-        tell_directories(session, view)
+        # In a job of several tasks, each warning begins with its task already.
+        source = f"job {view['id']}: " if len(views) > 1 and view["tasks"]["total"] == 1 else ""
+        tell_directories(session, {**view, "warnings": [source + text for text in view["warnings"]]})
     if session.structured:
         documents = [with_failure_groups(session, view) for view in views]
         if session.output == "jsonl":
