@@ -29,6 +29,7 @@ from depalma.agent.slow_links import LinkProgress
 from depalma.model import HostFacts, Load, Report
 from depalma.model.health import HealthReport
 from depalma.model.protocol import (
+    NOT_RECORDED_YET,
     FromAgent,
     Heartbeat,
     HeartbeatAnswer,
@@ -288,7 +289,7 @@ class LeaderSession:
         """Logs each reason once. After a reboot the same one comes for minutes, with the seconds counted down."""
         before, self._refusal = self._refusal, re.sub(r"[0-9]+", "", reason)
         if self._refusal != before:
-            log.warning("%s refuses: %s", url, reason)
+            (log.info if reason == NOT_RECORDED_YET.reason else log.warning)("%s refuses: %s", url, reason)
 
     async def _watch(self, url: str, since_s: float) -> tuple[str, Socket]:
         """Looks for another leader while the connected one is silent.

@@ -26,7 +26,7 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.leases import Leases
 from depalma.leader.renamed_hosts import former_names, hand_over
 from depalma.model import HostFacts, protocol
-from depalma.model.protocol import Hello, Refused
+from depalma.model.protocol import NOT_RECORDED_YET, Hello, Refused
 from depalma.model.releases import RELEASE, is_served, release_name
 from depalma.state.commands import HostRecovered, HostUp
 from depalma.state.hosts import Host
@@ -143,7 +143,7 @@ class Admission:
         if host is None:
             listed = any(listed.name == name for listed in self._context.config.hosts)
             if listed and name not in self._context.state.removed:
-                raise NotAdmitted(Refused("the hosts of the cluster file are not recorded yet"))
+                raise NotAdmitted(NOT_RECORDED_YET)
             self._turned_away[name] = self._context.clock()
             if len(self._turned_away) > _MOST_TURNED_AWAY:
                 del self._turned_away[next(iter(self._turned_away))]

@@ -324,6 +324,10 @@ class Refused(Frame, frozen=True, tag="refused"):
     restart_incarnation: bool = False
 
 
+#: Every new cluster says this for a moment, so it is no cause for a warning.
+NOT_RECORDED_YET = Refused("the hosts of the cluster file are not recorded yet")
+
+
 class HeartbeatAnswer(Frame, frozen=True, tag="beat_answer"):
     sequence: int
     sent_s: float
