@@ -1,77 +1,45 @@
-"""Says where the copy of a job with another image or project runs other software than its user may expect."""
+"""Refuses the copy of a job whose stored script or function does not fit its new image, project or Python."""
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from depalma.api.problems import Problem
 from depalma.model import JobSpec
-from depalma.model.images import ANY_PYTHON, IMAGE_PYTHON, Image, packages_without
+from depalma.model.images import ANY_PYTHON, IMAGE_PYTHON
 from depalma.model.typed_commands import first_word
 
 _NAME_IT_AGAIN = "name the script again, with any files of --input"
 _SHELL_SUFFIXES = (".sh", ".bash", ".sbatch", ".slurm")
 
 
-def software_warnings(earlier: JobSpec, copy: JobSpec, changes: Mapping[str, Any]) -> Iterator[str]:
-    """Yields the warnings. Errors: Problem if it is certain that the copy would ignore its `--python`."""
-    if lost := " ".join(_lost_options(earlier, copy)):
-        yield f"with another image or project, the copy does not inherit {lost}"
+def check_software(earlier: JobSpec, copy: JobSpec, changes: Mapping[str, Any]) -> None:
+    """Errors: Problem bad_field if the copy would run other code, or another Python, than was asked for."""
     if copy.script and "inputs" not in changes:
-        yield from _of_stored_script(earlier, copy)
+        _check_stored_script(earlier, copy)
     if copy.kind == earlier.kind == "function":
-        yield from _of_stored_function(earlier, copy)
+        _check_stored_function(earlier, copy)
 
 
-def _lost_options(earlier: JobSpec, copy: JobSpec) -> Iterator[str]:
-    """Yields the packages and the interpreter that were chosen for the earlier image or project, and are not now.
-
-    They are not inherited, since a new image or lock is often made to contain them.
-    """
-    image = copy.image or Image(reference="")
-    if earlier.image is not None:
-        yield from (f"--with {shlex.quote(package)}" for package in packages_without(earlier.image, image.packages))
-    elif _has_added_packages(earlier) and not _has_added_packages(copy):
-        yield "--with ..."  # A project does not record their names.
-    defaults = ("", IMAGE_PYTHON)
-    if _interpreter(earlier) not in defaults and _interpreter(copy) in defaults:
-        yield f"--python {shlex.quote(_interpreter(earlier))}"
-    elif _version(earlier) and _version(copy) not in ("", _version(earlier)):
-        yield f"Python {_version(earlier)}, but has {_version(copy)}"
-
-
-def _has_added_packages(spec: JobSpec) -> bool:
-    if spec.image is not None:
-        return bool(spec.image.packages)
-    return spec.project is not None and spec.project.packages_from.endswith("added packages")
-
-
-def _of_stored_script(earlier: JobSpec, copy: JobSpec) -> Iterator[str]:
-    """A script is stored apart from the project, together with its interpreter. Errors: Problem."""
-    name = first_word(copy)  # Only the client has read the script's first line.
-    has_other_python = _interpreter(copy) != _interpreter(earlier)
-    names_python_of_image = earlier.image and copy.image and copy.image.interpreter != IMAGE_PYTHON
-    if has_other_python and names_python_of_image and name.endswith(".py"):
-        raise Problem("bad_field", f"the script was stored with its Python; for another --python, {_NAME_IT_AGAIN}")
+def _check_stored_script(earlier: JobSpec, copy: JobSpec) -> None:
+    """A script is stored apart from the project, together with its interpreter."""
     source = copy.project and copy.project.source
     if source and source != (earlier.project and earlier.project.source):
-        yield f"the copy runs its script as it was stored, without your edits to it; for these, {_NAME_IT_AGAIN}"
-    elif has_other_python and not name.endswith(_SHELL_SUFFIXES):
-        yield f"a script in Python still starts with its stored interpreter, unless you {_NAME_IT_AGAIN}"
+        raise Problem("bad_field", f"the copy would run its stored script, without your edits; {_NAME_IT_AGAIN}")
+    # Only the client has read the script's first line.
+    if _interpreter(copy) != _interpreter(earlier) and not first_word(copy).endswith(_SHELL_SUFFIXES):
+        raise Problem("bad_field", f"the script was stored with its Python; for another one, {_NAME_IT_AGAIN}")
 
 
-def _of_stored_function(earlier: JobSpec, copy: JobSpec) -> Iterator[str]:
-    """Bytecode needs its own version of Python. Only the client knew whether the job has any, so this is no refusal."""
+def _check_stored_function(earlier: JobSpec, copy: JobSpec) -> None:
+    """Bytecode needs its own version of Python, and only the client knew whether the job has any."""
     needed = earlier.image.python if earlier.image else _version(earlier) or earlier.python
     if needed in ("", ANY_PYTHON) or needed == (copy.image.python if copy.image else _version(copy)):
         return
     if _interpreter(copy) != _interpreter(earlier) or copy.image or earlier.image or _version(copy):
-        yield (
-            f"the function was sent from Python {needed}; if it is a script's own and the copy has another version, "
-            "it may crash or compute wrongly, so run your program again instead"
-        )
+        why = f"the function was sent from Python {needed}, and the copy may have another version"
+        raise Problem("bad_field", f"{why}; run your program again instead")
 
 
 def _interpreter(spec: JobSpec) -> str:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -20,15 +18,11 @@ from depalma.model.jobs import DataVersion, Dependency, JobSpec, checkpoint_depe
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.state.handlers.validation import spec_problem
-from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 
 if TYPE_CHECKING:
     from depalma.api.context import Api
-
-#: Warnings about the first few tasks make the point, and each check searches a whole array.
-_CHECKED_TASKS = 5
 
 
 def find_data_set(state: ClusterState, name: str) -> DataSet:
@@ -78,32 +72,6 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
     if graph:
         spec = replace(spec, after=tuple(_with_job_name(one, graph) for one in spec.after))
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
-
-
-def warnings_of_task_numbers(state: ClusterState, spec: JobSpec) -> list[str]:
-    """Returns warnings about inputs whose task number may have been mistaken for an array index.
-
-    With `--array 1,2,4`, the input `job:42.2` is the task with the array index 4, not the one with the index 2.
-    """
-    chosen = [(state.jobs.get(one.job), one.task) for one in spec.after if one.task is not None]
-    warnings = []
-    for source, task in chosen[:_CHECKED_TASKS]:
-        if source is None or not source.has(task) or has_too_many_tasks(source, None):
-            continue
-        if (index := source.array_index(task)) in (None, task):
-            continue
-        tasks = range(source.first, source.first + source.total)
-        meant = source.first + bisect_left(tasks, task, key=partial(_index_in_array, source))
-        if meant in tasks and source.array_index(meant) == task:
-            other = f"the task with the index {task} is {source.id}.{meant}"
-            warnings.append(f"task {source.id}.{task} has the array index {index}; {other}")
-    return warnings
-
-
-def _index_in_array(job: Job, task: int) -> int:
-    """Returns a task's array index, which in most jobs is the same as its task number."""
-    index = job.array_index(task)
-    return task if index is None else index
 
 
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:

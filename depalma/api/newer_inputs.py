@@ -46,14 +46,6 @@ def warning_of_newer_inputs(api: Api, copy: JobSpec) -> str:
     return "; ".join([*dict.fromkeys(facts), *advice])
 
 
-def warning_of_newer_code(state: ClusterState, earlier: Job, copy: JobSpec) -> str:
-    """Returns a warning if a copy runs a later code index than the earlier job. A copy keeps inputs, but not code."""
-    if copy.code_index >= 0 or earlier.code_index in (0, state.code_index):
-        return ""
-    fact = f"the copy runs code index {state.code_index}, but job {earlier.id} ran {earlier.code_index}"
-    return f"{fact}; for that code, add: --code-index {earlier.code_index}"
-
-
 def checkpoint_option(copy: JobSpec, source: str) -> list[str]:
     """Returns the `--checkpoint` option with which a copy starts from the checkpoint of the job or task `source`."""
     directory = posixpath.relpath(f"/{copy.checkpoint}", f"/{copy.project.directory if copy.project else ''}")

@@ -153,8 +153,8 @@ class JobOptions(ChangeOptions, total=False):
     stdin: str | os.PathLike[str] | bytes
     """What each task of a command reads: a file on this machine, or the bytes themselves. Default: nothing."""
     stdout: str | os.PathLike[str]
-    """A file on the host that gets the standard output. A relative path starts at `cwd`, or else at your current
-    directory, unless `outputs` or `checkpoint` takes the file from the scratch directory.
+    """A file on the host that gets a command's standard output. A relative path starts at `cwd`, or else at your
+    current directory, unless `outputs` or `checkpoint` takes the file from the scratch directory.
     Default: it is kept for `logs`."""
     stderr: str | os.PathLike[str]
     """As `stdout`, but for the standard error. Default: it is kept for `logs`."""

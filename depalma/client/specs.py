@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import numbers
 import os
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
@@ -306,7 +305,7 @@ def function_job(
     if options.get("stdin") is not None:
         raise ValueError("stdin: given for a function; allowed: for commands")
     for stream in filter(options.get, ("stdout", "stderr")):
-        warnings.warn(f"{stream}= has no effect on functions; their output is in the job's logs", stacklevel=2)
+        raise ValueError(f"{stream}: given for a function, whose output is in the job's logs; allowed: for commands")
     options = rereadable(options)
     values = function_fields(options)
     values.setdefault("name", functions.display_name(function))

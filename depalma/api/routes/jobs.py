@@ -7,7 +7,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
-from depalma.api.job_data import spec_with_data_versions, warnings_of_task_numbers
+from depalma.api.job_data import spec_with_data_versions
 from depalma.api.job_images import with_pinned_image
 from depalma.api.permissions import check_job, permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
@@ -108,7 +108,7 @@ async def submit_spec(
     job_id, version = await create(api, spec, idempotency_key(request), request.headers.get(SESSION_HEADER, ""))
     headers = {"Location": f"/v1/jobs/{job_id}"}
     never_starts = at_once(never_warnings(api.state, [job_id]))
-    warning = "; ".join(filter(None, (*never_starts, *warnings_of_task_numbers(api.state, spec), warning)))
+    warning = "; ".join(filter(None, (*never_starts, warning)))
     created = JobCreated(job_id, warning, note, function_jobs(api, [job_id]) if is_copy else [])
     return api.reply(request, created, status=201, version=version, headers=headers)
 

@@ -85,7 +85,6 @@ def result(
     if code:
         save_code(session, number, folder, force=force)
         return
-    ids.warn_of_other_index(session, number, index)
     checkpoint = checkpoint or checkpoint_version is not None
     if (checkpoint or folder is not None) and session.run(job_routes.job(number))["removed"]:
         raise failures.Failure(f"the files and checkpoints of job {number} were removed", code="output_gone")

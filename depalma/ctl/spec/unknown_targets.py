@@ -16,7 +16,8 @@ def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any
 
     The cluster is asked only if a spec names any of these.
     """
-    if any(spec.get("mail_type") for spec in specs):
+    # A script for Slurm asks for the mail of the cluster that it was written for.
+    if any(spec.get("mail_type") and not spec.get("slurm_script") for spec in specs):
         _warn_if_no_mail(session)
     wanted = {
         (kind, spec[field])
@@ -41,9 +42,7 @@ def warn_of_unknown_places(session: CliSession, specs: Sequence[Mapping[str, Any
 
 
 def _warn_if_no_mail(session: CliSession) -> None:
-    """Warns if the cluster has no mail server, or if that server fails at present."""
+    """Warns if the cluster has no mail server."""
     status = session.run(submissions.mail_status())
     if status is None or not status["enabled"]:
         session.warn("no mail will be sent: an administrator has to set `smtp` in the cluster file")
-    elif status["failing"]:
-        session.warn("the mail server takes no mail at present; it is kept and sent later")
