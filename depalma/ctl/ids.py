@@ -147,19 +147,6 @@ def job_id(session: CliSession, name: str) -> int:
     return int(JOB.with_ids(session, JOB.convert(name, None, None)))
 
 
-def warn_of_other_index(session: CliSession, job: int, task: int | None) -> None:
-    """Warns if a task's number differs from its array index, since the user may have meant the index.
-
-    In an array with gaps, tasks are numbered from 0, while their directories are named by the indices.
-    """
-    if task is None:
-        return
-    view = session.run(job_routes.task_unless_refused(f"{job}.{task}"))
-    index = view["array_index"] if view else None
-    if index not in (None, task):
-        session.warn(f"task {job}.{task} has the array index {index}, not {task}; see: depalmactl show {job}")
-
-
 def tasks(
     session: CliSession, job: int, index: int | None, *, state: str | None = None, page_size: int = job_routes.PAGE
 ) -> Iterator[TaskViewJson]:

@@ -36,7 +36,7 @@ _COMMON_OPTIONS = (
     "code_index", "env", "cwd", "echo", "data", "user", "tags", "group", "priority",
 )  # fmt: skip
 _REFUSED_OPTIONS = ("hosts", "gang", "alternatives", "open", "durable", "ports")
-#: These are accepted with a warning, which gives the reason.
+#: These would have no effect, so they are refused with the reason.
 _IDLE_OPTIONS = {
     "outputs": "a worker's job is cancelled at the end, and so keeps no files",
     "max_running": "each worker is a job of its own; use adapt(maximum=…)",
@@ -92,7 +92,7 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         fields = specs.function_fields(options, ("n_workers", "client", "scheduler_host", "worker_options"))
         for idle in sorted(of_workers.keys() & _IDLE_OPTIONS):
             if of_workers.pop(idle):
-                log.warning("%r has no effect on a DepalmaCluster: %s", idle, _IDLE_OPTIONS[idle])
+                raise TypeError(f"{idle!r} is no option of a DepalmaCluster: {_IDLE_OPTIONS[idle]}")
         _check_worker_options(worker_options or {})
         self._failure = ""  #: why the cluster has closed itself
         self._failed = asyncio.Event()

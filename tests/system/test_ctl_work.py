@@ -85,7 +85,8 @@ def test_output_of_a_job_that_has_ended_is_copied_once(cluster, client, monkeypa
     with closing(CliSession(masters=tuple(cluster.masters), token_file=cluster.token_file)) as session:
         call = session.call
         monkeypatch.setattr(session, "call", lambda request: requests.append(request) or call(request))
-        assert copy_until_final(session, job.id, sinks)["finished_at"]
+        view, gaps = copy_until_final(session, job.id, sinks)
+    assert (bool(view["finished_at"]), gaps) == (True, [])
     assert [sink.getvalue() for sink in sinks.values()] == [stdout, stderr]
     assert (len(requests) == 3) == is_short
 
@@ -249,7 +250,7 @@ def test_logs_of_streams_tasks_and_attempts(ctl: Ctl, value: Callable[..., Any])
     assert ctl("logs", f"{job}.1").stdout == "out 1.2\n"
     assert ctl("logs", f"{job}.1", "--attempt", "1").stdout == "out 1.1\n"
     nothing = ctl("logs", job, "--attempt", "9", code=1)  # not of one task: that is a failure
-    assert nothing.stderr.count("has no attempt 9") == 2, nothing.stderr
+    assert f"has no attempt 9; its last is 2; output of {job}.1 is missing too" in nothing.stderr
     assert ctl("logs", f"{job}.0", "--stderr").stdout == "err\n"
     assert value("logs", f"{job}.1") == {"task": f"{job}.1", "attempt": 2, "stream": "stdout", "text": "out 1.2\n"}
     assert [entry["text"] for entry in value("logs", job)] == ["out 0.2\n", "out 1.2\n"]

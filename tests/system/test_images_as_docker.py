@@ -848,21 +848,12 @@ def test_a_script_that_is_named_again_keeps_the_choice_of_entry_point_unless_it_
     assert ctl("run", "--like", "last", *options, "job.sh").stdout == f"{runs}\n"
 
 
-def test_a_copy_names_the_packages_and_the_python_that_it_loses_with_its_image(ctl, image):
-    archive, additions = image(), ["--with", "one==1", "--python", "/opt/python"]
-    job = ctl("submit", "--hold", "--image", archive, *additions, "true").stdout.strip()
-    for other in (archive, ""):
-        said = ctl("submit", "--hold", "--like", job, "--image", other).stderr
-        assert "does not inherit --with one==1 --python /opt/python" in said
-    for options in (["--image", archive, *additions], ["--image", archive, "--with", "One==2", "--python", "3.12"], []):
-        assert "does not inherit" not in ctl("submit", "--hold", "--like", job, *options).stderr
-
-
 def test_a_copy_does_not_keep_the_python_of_its_stored_script_in_silence(ctl, image, tmp_path):
     archive = image()
     (tmp_path / "train.py").write_text("#!/usr/bin/python3\n")
     ctl("submit", "--hold", "train.py")
-    assert "its stored interpreter" in ctl("submit", "--hold", "--like", "last", "--image", archive).stderr
+    assert "name the script again" in ctl("submit", "--like", "last", "--image", archive, code=5).stderr
+    ctl("submit", "--hold", "--like", "last", "--image", archive, "train.py")
     assert "name the script again" in ctl("submit", "--like", "last", "--python", "/bin/solver", code=5).stderr
     done = ctl("run", "--like", "last", "--python", "/bin/solver", "train.py")
     assert (done.stdout, "interpreter" in done.stderr) == ("system\n", False)
@@ -880,9 +871,7 @@ def test_the_script_of_a_copy_runs_within_the_project_or_says_that_it_does_not(c
     assert (done.stdout, "warning" in done.stderr) == ("first data step.sh\n", False)
 
     script.write_text(script.read_text().replace("first", "second"))
-    said = ctl("run", "--like", job, *software).stderr
-    assert "without your edits" in said
-    assert "finds no files beside itself" in said
+    assert "without your edits" in ctl("submit", "--like", job, *software, code=5).stderr
     done = ctl("run", "--like", job, *software, "tools/step.sh")
     assert (done.stdout, "warning" in done.stderr) == ("second data step.sh\n", False)
 

@@ -227,7 +227,6 @@ def test_the_directories_of_a_slurm_array_carry_its_indices(
     assert tree_of(tmp_path / "got").keys() >= set(expected)
     rows = client.compare(int(job))
     assert {str(row["array_index"]) for row in rows} == {path.partition("/")[0] for path in expected}
-    assert "has the array index 4" in ctl("result", rows[2]["task"], "--output", "one").stderr
 
 
 def test_a_task_without_outputs_adds_nothing_to_a_data_set_of_outputs(client: Client, ctl: Call) -> None:
@@ -253,14 +252,6 @@ def test_the_output_of_one_rank_does_not_need_the_files_of_the_others(
     assert f"{job}.0" in warning
 
 
-def test_a_task_whose_number_is_the_index_of_another_is_pointed_out(client: Client, ctl: Call) -> None:
-    job = finished(client, "touch n", array="1,2,4")
-    warning = f"task {job}.2 has the array index 4; the task with the index 2 is {job}.1"
-
-    assert warning in ctl("run", f"--input=job:{job}.2", "true").stderr
-    assert "array index" not in ctl("run", f"--input=job:{job}.0", "true").stderr
-
-
 @pytest.mark.parametrize("outputs", [[], ["out"]])
 def test_what_the_cluster_keeps_outlives_the_files_on_the_host(
     cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path, outputs: list[str]
@@ -284,7 +275,7 @@ def test_caches_are_kept_but_not_announced(client: Client, ctl: Call) -> None:
     assert "left" not in ctl("wait", str(quiet)).stderr
     assert run(client, "ls target/A", inputs=f"job:{quiet}") == "target/A"
     (line,) = (line for line in ctl("wait", str(sweep)).stderr.splitlines() if "left" in line)
-    assert line.endswith("directory: targets (1 B); 4 other tasks left files too")
+    assert "directory: targets (1 B); 4 other tasks left files too; get" in line
 
 
 def test_the_checkpoints_beside_the_outputs_of_two_jobs_fail_no_pipeline(client: Client) -> None:

@@ -308,7 +308,14 @@ for option in ("nthraeds", "name"):
 idle = {"outputs": ["x"], "max_running": 1, "share": ["all"], "keep_state": True, "isolate": True}
 idle |= {"stdout": "out", "stderr": "err"}
 assert idle.keys() == dask._IDLE_OPTIONS.keys()
-with DepalmaCluster(1, hold=True, retries=2, tags=["t"], **idle) as cluster:
+for option, value in idle.items():
+    try:
+        DepalmaCluster(**{option: value})
+    except TypeError as error:
+        assert option in str(error)
+    else:
+        print(option)
+with DepalmaCluster(1, hold=True, retries=2, tags=["t"]) as cluster:
     worker = cluster.workers[0]._job.view()
     assert (worker.state, worker.asked.retries, worker.tags) == ("held", 2, ("t",)), worker
 
@@ -321,8 +328,6 @@ print(*rest - specs.JobOptions.__annotations__.keys(), end="")
 def test_no_option_is_ignored_in_silence(python) -> None:
     done = python(EACH_OPTION)
     assert done.stdout == ""
-    warned = re.findall(r"'(\w+)' has no effect", done.stderr)
-    assert warned == ["isolate", "keep_state", "max_running", "outputs", "share", "stderr", "stdout"]
 
 
 def test_workers_come_back_after_a_restart(environment, tmp_path) -> None:

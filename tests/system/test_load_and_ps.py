@@ -200,7 +200,7 @@ def look_at_the_last_hour(cluster: LocalCluster, client: Client, ctl: Ctl, wait_
         return wait_until(lambda: ctl("load", "h1", "--history", "5m", *words), lambda done: away not in done.stderr)
 
     done = told()
-    assert "h1 has no data from before " in done.stderr
+    assert "warning" not in done.stderr
     assert done.stdout.splitlines()[0].split() == ["HOST", "WHAT", "NOW", "MEAN", "MAX", "OVER", "TIME"]
     assert any(line.startswith("h1    CPU ") and line[-1] in "▁▂▃▄▅▆▇█" for line in done.stdout.splitlines())
 

@@ -299,12 +299,6 @@ def test_fetched_code_runs_again_with_the_same_packages_and_without_its_reposito
         assert name in call("submit -q --project . look.py", code=2).stderr
 
 
-def test_a_task_whose_number_is_not_its_index_is_not_taken_in_silence(root):
-    job = call("submit --array 1,2,4 --output f -- touch f").stdout.strip()
-    for line in (f"data add gaps job:{job}.2", f"result {job}.2 --output got", f"submit --hold --like {job}.2"):
-        assert f"task {job}.2 has the array index 4" in call(f"-q {line}").stderr
-
-
 def test_what_a_compiled_package_from_elsewhere_lacks_is_named(root, tmp_path):
     write(tmp_path / "core", built_package("core", header="a.h") | {"a.h": "", "core/vendor.so": ""})
     assert "core/vendor.so" in call("submit --hold --project . --with ../core -- true").stderr
@@ -400,7 +394,7 @@ def test_an_edit_of_the_metadata_of_a_fetched_script_in_a_subdirectory_is_refuse
     call("submit --hold --project . scripts/app.py")
     call("result last --code --output ../again")
     monkeypatch.chdir(tmp_path / "again")
-    assert "the packages are those of job" in call("submit --hold --project . scripts/app.py").stderr
+    assert "warning" not in call("submit --hold --project . scripts/app.py").stderr
 
     Path("scripts/app.py").write_text(script.replace("==1.0", ""))
     assert "your edits of scripts/app.py" in call("submit --project . scripts/app.py", code=2).stderr
@@ -420,7 +414,7 @@ def test_fetched_code_never_runs_with_the_modules_of_another_directory(root, mon
         "--project . ../beside/main.py",
     ):
         assert "submit from there with --project ." in call(f"run {words}", code=2).stderr
-    assert "gets only the script from" in call("submit --hold --like last then/main.py").stderr
+    assert "get only the script from" in call("submit --hold --like last then/main.py", code=2).stderr
     monkeypatch.chdir("then")
     assert "code of an earlier job" in call("run --project .. -- python main.py", code=2).stderr
     assert run("--project . main.py") == "old"

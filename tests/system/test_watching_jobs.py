@@ -35,7 +35,7 @@ def test_python_cancels_tasks_by_the_ids_of_the_command_line(client: Client) -> 
     array, other = client.command(["true"], array=3, hold=True), client.command(["true"], hold=True)
     with pytest.raises(Rejected):
         client.cancel(f"{array.id}.0", 999_999)
-    assert client.cancel(f"{array.id}.1", other) == [other.id, f"{array.id}.1"]
+    assert client.cancel(f"{array.id}.1", other) == [array.id, other.id]
     assert [task.state == "cancelled" for task in array.tasks()] == [False, True, False]
     assert client.cancel(array) == [array.id]
 
@@ -64,7 +64,7 @@ def test_a_warning_names_its_job_if_several_were_awaited(
     client: Client, cluster: LocalCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     ids = [client.command(["true"]).wait(60).id for _ in range(2)]
-    with closing(CliSession(masters=",".join(cluster.masters), token_file=cluster.token_file)) as session:
+    with closing(CliSession(masters=tuple(cluster.masters), token_file=cluster.token_file)) as session:
         views = [session.run(jobs.job(job)) for job in ids]
         views[1]["warnings"] = ["a save was dropped"]
         print_endings(session, views)

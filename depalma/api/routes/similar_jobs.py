@@ -24,7 +24,8 @@ from depalma.api.command_copies import (
     with_values_of,
 )
 from depalma.api.context import Api
-from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_code, warning_of_newer_inputs
+from depalma.api.copied_software import check_software
+from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
@@ -33,7 +34,6 @@ from depalma.api.routes.archived_jobs import ForgottenJob
 from depalma.api.routes.jobs import find_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
 from depalma.api.slurm_copies import fitted_to_image, fitted_to_prologue
-from depalma.api.software_warnings import software_warnings
 from depalma.api.submission import check_spec, prepare_command, prepare_payload
 from depalma.api.task_copies import chosen_arguments, first_argument, spec_of_task
 from depalma.api.views.job_details import input_names
@@ -130,10 +130,9 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     spec = _copy_of(earlier, {**NO_COMMAND, **changes} if has_new_command else changes)
     if "count" in changes and "arguments" not in changes and spec.arguments is not None:
         spec = replace(spec, arguments=await chosen_arguments(api.services.blobs, job, spec))
-    of_command = ""
     if spec.kind == "command" and (has_new_command or wanted.command_line is not None):
         try:
-            spec, of_command = await _with_new_command(api, job.spec, spec, wanted)
+            spec = await _with_new_command(api, job.spec, spec, wanted)
         except ValueError as error:
             raise Problem("bad_field", f"command_line: {error}") from None
         has_default_name = job.spec.kind == "command" and job.spec.name in (_name_for(job.spec), *job.spec.argv[:1])
@@ -149,21 +148,13 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         spec = replace(spec, user=api.caller.name)
     if wanted.task is not None or not job.reruns().in_this_job:
         await _require_data(api, job, earlier, spec)
-    spec, of_partners = _without_lost_partners(earlier, spec)
+    _check_partners(earlier, spec)
     if "arguments" not in changes and spec.arguments is not None and spec.arguments.inline:
         # Arguments that were selected above may be so large that they need a blob.
         spec = replace(spec, arguments=await prepare_payload(spec.arguments, "arguments", api.services.blobs))
     check_spec(spec)  # The notes and warnings rely on sound numbers.
-    warnings = (
-        of_command,
-        of_slurm,
-        of_image,
-        *software_warnings(earlier, spec, changes),
-        of_partners,
-        _warning_of_directory(job, spec),
-        warning_of_newer_code(api.state, job, spec),
-        warning_of_newer_inputs(api, spec),
-    )
+    check_software(earlier, spec, changes)
+    warnings = of_slurm, of_image, warning_of_newer_inputs(api, spec)
     notes = await _note_on_inputs(api, earlier, spec), _note_on_checkpoint(job, wanted.task, earlier, spec)
     return _Copy(
         job.spec,
@@ -174,40 +165,35 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     )
 
 
-async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob) -> tuple[JobSpec, str]:
-    """Returns the copy with the command that was asked for, and a warning if there is one. Errors: ValueError."""
+async def _with_new_command(api: Api, earlier: JobSpec, copy: JobSpec, wanted: SimilarJob) -> JobSpec:
+    """Returns the copy with the command that was asked for. Errors: ValueError."""
     text = wanted.command_line
     if text is not None:
         copy = replace(copy, **await api.in_thread(partial(edited_fields, replace(earlier, image=copy.image), text)))
     copy = with_script_of(earlier, copy)
     check_image_command(earlier, copy)
     if wanted.changes.columns is not msgspec.UNSET:
-        return copy, ""
+        return copy
     if wanted.changes.arguments is not msgspec.UNSET:
-        return replace(copy, columns=None), ""
+        return replace(copy, columns=None)
     argument = await first_argument(api.services.blobs, copy)
     if argument is None or earlier.kind != "command":
-        return copy, ""
+        return copy
     earlier, is_task = with_columns_in(earlier, argument), wanted.task is not None
     fitting = partial(with_values_of, earlier, copy, text, is_task=is_task, fills_quotes=wanted.fills_quotes)
     copy = await api.in_thread(fitting)
     if copy.arguments is None and copy.count > 1 and not is_task:
-        return copy, f"the command takes no values, so all {copy.count:,} tasks run the same; {{}} stands for them"
-    return copy, ""
+        raise ValueError(f"it takes no values, so all {copy.count:,} tasks would run the same; {{}} stands for them")
+    return copy
 
 
-def _without_lost_partners(earlier: JobSpec, copy: JobSpec) -> tuple[JobSpec, str]:
-    """Turns inherited `--after-each` inputs into inputs from the whole job if the copy has other indices.
-
-    Tasks can be paired only between arrays with the same gaps. Returns the copy, and a warning if it was changed.
-    """
+def _check_partners(earlier: JobSpec, copy: JobSpec) -> None:
+    """Refuses other indices for a copy that inherits `--after-each` inputs: only arrays with the same gaps pair."""
     paired = [one for one in copy.after if one.each and one.files and one in earlier.after]
-    if not paired or copy.indices == earlier.indices:
-        return copy, ""
-    after = tuple(replace(one, each=False) if one in paired else one for one in copy.after)
-    sources = " and ".join(f"job {one.job}" for one in paired)
-    note = f"with these indices, each task gets the files of all tasks of {sources}; --like JOB.TASK keeps the partner"
-    return replace(copy, after=after), note
+    if paired and copy.indices != earlier.indices:
+        job = paired[0].job
+        advice = f"--like JOB.TASK keeps the partner, and --input job:{job} brings the files of all tasks"
+        raise Problem("bad_field", f"with these indices, the tasks have no partners in job {job}; {advice}")
 
 
 def _name_for(spec: JobSpec) -> str:
@@ -303,16 +289,6 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     if changes.get("submit_directory") and needs_other_directory(replace(spec, inputs=None)):
         return replace(spec, submit_directory=None)
     return spec
-
-
-def _warning_of_directory(job: Job, copy: JobSpec) -> str:
-    """Returns a warning if the earlier job ran in a scratch directory, but the copy may run in the user's own.
-
-    A stored job does not say whether `--in-scratch` or its former inputs kept it out of the user's directory.
-    """
-    if copy.submit_directory is None or job.spec.submit_directory is not None:
-        return ""
-    return f"job {job.id} ran in a scratch directory, but this copy may run in your own; --in-scratch prevents that"
 
 
 def _dependencies(earlier: JobSpec, changes: dict[str, Any]) -> tuple[Dependency, ...]:

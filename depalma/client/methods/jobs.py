@@ -80,10 +80,11 @@ class JobMethods:
     _core: ClientCore
 
     @api_method
-    def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int | str]]:
-        """Cancels jobs, and single tasks that are named like `"42.7"`. Returns the ids of those that were not over.
+    def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
+        """Cancels jobs, and single tasks that are named like `"42.7"`.
 
-        Errors: Rejected (unknown_job, unknown_task), nothing is cancelled.
+        Returns the ids of the jobs in which something was cancelled. Errors: Rejected (unknown_job, unknown_task),
+        nothing is cancelled.
         """
         whole, tasks = [], []
         for given in jobs:
@@ -93,11 +94,11 @@ class JobMethods:
             else:
                 tasks.append(f"{job}.{index}")
         if not tasks:
-            return [*(yield from job_control.cancel(whole))]
+            return (yield from job_control.cancel(whole))
         for job in whole:  # An unknown job must fail before any task is cancelled.
             yield from job_routes.job(job)
-        cancelled = yield from job_control.cancel_tasks(tasks)
-        return [*((yield from job_control.cancel(whole)) if whole else ()), *cancelled]
+        cancelled = {int(task.partition(".")[0]) for task in (yield from job_control.cancel_tasks(tasks))}
+        return sorted(cancelled.union((yield from job_control.cancel(whole)) if whole else ()))
 
     @api_method
     def remove_jobs(self, *jobs: int | str | HasId, dry_run: bool = False) -> ApiCall[JobsRemoved]:

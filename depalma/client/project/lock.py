@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Set
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -96,21 +96,6 @@ def overlaid(base: list[Package], added: list[Package]) -> list[Package]:
     changed = {package["name"] for package in added if _release(package) not in releases} - own
     unchanged = [package for package in base if package["name"] not in changed]
     return unchanged + [package for package in added if package["name"] in changed]
-
-
-def replacements(before: list[Package], after: list[Package], expected: Set[str]) -> str:
-    """Returns the changed versions, as in `numpy 2.1 instead of 1.26`, but for those of the `expected` names."""
-    old, new = _versions(before), _versions(after)
-    changed = [name for name in old if name not in expected and new[name] != old[name]]
-    return ", ".join(f"{name} {' or '.join(new[name])} instead of {' or '.join(old[name])}" for name in changed)
-
-
-def _versions(packages: list[Package]) -> dict[str, list[str]]:
-    """Returns the versions by name. A lock may have several of one package, for different hosts."""
-    versions: dict[str, list[str]] = {}
-    for package in packages:
-        versions.setdefault(package["name"], []).append(package.get("version", "a build without a version"))
-    return versions
 
 
 def _release(package: Package) -> tuple[str, str]:

@@ -27,7 +27,7 @@ from depalma.client.project import conda
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import Credentials
 from depalma.client.project.installed import installed_in
-from depalma.client.project.lock import Package, file_entries, file_name, lock_text, overlaid, read_lock, replacements
+from depalma.client.project.lock import Package, file_entries, file_name, lock_text, overlaid, read_lock
 from depalma.client.project.managers import pixi, poetry_groups
 from depalma.client.project.managers.pdm import PdmLock
 from depalma.client.project.managers.pins import Pin, PinnedLock, keep_locked_files
@@ -44,7 +44,6 @@ from depalma.client.project.workspace import members_of
 from depalma.errors import ConfigError
 from depalma.files.package_files import PackageProblem, is_needed, run_tool, uv_program
 from depalma.model.environments import Platform
-from depalma.model.images import package_name
 from depalma.model.package_sources import inline_metadata
 from depalma.model.projects import FETCHED_LOCK, CondaPackage, FetchedSettings
 
@@ -56,8 +55,6 @@ _PINNED_LOCKS: dict[str, Callable[[Path, WatchedFiles], PinnedLock]] = {
     "pdm.lock": PdmLock,
     "Pipfile.lock": PipenvLock,
 }
-#: `numpy==2.1`, but neither `numpy==2.*` nor a comparison in a marker.
-_EXACT_VERSION = re.compile(r"[^;]*==[^;*]*(;|$)")
 #: The files that only their own tool can resolve, with that tool and its lock.
 _NEED_A_LOCK = {"Pipfile": ("pipenv", "Pipfile.lock"), "pixi.toml": ("pixi", "pixi.lock")}
 
@@ -113,10 +110,7 @@ class Resolver:
                     "list a package there to get it from them"
                 )
             added = self._compile([*self._special_builds(packages), *self._added], preferred=packages)
-            own, packages = packages, overlaid(packages, added)
-            pinned = {package_name(one) for one in self._added if _EXACT_VERSION.match(one)}
-            if replaced := replacements(own, packages, expected=pinned):
-                self.warnings.append(f"the added packages replace some of the project's: the job gets {replaced}")
+            packages = overlaid(packages, added)
         return packages
 
     def credentials(self) -> Credentials:
@@ -159,7 +153,7 @@ class Resolver:
         locks = [path for path in (self._workspace / "uv.lock", *others) if self.watched.watch(path)]
         for unused in locks[1:]:
             if unused.name != "pylock.toml":  # Beside `uv.lock`, it is an export of that.
-                self.warnings.append(f"{locks[0].name} is used, not {unused.name}. To choose one, give it to --project")
+                raise ProjectError(f"the project has both {locks[0].name} and {unused.name}. Give one to --project")
         if locks:
             return str(locks[0])
         if table_at(self._pyproject, "tool", "pixi"):
@@ -257,11 +251,11 @@ class Resolver:
         self.watched.watch(file.with_name("requirements.txt"))  # It may have the login of an index.
         packages = read_lock(self.watched.text(file), file.parent, self.python, file)
         built = [one["name"] for one in packages if any("path" in entry for entry in file_entries(one))]
-        sources = f" or to the source of {', '.join(built)}" if built else ""
-        self.warnings.append(
-            f"the packages are those of job {fetched.job}. "
-            f"Changes to the dependencies{sources} take effect only after you delete {FETCHED_LOCK}"
-        )
+        if built:  # Edits of the files that list the packages are refused above, but these sources are not compared.
+            self.warnings.append(
+                f"changes to the source of {', '.join(built)} take effect only after you delete {FETCHED_LOCK}, "
+                f"because the packages are those of job {fetched.job}"
+            )
         return packages
 
     def _refuse_edits(self, lock: Path, fetched: FetchedSettings) -> None:

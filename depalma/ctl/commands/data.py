@@ -64,7 +64,6 @@ def data_add(session: CliSession, name: str, directory: str) -> None:
 
     if names_job(directory):
         job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(directory.partition(":")[2], None, None))
-        ids.warn_of_other_index(session, int(job), task)
         kind, number = ("job", job) if task is None else ("task", f"{job}.{task}")
         view = session.run(job_routes.job(job)) if task is None else session.run(job_routes.task(number))
         if view["state"] not in FINAL:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Literal
 
@@ -12,7 +11,7 @@ from depalma.client.routes import load as load_routes
 from depalma.ctl.command import command
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.output import Column, Row, show_rows
-from depalma.ctl.render.text_format import clean, duration, listed, moment, size, slots
+from depalma.ctl.render.text_format import clean, listed, size, slots
 from depalma.ctl.session import CliSession
 
 if TYPE_CHECKING:
@@ -141,9 +140,6 @@ def load(session: CliSession, name: str | None, last_s: float | None) -> None:
         show_rows(session, rows, _COLUMNS, key="host")
     else:
         show_rows(session, list(over_time(rows)), _HISTORY_COLUMNS, key="host")
-    if last_s is not None:
-        for row in rows:
-            _warn_of_gap(session, row, last_s)
     if answer["missing"]:
         session.warn(f"no history: {clean(listed(answer['missing']))} did not answer in time")
 
@@ -184,12 +180,3 @@ def sparkline(points: Sequence[LoadPointJson], field: Figure, step_s: float, ful
         height = int(min(1.0, point["mean"][field] / full) * (len(_BARS) - 1) + 0.5)
         cells[-1 - round((newest - point["at"]) / step_s)] = _BARS[height]
     return "".join(cells[-_WIDTH:])
-
-
-def _warn_of_gap(session: CliSession, row: HostLoadJson, last_s: float) -> None:
-    """Warns if a host's history is shorter than the `last_s` asked for, because its agent started later."""
-    history = row["history"]
-    if history and history["began_at"] > time.time() - last_s:
-        age = duration(time.time() - history["began_at"])
-        host = clean(row["host"])
-        session.warn(f"{host} has no data from before {moment(history['began_at'])}: its agent was started {age} ago")

@@ -115,8 +115,6 @@ def _run_into_pipe(session: CliSession, argv: list[str]) -> int:
         except BrokenPipeError:
             if child.poll() is None:
                 child.terminate()
-                if stderr is None:  # Otherwise nobody would read this either.
-                    session.warn("nobody reads the output any more, so the command is ended with all its later steps")
             return 128 + signal.SIGPIPE
     return child.returncode if child.returncode >= 0 else 128 - child.returncode
 

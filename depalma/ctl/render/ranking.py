@@ -100,9 +100,7 @@ def _parameter(name: str, task: TaskRow) -> object:
 
 
 def doubt_about(best: RankedTaskJson, name: str) -> str:
-    """Returns a warning if the best task of a ranking by `name` is unfinished or no valid result; else ""."""
-    if not best["caveat"]:
+    """Returns a warning if the best task of a ranking by `name` is no valid result; else ""."""
+    if best["caveat"] in ("", "unfinished"):  # The table has the state of each task.
         return ""
-    if best["caveat"] == "unfinished":
-        return f"task {best['task']} comes first, but has not finished"
     return f"no task has succeeded with a number for {clean(name)}"

@@ -78,7 +78,7 @@ def project_of(
             if root or (defaults and not brings_modules):
                 check_is_sent(script.path.parent, root)
             elif not brings_modules and (fetched := fetched_around(script.path.parent)):
-                session.warn(f"the copy gets only the script from {fetched}; for its modules too, give --project")
+                raise ConfigError(f"the copy would get only the script from {fetched}; for its modules, give --project")
         if request is not None and request.image and not request.root:
             return None
         if script and metadata is not None:
@@ -88,15 +88,15 @@ def project_of(
         project = _send(session, request)
     earlier = earlier_job(options).project
     if earlier and earlier.name and not options.get("project"):
-        return _with_snapshot(session, project, earlier)
+        return _with_snapshot(project, earlier)
     return project
 
 
-def _with_snapshot(session: CliSession, packages: Project, earlier: Project) -> Project:
+def _with_snapshot(packages: Project, earlier: Project) -> Project:
     """Returns the project for a copy whose script brings its own packages, but that keeps the earlier job's files."""
     if packages.source is not None:
-        session.warn("the script needs local packages, so the copy loses the files of its project; give --project")
-        return packages
+        problem = "the script needs local packages, so the copy would lose the files of its project; give --project"
+        raise Failure(problem, exit_code=USAGE, code="bad_project")
     of_snapshot = ("source", "directory", "import_paths", "name", "git_commit", "git_dirty")
     return replace(packages, **{field: getattr(earlier, field) for field in of_snapshot})
 

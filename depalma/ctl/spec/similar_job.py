@@ -50,7 +50,6 @@ class Earlier(NamedTuple):
 def find_earlier(session: CliSession, like: str) -> Earlier:
     """Reads the value of `--like`. Errors: click.BadParameter, Rejected."""
     job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(like, None, None))
-    ids.warn_of_other_index(session, int(job), task)
     return Earlier(session.run(jobs.job(job)), task)
 
 

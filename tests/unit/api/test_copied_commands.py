@@ -136,7 +136,6 @@ async def test_the_tasks_of_a_slurm_array_show_their_indices_also_with_other_tag
     await ctl("submit --like 2 --tag mine")
     for job in (2, 3):
         assert [task["array_index"] for task in (await bench.get(f"/v1/jobs/{job}/tasks"))["tasks"]] == [1, 2, 5]
-    assert "the task with the index 2 is 3.1" in await ctl("submit --input job:3.2 -- true")
 
 
 @pytest.mark.parametrize(
@@ -154,14 +153,6 @@ async def test_a_copy_with_a_limit_for_scratch_leaves_the_users_directory(lab: L
     await ctl("submit t.sh")
     assert lab.newest().submit_directory
     await ctl("submit --like 2 --scratch 1G")
-    assert lab.newest().submit_directory is None
-
-
-async def test_a_copy_says_when_it_leaves_the_scratch_directory(lab: Lab, ctl: Ctl) -> None:
-    await write_script()
-    await ctl("submit --in-scratch t.sh")
-    assert "may run in your own" in await ctl("submit --like 2 t.sh")
-    assert "may run in your own" not in await ctl("submit --like 2 --in-scratch t.sh")
     assert lab.newest().submit_directory is None
 
 
@@ -307,10 +298,9 @@ async def test_whatever_is_typed_comes_back_and_its_copy_runs_the_same(lab: Lab,
 async def test_values_that_replace_the_braces_of_a_map_get_no_former_ones_appended(lab: Lab, ctl: Ctl, command) -> None:
     await ctl(f"map {command} ::: a b ::: c")
     await ctl("submit --like 2.1")
-    for job, tasks in ((2, 2), (3, 1)):
-        answer = await edit(lab, "fit x y", job)
-        assert what_runs(lab) in ([["fit", "x", "y"]] * tasks, [["/bin/sh", "-c", "fit x y"]] * tasks)
-        assert ("run the same" in answer.get("warning", "")) == (tasks > 1)
+    assert "would run the same" in await ctl("submit --like 2 -- fit x y", code=5)
+    await edit(lab, "fit x y", 3)
+    assert what_runs(lab) in ([["fit", "x", "y"]], [["/bin/sh", "-c", "fit x y"]])
 
 
 async def test_values_are_appended_only_in_the_whole_copy_of_a_map_that_appends_them(lab: Lab, ctl: Ctl) -> None:

@@ -131,10 +131,11 @@ async def test_a_task_of_an_array_with_gaps_keeps_the_files_of_its_partner(lab: 
     assert lab.newest().after == (Dependency(2, files="4", task=2),)
 
 
-async def test_a_copy_whose_indices_have_other_gaps_says_that_it_takes_all_files(lab: Lab, ctl: Ctl) -> None:
+async def test_a_copy_whose_indices_have_other_gaps_has_no_partners(lab: Lab, ctl: Ctl) -> None:
     await ctl("submit --array 0-3 --output o -- true")
     await ctl("submit --array 0-3 --input job:2 --after-each 2 -- true")
-    assert "gets the files of all tasks of job 2" in await ctl("submit --like 3 --array 1,3")
+    assert "no partners in job 2" in await ctl("submit --like 3 --array 1,3", code=5)
+    await ctl("submit --like 3 --array 1,3 --input job:2")
     assert lab.newest().after == (Dependency(2, files="."),)
 
 
@@ -142,16 +143,3 @@ async def test_a_copy_whose_indices_have_other_gaps_says_that_it_takes_all_files
 async def test_a_new_command_may_use_the_headings_of_a_map(ctl: Ctl, like: str) -> None:
     await ctl(f"map --header : echo {{path}} {{wd}} ::: path {'x' * 300} y ::: wd 3")
     assert "train 3 '{other}'" in await ctl(f"submit --like {like} --dry-run -- train {{wd}} {{other}}")
-
-
-async def test_a_copy_says_that_it_runs_newer_code_of_the_code_log(ctl: Ctl) -> None:
-    async def add_code(text: str) -> None:
-        await asyncio.to_thread(Path("model.py").write_text, text)
-        await ctl("code add model.py")
-
-    await add_code("RATE = 1")
-    await ctl("submit --name fit -- true")
-    assert "code index" not in await ctl("submit --like 2")
-    await add_code("RATE = 2")
-    advice = (await ctl("submit -q --like 2")).partition("for that code, add: ")[2].splitlines()[0]
-    assert "code index" not in await ctl(f"submit --like 2 {advice}")

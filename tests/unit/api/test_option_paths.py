@@ -261,8 +261,7 @@ async def test_every_path_gives_the_same_job(lab: Lab, option: Option) -> None:
     await asyncio.to_thread(travel)
 
 
-@pytest.mark.filterwarnings("ignore:std(out|err)= has no effect")
-@pytest.mark.parametrize("name", [name for name in OPTIONS if name in FunctionOptions.__annotations__])
+@pytest.mark.parametrize("name", sorted(OPTIONS.keys() & FunctionOptions.__annotations__.keys() - {"stdout", "stderr"}))
 def test_an_inner_parallel_needs_nothing_of_the_callers_machine(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -84,5 +84,5 @@ def test_the_newest_open_client_is_one_that_the_program_made(play: Any, monkeypa
 
 def test_no_option_of_functions_is_dropped_in_silence() -> None:
     assert option_checks.of_executor({"max_running": 1}, 4)["max_running"] == 1
-    with pytest.warns(UserWarning, match="stdout= has no effect"):
+    with pytest.raises(ValueError, match="stdout: given for a function"):
         specs.function_job(abs, [((1,), {})], options={"stdout": "out"})

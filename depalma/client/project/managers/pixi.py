@@ -60,12 +60,7 @@ def read(lock: Path, platforms: Sequence[Platform], watched: WatchedFiles) -> Pi
     conda, conda_records, packages, warnings = {}, [], [], []
     for platform, machine in machines.items():
         is_plain = locked[platform].keys() == {platform}
-        variant, *others = [platform] if is_plain else _variant_names(lock, name, platform, platforms)
-        if others:
-            warnings.append(
-                f"of pixi's platforms for {platform}, the job gets {variant}, not {' or '.join(others)}. "
-                "To prefer another one, run `pixi workspace platform move NAME --to-top`"
-            )
+        variant = platform if is_plain else _variant_names(lock, name, platform, platforms)[0]
         options = ["--locked", "--no-install", "--json", f"--environment={name}", f"--platform={variant}"]
         records = json.loads(ask(lock, "pixi", "list", *options))
         if not all("url" in record for record in records):

@@ -79,11 +79,11 @@ def test_the_only_variant_may_have_requirements(others):
 
 
 @pytest.mark.parametrize("variants", [(CUDA, PLAIN), (PLAIN, CUDA)])
-def test_of_several_variants_the_first_is_taken_and_named(variants):
+def test_of_several_variants_the_first_is_taken(variants):
     lock(*variants)
     resolution = resolved()
     assert urls(resolution) == [variants[0]["url"]]
-    assert f"the job gets {variants[0]['name']}, not {variants[1]['name']}" in resolution.warnings[0]
+    assert not resolution.warnings
 
 
 def test_a_variant_is_passed_over_if_the_glibc_of_a_host_is_too_old():

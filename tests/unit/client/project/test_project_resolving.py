@@ -384,15 +384,12 @@ def test_an_added_package_does_not_come_from_the_projects_index_and_a_warning_sa
         assert (versions(resolution), "not looked for" in str(resolution.warnings)) == ({"apple": "2.0"}, is_warned)
 
 
-@pytest.mark.parametrize(
-    ("added", "is_warned"),
-    [("pie", True), ("apple>=2", True), ("apple==2.*", True), ("Apple==2.0", False), ("apple", False)],
-)
-def test_a_package_of_the_project_that_an_added_one_replaces_is_named(root, index, tmp_path, added, is_warned):
+@pytest.mark.parametrize(("added", "version"), [("pie", "2.0"), ("apple>=2", "2.0"), ("apple", "1.0")])
+def test_an_added_package_replaces_one_of_the_project_only_if_it_must(root, index, tmp_path, added, version):
     make_wheel(tmp_path / "index/pie", "pie", "1.0", "apple>=2")
     write(root, {"requirements.txt": "apple==1.0"})
-    warning = "the added packages replace some of the project's: the job gets apple 2.0 instead of 1.0"
-    assert resolved(request_of(".", [added])).warnings == ([warning] if is_warned else [])
+    resolution = resolved(request_of(".", [added]))
+    assert (versions(resolution)["apple"], resolution.warnings) == (version, [])
 
 
 @pytest.fixture
@@ -416,11 +413,12 @@ content-hash = "79a1567670b3594ff089fbbb22bcb4bb3c39cc5a6b475734eefc4c7d465b8525
 
 def test_the_lock_of_poetry_2_needs_no_poetry_but_other_locks_need_their_tool(poetry_lock, root):
     write(root, {"pdm.lock": "[metadata]"})
-    resolution = resolved()
-    assert versions(resolution) == {"six": "1.15.0"}
-    assert "poetry.lock is used, not pdm.lock" in resolution.warnings[0]
+    with pytest.raises(ProjectError, match=r"both poetry\.lock and pdm\.lock"):
+        resolved()
+    assert versions(resolved(request_of("poetry.lock"))) == {"six": "1.15.0"}
     with pytest.raises(ProjectError, match="Install pdm"):
         resolved(request_of("pdm.lock"))
+    (root / "pdm.lock").unlink()
     write(root, {"poetry.lock": poetry_lock.replace('groups = ["main"]', "")})
     with pytest.raises(ProjectError, match="`poetry lock` of Poetry 2 converts it"):
         resolved()
