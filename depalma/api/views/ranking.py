@@ -162,18 +162,21 @@ class Ranking:
     async def rows(self) -> list[RankedTask]:
         """Returns the page, with arguments and parameters. Adds to `notes` if some of those are unknown."""
         reader, slices, rows, unknown = ArgumentReader(self._api.services.blobs, _PATIENCE_S), Slices(), [], []
+        cut: list[str] = []
         for entry in sorted(self._entries)[self._page] if self._is_sorted else self._entries:
             argument = entry.result.argument
             if argument is None and isinstance(entry.source, Job):
                 argument = await reader.text(entry.source, entry.task)
             if argument is None:
                 unknown.append(f"{entry.job}.{entry.task}")
+            elif argument.endswith("…"):
+                cut.append(f"{entry.job}.{entry.task}")
             rows.append(self._row(entry, argument))
             await slices.pause_if_due()
         if unknown:
             self.notes.append(f"some arguments were not kept or cannot be read now, such as that of task {unknown[0]}")
-        if cut := next((row for row in rows if row.argument.endswith("…")), None):
-            self.notes.append(f"long arguments are cut, so parameters may be missing, such as those of task {cut.task}")
+        if cut:
+            self.notes.append(f"long arguments are cut, so parameters may be missing, such as those of task {cut[0]}")
         return rows
 
     def _row(self, entry: _Entry, argument: str | None) -> RankedTask:
