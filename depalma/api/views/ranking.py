@@ -23,7 +23,7 @@ from depalma.jobarchive.results import DAMAGE, JobResults
 from depalma.model.id_lists import MAX_RANGE
 from depalma.model.progress import Progress
 from depalma.model.ranking import BY_INDEX, MAX_RANKED_ROWS, RankedTask, RankedTasks, caveat_of, standing
-from depalma.model.task_parameters import parameters_of
+from depalma.model.task_parameters import named_argument, parameters_of
 from depalma.state.jobs import Job
 from depalma.state.queries.progress import fraction_of, last_values, task_progress
 from depalma.state.queries.task_results import TaskResult, task_results
@@ -162,18 +162,21 @@ class Ranking:
     async def rows(self) -> list[RankedTask]:
         """Returns the page, with arguments and parameters. Adds to `notes` if some of those are unknown."""
         reader, slices, rows, unknown = ArgumentReader(self._api.services.blobs, _PATIENCE_S), Slices(), [], []
+        cut: list[str] = []
         for entry in sorted(self._entries)[self._page] if self._is_sorted else self._entries:
             argument = entry.result.argument
             if argument is None and isinstance(entry.source, Job):
                 argument = await reader.text(entry.source, entry.task)
             if argument is None:
                 unknown.append(f"{entry.job}.{entry.task}")
+            elif argument.endswith("…"):
+                cut.append(f"{entry.job}.{entry.task}")
             rows.append(self._row(entry, argument))
             await slices.pause_if_due()
         if unknown:
             self.notes.append(f"some arguments were not kept or cannot be read now, such as that of task {unknown[0]}")
-        if cut := next((row for row in rows if row.argument.endswith("…")), None):
-            self.notes.append(f"long arguments are cut, so parameters may be missing, such as those of task {cut.task}")
+        if cut:
+            self.notes.append(f"long arguments are cut, so parameters may be missing, such as those of task {cut[0]}")
         return rows
 
     def _row(self, entry: _Entry, argument: str | None) -> RankedTask:
@@ -186,7 +189,9 @@ class Ranking:
                 ends_at = live.ends_at
         else:
             name, spec = source.name, source.command()
-        parameters = parameters_of(with_columns_in(spec, argument or ""), argument or "")
+        spec = with_columns_in(spec, argument or "")
+        parameters = parameters_of(spec, argument or "")
+        argument = argument and named_argument(spec, argument)
         if argument == "" and result.array_index is not None:
             argument = f"index {result.array_index}"
             parameters = {"array_index": str(result.array_index), **parameters}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import warnings
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Unpack
@@ -15,7 +14,7 @@ from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.job_fields import bad_option, several, texts
 from depalma.client.job_results import JobResults
 from depalma.client.login import login_name
-from depalma.client.named_jobs import find_job
+from depalma.client.named_jobs import find_job, find_task
 from depalma.client.options import ChangeOptions
 from depalma.client.ranking import fetch_ranking, flat_table
 from depalma.client.routes import job_control, job_reports
@@ -82,9 +81,24 @@ class JobMethods:
 
     @api_method
     def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
-        """Cancels jobs; returns the ids of those that were not over. Errors: Rejected (unknown_job), nothing is
-        cancelled."""
-        return (yield from job_control.cancel((yield from find_ids(jobs))))
+        """Cancels jobs, and single tasks that are named like `"42.7"`.
+
+        Returns the ids of the jobs in which something was cancelled. Errors: Rejected (unknown_job, unknown_task),
+        nothing is cancelled.
+        """
+        whole, tasks = [], []
+        for given in jobs:
+            job, index = (yield from find_task(given)) if isinstance(given, str) else (ids_of([given])[0], None)
+            if index is None:
+                whole.append(job)
+            else:
+                tasks.append(f"{job}.{index}")
+        if not tasks:
+            return (yield from job_control.cancel(whole))
+        for job in whole:  # An unknown job must fail before any task is cancelled.
+            yield from job_routes.job(job)
+        cancelled = {int(task.partition(".")[0]) for task in (yield from job_control.cancel_tasks(tasks))}
+        return sorted(cancelled.union((yield from job_control.cancel(whole)) if whole else ()))
 
     @api_method
     def remove_jobs(self, *jobs: int | str | HasId, dry_run: bool = False) -> ApiCall[JobsRemoved]:
@@ -269,16 +283,18 @@ class JobHandleMethods:
     def logs(
         self, index: int | None = None, stream: str = "stdout", *, tail: int | None = None, grep: str | None = None
     ) -> ApiCall[str]:
-        """Returns what a task (default: the first) has written so far. A warning says if a part is no longer kept.
+        """Returns what a task (default: the first) has written so far.
 
         - `stream` is `stdout`, `stderr`, or `both` for the two in the order of writing.
         - `grep` keeps only the lines that contain this plain text, ignoring case.
         - `tail` keeps only so many lines from the end.
+
+        Errors: Rejected (output_incomplete) if a part of what is asked for is no longer kept.
         """
         search = _line_selection(tail, grep)
         if index is None:
             index, _ = yield from self._indices()
-        return (yield from read_text(f"{self.id}.{index}", stream, tail, search, warnings.warn))
+        return (yield from read_text(f"{self.id}.{index}", stream, tail, search))
 
     def _follower(self, index: int | None, stream: str, tail: int | None, grep: str | None) -> ApiCall[OutputFollower]:
         """Checks the arguments of `follow`, and returns a reader of a task's output; by default of the first task."""
@@ -286,7 +302,7 @@ class JobHandleMethods:
         if index is None:
             index, _ = yield from self._indices()
         note = logging.getLogger(__name__).info
-        return OutputFollower(f"{self.id}.{index}", stream, note=note, warn=warnings.warn, tail=tail, search=search)
+        return OutputFollower(f"{self.id}.{index}", stream, note=note, tail=tail, search=search)
 
     @api_method
     def reports(self, sort: str = "index", limit: int = 1000) -> ApiCall[list[TaskProgress]]:
