@@ -858,6 +858,7 @@ class JobSpecJson(TypedDict, total=False):
     client: str
     preload: list[str]
     calls_per_worker: int
+    unreadable_stdin: bool
 
 
 class JobUsageJson(TypedDict, total=False):
@@ -1204,6 +1205,7 @@ class OutputWindowJson(TypedDict, total=False):
     lines: list[list[Any]]
     line: int | None
     stderr: list[int]
+    gap_at: int | None
 
 
 class OutsideImageJson(TypedDict, total=False):
@@ -1431,6 +1433,7 @@ class SignedInJson(TypedDict, total=False):
 class SlurmScriptJson(TypedDict, total=False):
     path: str
     submit_dir: str
+    exported: list[str]
 
 
 class SlurmSettingsJson(TypedDict, total=False):
