@@ -19,6 +19,7 @@ from depalma.blobs.service import BlobService
 from depalma.leader.job_outputs import JobFiles
 from depalma.model.blob_protocol import (
     FILES_GONE,
+    HOST_AWAY,
     NOT_PACKED,
     POLL_S,
     LeftBy,
@@ -51,24 +52,16 @@ async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reade
 async def store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
     """Packs a job's files into a tree, and stores that as if the caller had uploaded it. The result may be pending.
 
-    The outputs in the store outlive the files that were left on hosts. If the latter are gone for good, the tree is
-    made of the rest, and comes with a warning.
+    Only empty directories and caches may be missing in it.
     """
     await blobs.hosts.wait_for_hosts()
-    warning = ""
     while True:
         try:
-            tree = await _store_tree(blobs, files, caller)
+            return await _store_tree(blobs, files, caller)
         except _NotFromHost as error:
-            is_needed = error.host in files.needed_hosts
-            is_outlived = error.code == FILES_GONE and files.stored
-            if error.host not in files.left or (is_needed and not is_outlived):
-                raise
+            if error.host not in files.left or error.host in files.needed_hosts:
+                raise BadBlob(str(error), code=FILES_GONE if error.code == FILES_GONE else NOT_PACKED) from error
             files = replace(files, left={host: left for host, left in files.left.items() if host != error.host})
-            if is_needed or not warning:
-                warning = f"the data set lacks {'unnamed files' if is_needed else 'empty directories'}: {error}"
-        else:
-            return replace(tree, warning="; ".join(filter(None, (warning, tree.warning))))
 
 
 async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
@@ -97,7 +90,7 @@ async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Pa
         except TimeoutError:
             return _PENDING
     await blobs.readers.note_upload(caller, tree.digest)
-    return replace(tree, warning=next((packed.warning for packed in (tree, *elsewhere) if packed.warning), ""))
+    return tree
 
 
 def _packing_host(links: HostLinks, files: JobFiles) -> str:
@@ -124,7 +117,7 @@ async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
     if host is None:
         raise _NotFromHost(name, f"host {name}, which had them, has left the cluster", FILES_GONE)
     if host.state in ("lost", "down") or host.is_silent:
-        raise _NotFromHost(name, f"host {name}, which has them, does not answer; try again when it is back", NOT_PACKED)
+        raise _NotFromHost(name, f"host {name}, which has them, does not answer; try again when it is back", HOST_AWAY)
     if link := links.of(name):
         try:
             with contextlib.suppress(Unreachable):

@@ -48,7 +48,7 @@ def loss_of(task: str, attempt: int | None = None) -> ApiCall[Loss]:
     return Loss.UNNAMED if UNNAMED_REMOVED.encode() in answer.body else Loss.NONE
 
 
-def fetch_left(task: str, attempt: int, directory: Path, warn: Warn) -> ApiCall[None]:
+def fetch_left(task: str, attempt: int, directory: Path, note_missing: Warn) -> ApiCall[None]:
     """Downloads the files that an ended attempt has left on its host into an empty directory.
 
     The index of the files comes first, then their contents, and then the links. Errors: Rejected, OSError.
@@ -62,14 +62,14 @@ def fetch_left(task: str, attempt: int, directory: Path, warn: Warn) -> ApiCall[
     index = _decode_index(task, listing)
     for left in index:
         if left.problem and not (left.link or left.is_directory):
-            warn(f"{task}: {unquote(left.path)} was not kept: {left.problem}")
+            note_missing(left.problem if left.path == "*" else f"{unquote(left.path)} was not kept ({left.problem})")
     writer = DirectoryWriter(directory)
     try:
         _add_directories(index, writer)
         yield from _write_in_a_row([left for left in index if not left.problem], request, writer)
     except BadEntry as error:
         raise OSError(str(error)) from error
-    _make_links(task, index, directory, warn)
+    _make_links(index, directory, note_missing)
 
 
 def _add_directories(index: list[LeftoverFile], writer: DirectoryWriter) -> None:
@@ -124,7 +124,7 @@ def fetch_live(task: str, attempt: int, directory: Path, warn: Warn, *, everythi
         writer.finish()
     except BadEntry as error:
         raise OSError(str(error)) from error
-    _make_links(task, index, directory, warn)
+    _make_links(index, directory, lambda text: warn(f"{task}: {text}"))
     return bool(index)
 
 
@@ -191,14 +191,14 @@ def _decode_index(task: str, listing: bytes) -> list[LeftoverFile]:
         raise Rejected(f"the host of task {task} keeps no files: upgrade its agent", code="no_outputs") from error
 
 
-def _make_links(task: str, index: list[LeftoverFile], directory: Path, warn: Warn) -> None:
-    """Creates the symbolic links of a task's index of files. One that cannot be created is only a warning."""
+def _make_links(index: list[LeftoverFile], directory: Path, note_missing: Warn) -> None:
+    """Creates the symbolic links of a task's index of files, and notes those that cannot be created."""
     for file in index:
         if file.link:
             try:
                 links.make(directory, _relative(file.path).as_posix(), _decoded(file.link))
             except OSError as error:
-                warn(f"{task}: {unquote(file.path)} could not be created: {error}")
+                note_missing(f"{unquote(file.path)} could not be created ({error})")
 
 
 def _decoded(encoded: str) -> str:

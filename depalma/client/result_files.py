@@ -35,6 +35,8 @@ from depalma.model.working_directory import FILES_REMOVED
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
 
+_NAMED_MISSING = 5
+
 
 def fetch(
     task: str, directory: str | os.PathLike[str] | None, *, everything: bool, attempt: int | None, force: bool
@@ -67,6 +69,11 @@ def checkpoint_directory_of(job: JobViewJson) -> str:
     return (job["asked"] or {}).get("checkpoint", "")
 
 
+def is_single(job: JobViewJson) -> bool:
+    """Returns whether the files of a job are those of its only task, without a directory for that."""
+    return job["tasks"]["total"] == 1 and not (job["asked"] or {}).get("is_array")
+
+
 def with_directories(
     job: JobViewJson, tasks: Iterator[TaskViewJson], top: Path, *, is_alone: bool
 ) -> Iterator[tuple[TaskViewJson, Path]]:
@@ -96,6 +103,10 @@ def helping_ranks(members: Sequence[tuple[TaskViewJson, Path]]) -> set[str]:
     }
 
 
+class FilesMissing(Rejected):
+    """The files of a task were saved, but some are known to be missing."""
+
+
 def save(
     task: TaskViewJson,
     target: Path,
@@ -111,7 +122,7 @@ def save(
 
     The checkpoint, the named outputs and the files left on the host are merged in a hidden directory first. A running
     task gives its present files. Errors: FileExistsError if a different file is in the way, without `force`;
-    ArchiveError, OSError, Rejected.
+    FilesMissing, after the other files were saved; ArchiveError, OSError, Rejected.
     """
     number = attempt or max((each["number"] for each in task["attempts"]), default=task["attempt"])
     is_running = number == task["attempt"] and task["state"] in ("running", "suspended")
@@ -126,6 +137,7 @@ def save(
         return False
     target = target.resolve()
     workplace = merging.hidden_place_for(target, task["id"])
+    missing: list[str] = []
     fetched, next_part = workplace / "all", workplace / "next"
     shutil.rmtree(workplace, ignore_errors=True)  # A download that was killed may have left it.
     try:
@@ -133,7 +145,7 @@ def save(
         for part in parts:
             next_part.mkdir()
             if part is Part.LEFT:
-                is_there = yield from _fetch_left(task, number, next_part, warn, may_be_gone=bool(archives))
+                is_there = yield from _fetch_left(task, number, next_part, missing, may_be_gone=bool(archives))
                 if not (is_there or archives):
                     return False
             else:
@@ -162,6 +174,11 @@ def save(
         warn(f"attempt {number} of task {task['id']} was not its last: its files may be incomplete")
     elif task["state"] != "succeeded":
         warn(f"task {task['id']} has not succeeded ({task['state']}): its files may be incomplete")
+    if missing:
+        lacking = "; ".join(missing[:_NAMED_MISSING]) + (" and more" if missing[_NAMED_MISSING:] else "")
+        raise FilesMissing(
+            f"the files of task {task['id']} are in {target}, but not all: {lacking}", code="output_gone"
+        )
     return True
 
 
@@ -177,23 +194,23 @@ def _archives_of(task: TaskViewJson, attempt: int | None) -> dict[Part, Payload]
     return archives
 
 
-def _fetch_left(task: TaskViewJson, attempt: int, directory: Path, warn: Warn, *, may_be_gone: bool) -> ApiCall[bool]:
+def _fetch_left(
+    task: TaskViewJson, attempt: int, directory: Path, missing: list[str], *, may_be_gone: bool
+) -> ApiCall[bool]:
     """Fetches the files that an attempt has left on its host, and returns whether that succeeded.
 
-    Two failures are only warnings: the host is out of reach but has just empty directories, or it has removed the
-    files and the caller has other parts (`may_be_gone`). Errors: Rejected for any other failure.
+    What is lost is added to `missing`: single files, or all if the caller has other parts (`may_be_gone`). Empty
+    directories on a host that is out of reach are not missed. Errors: Rejected for any other failure.
     """
     name, left = task["id"], task["left_files"]
     has_only_directories = attempt == task["attempt"] and left and not (left["names"] or left["size_bytes"])
     try:
-        yield from host_files.fetch_left(name, attempt, directory, warn)
+        yield from host_files.fetch_left(name, attempt, directory, missing.append)
     except Rejected as error:
         has_begun = any(directory.iterdir())
-        if has_only_directories and error.code == "log_unavailable":
-            warn(f"the empty directories that task {name} has left cannot be fetched from its host")
-        elif may_be_gone and not has_begun and error.cause == FILES_REMOVED:
-            warn(f"the unnamed files of task {name} are gone from its host: you get only those that the cluster keeps")
-        else:
+        if may_be_gone and not has_begun and error.cause == FILES_REMOVED:
+            missing += [] if has_only_directories else ["its host has removed those that --output does not name"]
+        elif not (has_only_directories and error.code == "log_unavailable"):
             raise
         return False
     return True

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 import tempfile
 import warnings
 from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
 
-from depalma.client import blobs, host_files
+from depalma.client import blobs, host_files, outdated_inputs
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded
 from depalma.client.routes import jobs as job_routes
@@ -30,6 +29,11 @@ _IN_MEMORY_BYTES = 16 * 1024 * 1024
 class _Spool(tempfile.SpooledTemporaryFile[bytes]):
     """A temporary file that is closed when it is garbage collected, since its job may be submitted twice or never."""
 
+    def __init__(self, entries: Sequence[str | os.PathLike[str]]) -> None:
+        super().__init__(_IN_MEMORY_BYTES)
+        self.paths = task_files.local_paths(entries)
+        self.stamps = outdated_inputs.stamps_of(list(self.paths.values()))
+
     def __del__(self) -> None:
         self.close()
 
@@ -41,16 +45,9 @@ def pack_inputs(
 
     Errors: ArchiveError, OSError; Rejected (bad_field) if an input is in the place of a data set.
     """
-    left_out: dict[str, str] = {}
-    members, packed = task_files.input_members(entries, left_out), _Spool(_IN_MEMORY_BYTES)
+    members, packed = task_files.input_members(entries), _Spool(entries)
     if data and (problem := inputs_problem(data, _taken_paths(members))):  # The API does not read the archive.
         raise Rejected(f"data.path: {problem}", code="bad_field")
-    warn_of_left_out("the inputs", left_out)
-    if (absolute := task_files.absolute_names(entries)) and sys.stderr is not None:
-        sys.stderr.write(
-            f"depalma: an input cannot have the absolute path {absolute[0]}; it arrives below the directory where the "
-            "task starts, so give the task its relative path\n"
-        )
     try:
         with TransferBar("packing inputs", progress) as bar:
             task_files.write_archive(members, packed, rereads_recent=True, progress=bar)
@@ -80,16 +77,13 @@ def _taken_paths(members: Sequence[task_files.Member]) -> dict[str, bool]:
     return {parent: True for name in taken for parent in names.parents_of(name)} | taken
 
 
-def warn_of_left_out(of_what: str, reasons: dict[str, str]) -> None:
-    """Names on standard error the files that are not sent, if there are any. `reasons` has a reason for each name."""
-    if reasons and sys.stderr is not None:
-        sys.stderr.write(f"depalma: {names.left_out_text(of_what, reasons)}\n")
-
-
 def upload_inputs(packed: IO[bytes], progress: bool | None = None) -> ApiCall[Payload]:
     """Uploads an archive that `pack_inputs` has made. Errors: Rejected."""
     with TransferBar("sending inputs", progress) as bar:
-        return (yield from blobs.upload(packed, bar))
+        archive = yield from blobs.upload(packed, bar)
+    if isinstance(packed, _Spool):
+        outdated_inputs.note_inputs(archive.digest, packed.paths, packed.stamps)
+    return archive
 
 
 def fetch_outputs(task: str, directory: str | os.PathLike[str] | None, *, force: bool = False) -> ApiCall[Path]:

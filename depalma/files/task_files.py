@@ -1,7 +1,7 @@
 """Inputs, outputs and checkpoints: which files they consist of, and how these become an archive (docs/adr/0044).
 
-Symbolic links are sent only if they stay among the files, so that nothing from outside is sent by mistake. A parameter
-`left_out` collects the names of what cannot be sent, each with the reason.
+Symbolic links are sent only if they stay among the files, so that nothing from outside is sent by mistake. What cannot
+be sent is an error. Pipes, sockets and devices have no contents, and are skipped.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from depalma.model.path_claims import OWN_DIRECTORY
 LIMITS = Limits(size_bytes=1 << 60, members=1 << 40, ratio=2000, depth=names.MAX_DEPTH, plain=False)
 #: Writes through a memory map update the time of a file only after each write-back, which Linux does twice a minute.
 _RECENT_S = 60.0
+_REMEDY = "let the task remove such files, or replace links by copies (cp -L), before it saves or ends"
 _WILDCARDS = frozenset("*?[")
 
 
@@ -54,13 +55,12 @@ def write_archive(
     compress: bool = True,
     compact: bool = False,
     rereads_recent: bool = False,
-    left_out: dict[str, str] | None = None,
     progress: Callable[[int], object] | None = None,
 ) -> None:
     """Writes an archive to a seekable file. Equal members give equal bytes.
 
     `within` and `compact` are for `walker.read_file`. With `rereads_recent`, a file that was modified lately is read
-    twice, to notice writes that do not show in its time. Without `left_out`, a file that keeps changing is an error.
+    twice, to notice writes that do not show in its time. A file that keeps changing is an error.
     `progress` is told how many bytes were read. Errors: ArchiveError that names the file; OSError.
     """
     packed = GzipBlocks(target, progress, compress=compress)
@@ -71,9 +71,7 @@ def write_archive(
         try:
             packer.add(name, source)
         except walker.Unreadable as error:
-            if left_out is None:
-                raise ArchiveError(f"{name!r} {error}") from error
-            left_out[name] = f"a file that {error}"
+            raise ArchiveError(f"{name!r} {error}") from error
     packed.write(bytes(2 * tarfile.BLOCKSIZE))  # the end of a tar archive
     packed.finish()
 
@@ -91,7 +89,7 @@ class _Packer:
     def add(self, name: str, source: Source) -> None:
         """Writes one file, directory or link to the archive. A file that changes meanwhile is read again.
 
-        Errors: Unreadable, after which the archive is as it was before; OSError.
+        Errors: Unreadable, OSError.
         """
         headers = {}
         if isinstance(source, Aliased):
@@ -110,12 +108,8 @@ class _Packer:
             self._add_file(name, status, dict(headers), data)
             return status
 
-        try:
-            may_grow = name.startswith(f"{OUTPUTS_DIRECTORY}/")  # A log of a running task never stands still.
-            status = walker.read_file(found.path, read, compact=self._compact, within=self._within, may_grow=may_grow)
-        except walker.Unreadable:
-            take_back()
-            raise
+        may_grow = name.startswith(f"{OUTPUTS_DIRECTORY}/")  # A log of a running task never stands still.
+        status = walker.read_file(found.path, read, compact=self._compact, within=self._within, may_grow=may_grow)
         if inode := walker.shared_inode(status):
             self._first_names.setdefault(inode, name)
 
@@ -185,7 +179,7 @@ class _Input(NamedTuple):
     typed: str  #: the relative path by which it was given, if a task can have that too; else its name
 
 
-def input_members(entries: Sequence[str | os.PathLike[str]], left_out: dict[str, str] | None = None) -> list[Member]:
+def input_members(entries: Sequence[str | os.PathLike[str]]) -> list[Member]:
     """Returns what the entries name: `PATH`, or `PATH=NAME` to call it otherwise; a directory brings what is below it.
 
     `data/a.csv` is found as `a.csv` and as `data/a.csv`; only as the latter if another input is called `a.csv` too.
@@ -202,21 +196,20 @@ def input_members(entries: Sequence[str | os.PathLike[str]], left_out: dict[str,
         for found in (top, *below):
             if found.name in members:
                 raise ArchiveError(f"{one.path}: {found.name!r} is given twice")
-            if found.is_special and left_out is not None:
-                left_out[found.name] = found.problem
-            elif found.problem:
+            if found.is_special:
+                continue
+            if found.problem:
                 raise ArchiveError(f"{found.name[:200]!r} cannot be sent: {found.problem}")
-            else:
-                members[found.name] = _among_inputs(found, one, input_names) if found.link else found
+            members[found.name] = _among_inputs(found, one, input_names) if found.link else found
         if one.typed != one.name:
             members[one.name] = Aliased(one.path, one.typed)
     return sorted(members.items())
 
 
-def absolute_names(entries: Sequence[str | os.PathLike[str]]) -> list[str]:
-    """Returns the names such as `/app/x` of `PATH=/app/x`. These inputs still arrive where the task starts."""
-    given_names = (_split_input(os.fspath(entry))[1] for entry in entries)
-    return [name for name in given_names if name.startswith("/")]
+def local_paths(entries: Sequence[str | os.PathLike[str]]) -> dict[str, str]:
+    """Returns the absolute path of each of the user's entries, by its text."""
+    parts = {os.fspath(entry): _split_input(os.fspath(entry)) for entry in entries}
+    return {text: os.path.abspath(path) for text, (path, name) in parts.items() if name != OWN_DIRECTORY}
 
 
 def _split_input(text: str) -> tuple[Path, str]:
@@ -231,7 +224,9 @@ def _split_input(text: str) -> tuple[Path, str]:
 def _parse_input(text: str) -> _Input:
     """Parses `PATH` or `PATH=NAME`. Errors: ArchiveError."""
     path, name = _split_input(text)
-    name = name.strip("/")
+    if name.startswith("/"):
+        raise ArchiveError(f"{text}: an input arrives below the directory where the task starts; give a relative NAME")
+    name = name.rstrip("/")
     if not path.exists():
         raise ArchiveError(f"{text}: no such file or directory")
     if not (path.is_file() or path.is_dir()):
@@ -286,7 +281,7 @@ class Outputs:
         was_given: Callable[[Found], bool] = lambda _: False,
     ) -> None:
         self.members: dict[str, Found] = {}
-        self.left_out: dict[str, str] = {}
+        self._left_out: dict[str, str] = {}  #: the reasons, by name
         self._entries = {found.name: found._replace(path=f"{directory}/{found.name}") for found in entries}
         self._former_path = former_path
         self._was_given = was_given
@@ -304,10 +299,15 @@ class Outputs:
         """Selects the entries that match one of the globs. A directory brings its contents."""
         self._add(list(self._matching("", globs)))
 
+    def check_whole(self) -> None:
+        """Errors: ArchiveError if a selected entry cannot be sent."""
+        if self._left_out:
+            raise ArchiveError(f"{names.listed(self._left_out)} cannot be sent; {_REMEDY}")
+
     def check_named(self, globs: Sequence[str]) -> None:
         """Checks that each output which is named without wildcards has been selected.
 
-        Errors: NotWritten if the task has not written one; ArchiveError if one had to be left out.
+        Errors: NotWritten if the task has not written one; ArchiveError if one is a pipe, a socket or a device.
         """
         unwritten = {}
         by_name = {normalised(name): found for name, found in self._entries.items()}
@@ -320,8 +320,8 @@ class Outputs:
                     f"there is no {glob!r} in the scratch directory "
                     "(--output names files that the task writes there; --stdout saves what it prints)"
                 )
-            elif found.name in self.left_out:
-                raise ArchiveError(f"{glob!r} is {self.left_out[found.name]}")
+            elif found.is_special:
+                raise ArchiveError(f"{glob!r} is {found.problem}")
             elif found.name not in self.members and not found.is_directory:
                 unwritten[glob] = f"the task did not write {glob!r}: it is still the file of the project or the inputs"
         if unwritten:
@@ -352,10 +352,10 @@ class Outputs:
             seen.add(step)
             found = self._entries[name]
             waiting.extend((child, is_needed) for child in self._children.get(name, ()))
-            if not is_needed and self._was_given(found):
+            if found.is_special or (not is_needed and self._was_given(found)):
                 continue
             if found.problem:
-                self.left_out[name] = found.problem
+                self._left_out[name] = found.problem
             elif not found.link:
                 self._take(found)
             elif needed := self._add_link(found, is_asked_for=name in asked_for):
@@ -377,7 +377,7 @@ class Outputs:
         """
         target = links.target_of(link.name, link.link, self._former_path, self._children)
         if target is None:
-            self.left_out[link.name] = "a link that leads out of the directory"
+            self._left_out[link.name] = "a link that leads out of the directory"
             return ""
         self._take(link._replace(link=links.safe_text(link.name, link.link, target)))
         for reached in (*names.parents_of(target), target):

@@ -85,11 +85,10 @@ def test_a_random_directory_arrives_as_it_left(
         return json.loads(printed(shell(user, f"{DESCRIBE} {directory}", **options)))
 
     assert seen_by_task("d", inputs=[source]) == original
-    assert "left out of the inputs: " in capsys.readouterr().err
 
     name = f"random-{os.urandom(4).hex()}"
     user.add_data(name, source)
-    assert "(a named pipe)" in capsys.readouterr().err
+    assert capsys.readouterr().err == ""
     assert seen_by_task(name, data=name) == read_only(original)
     assert describe(str(user.get_data(name, tmp_path / "data"))) == original
 
@@ -102,19 +101,18 @@ def test_a_random_directory_arrives_as_it_left(
     assert json.loads(printed(job)) == original
     assert describe(str(next(iter(job.as_completed())).outputs(tmp_path / "outputs") / "d")) == original
     assert seen_by_task("d", inputs=[f"job:{job.id}"]) == original
-    assert "left out of the outputs: " in str(job.tasks()[0].warnings)
+    assert job.tasks()[0].warnings == ()
 
     line = f"test -e ckpt/d || {{ {DESCRIBE} ckpt/d {seed} >/dev/null; exit 85; }}; {DESCRIBE} ckpt/d"
     job = shell(user, line, checkpoint="ckpt", checkpoint_exit_code=85)
     assert json.loads(printed(job)) == original
-    with pytest.warns(UserWarning, match="left out of the checkpoint: "):
-        assert describe(str(job.checkpoint(tmp_path / "checkpoint") / "d")) == original
+    assert describe(str(job.checkpoint(tmp_path / "checkpoint") / "d")) == original
 
 
 def test_the_files_of_a_failed_task_arrive_as_they_left(client: Client, ctl: Call, tmp_path: Path) -> None:
     job = shell(client, f"{DESCRIBE} d 3; exit 1", outputs=["d"]).wait(120)
 
-    assert "was not kept: a socket" in ctl("result", str(job.id), "--output", "got").stderr
+    ctl("result", str(job.id), "--output", "got")
 
     files = {name: facts for name, facts in json.loads(job.logs()).items() if "contents" in facts}
     assert {name: facts for name, facts in describe(f"{tmp_path}/got/d").items() if "contents" in facts} == files
@@ -125,10 +123,8 @@ def test_holes_and_hard_links_take_no_room_in_the_store(client: Client, tmp_path
     job = shell(client, line, checkpoint="ckpt")
     printed(job)
 
-    with pytest.warns(UserWarning, match="left out of the checkpoint: "):
-        client.add_data("store", job.checkpoint(tmp_path / "store"))
+    client.add_data("store", job.checkpoint(tmp_path / "store"))
 
-    assert "left out of the checkpoint: 'pipe' (a named pipe)" in str(job.tasks()[0].warnings)
     assert job.view().checkpoint.size_bytes < 3 * MIB
     assert [each.tree.size_bytes < 3 * MIB for each in client.data_sets() if each.name == "store"] == [True]
     assert printed(shell(client, "du -sm store/ | cut -f1; stat -c %s store/db", data="store")) == f"3\n{2**31}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import sqlite3
@@ -262,19 +263,18 @@ def test_a_task_whose_number_is_the_index_of_another_is_pointed_out(client: Clie
 
 
 @pytest.mark.parametrize("outputs", [[], ["out"]])
-def test_what_the_cluster_keeps_outlives_the_files_on_the_host(
+def test_files_that_the_host_has_removed_are_missed(
     cluster: LocalCluster, client: Client, ctl: Call, tmp_path: Path, outputs: list[str]
 ) -> None:
     job = finished(client, "head -c 2000000 /dev/urandom >ckpt/w; touch log out", checkpoint="ckpt", outputs=outputs)
     shutil.rmtree(left_by(cluster, job))
 
-    fetched = ctl("result", str(job), "--all", "--output", "got")
-    added = ctl("data", "add", "old", f"job:{job}")
-    taken = ctl("run", f"--input=job:{job}=in", "--data=old", "ls in; ls old/")
-
+    assert "its host has removed" in ctl("result", str(job), "--all", "--output", "got", code=1).stderr
     assert sorted(os.listdir(tmp_path / "got")) == ["ckpt", *outputs]
-    assert taken.stdout.split() == ["ckpt", *outputs, *(outputs or ["ckpt"])]
-    assert ["unnamed files" in way.stderr for way in (fetched, taken, added)] == [True, True, not outputs]
+    with pytest.raises(JobFailed, match=f"have been removed.*data add NAME job:{job}"):
+        run(client, "true", inputs=f"job:{job}")
+    ctl("data", "add", "old", f"job:{job}", code=0 if outputs else 1)
+    assert not outputs or run(client, "ls old/", data="old") == "out"
 
 
 def test_caches_are_kept_but_not_announced(client: Client, ctl: Call) -> None:
@@ -287,21 +287,57 @@ def test_caches_are_kept_but_not_announced(client: Client, ctl: Call) -> None:
     assert line.endswith("directory: targets (1 B); 4 other tasks left files too")
 
 
-def test_the_checkpoints_beside_the_outputs_of_two_jobs_fail_no_pipeline(client: Client) -> None:
-    jobs = [finished(client, f"echo {name} | tee {name} >ckpt/w", outputs=[name], checkpoint="ckpt") for name in "ab"]
+@pytest.mark.parametrize("name", ["log", "ckpt/w"])
+def test_different_files_of_two_jobs_need_names_of_their_own(client: Client, name: str) -> None:
+    a, b = (finished(client, f"echo {one} | tee {one} >{name}", outputs=[one], checkpoint="ckpt") for one in "ab")
 
-    assert run(client, "cat a b", inputs=[f"job:{job}" for job in jobs]) == "a\nb"
+    with pytest.raises(JobFailed, match=f"both have '{name}'.*job:{b}=NAME"):
+        run(client, "true", inputs=[f"job:{a}", f"job:{b}"])
+    assert run(client, "cat a second/b", inputs=[f"job:{a}", f"job:{b}=second"]) == "a\nb"
 
 
-def test_stray_files_beside_outputs_fail_no_pipeline(cluster: LocalCluster, client: Client, ctl: Call) -> None:
-    jobs = [finished(client, f"echo {name} | tee {name} >log", outputs=[name]) for name in "abc"]
-    shutil.rmtree(left_by(cluster, jobs[2]))
+def test_caches_beside_outputs_are_not_missed(cluster: LocalCluster, client: Client) -> None:
+    job = finished(client, "mkdir __pycache__; echo 1 | tee a >__pycache__/m", outputs=["a"])
+    shutil.rmtree(left_by(cluster, job))
 
-    done = ctl("run", *(f"--input=job:{job}" for job in jobs), "cat a b c log")
+    assert run(client, "ls", inputs=f"job:{job}") == "a"
 
-    assert done.stdout.split() == ["a", "b", "c", "a"]
-    assert f"'log' (an unnamed file of job {jobs[1]}" in done.stderr
-    assert f"the files that task {jobs[2]}.0 left have been removed" in done.stderr
+
+def test_a_link_that_was_not_kept_is_missed(client: Client) -> None:
+    job = finished(client, "echo 1 >a; ln -s /nowhere away")
+
+    with pytest.raises(JobFailed, match="lack 'away'"):
+        run(client, "true", inputs=f"job:{job}")
+    with pytest.raises(Rejected, match="lack 'away'"):
+        client.add_data("linked", f"job:{job}")
+
+
+@pytest.mark.parametrize(("options", "index"), [({"array": 1}, 0), ({"array": "2-2"}, 2), ({"arguments": ["a"]}, 0)])
+def test_an_array_of_one_task_has_the_directory_of_its_index(
+    client: Client, ctl: Call, tmp_path: Path, options: dict[str, Any], index: int
+) -> None:
+    job = finished(client, "touch part", outputs=["part"], **options)
+
+    assert run(client, "ls */part", inputs=f"job:{job}") == f"{index}/part"
+    assert run(client, "ls", inputs=f"job:{job}.{index}") == "part"
+    ctl("result", str(job), "--output", "got")
+    assert os.listdir(tmp_path / "got") == [str(index)]
+
+
+def test_retry_and_copies_tell_of_edited_inputs(ctl: Call, tmp_path: Path) -> None:
+    write(tmp_path, {"data/item": "old", "bin/check.sh": "grep -q new data/item"})
+    job = ctl("submit", "-q", "--input", "data/item", "bin/check.sh", "a b").stdout.strip()
+    ctl("wait", job, code=1)
+    assert "changed" not in ctl("retry", job).stderr
+    ctl("wait", job, code=1)
+
+    write(tmp_path, {"data/item": "newer", "bin/check.sh": "grep -q newer data/item"})
+    said = " ".join(ctl("retry", job).stderr.split())
+    assert "changed (data/item, bin/check.sh)" in said
+    assert "changed (data/item" in " ".join(ctl("submit", "--like", job).stderr.split())
+    copy = ctl(*shlex.split(said.partition("for your edits: depalmactl ")[2].partition("'a b'")[0]), "a b")
+    assert "changed" not in copy.stderr
+    ctl("wait", "last")
 
 
 @pytest.mark.parametrize(
@@ -333,13 +369,12 @@ def test_jobs_without_usable_files_are_refused(client: Client) -> None:
 
 
 def test_a_data_set_outlives_its_job(client: Client, ctl: Call) -> None:
-    job = finished(client, "echo 1 >a; ln -s /nowhere away")
+    job = finished(client, "echo 1 >a")
 
     told = ctl("data", "add", "feats", "job:last").stderr
     client.remove_jobs(job)
 
     assert "version 1, 1 file" in told
-    assert "'away' (a link to '/nowhere')" in told
     assert run(client, "cat feats/a", data="feats") == "1"
     with pytest.raises(Rejected, match="were removed"):
         client.add_data("feats", f"job:{job}")
@@ -380,13 +415,11 @@ def test_a_data_set_in_the_place_of_an_input_is_refused_at_submission(
     earlier = client.command(["true"])
 
     for words in (["--", "true"], ["job.sh"], ["--like", str(earlier.id)]):
-        assert (
-            "both an input and a data set" in ctl("submit", "--data", "taken=d", "--input", "d", *words, code=2).stderr
-        )
-    with pytest.raises(Rejected, match="both an input and a data set"):
+        assert "both have 'd'" in ctl("submit", "--data", "taken=d", "--input", "d", *words, code=2).stderr
+    with pytest.raises(Rejected, match="both have 'd'"):
         client.submit_like(earlier.id, data="taken=d", inputs=[tmp_path / "d"])
     copy = client.submit_like(client.command(["true"], inputs=[tmp_path / "d"]).id, data="taken=d")
-    assert "both an input and a data set" in copy.wait(60).tasks()[0].error, "only the host sees an inherited input"
+    assert "both have 'd'" in copy.wait(60).tasks()[0].error, "only the host sees an inherited input"
 
 
 def test_a_data_set_in_the_checkpoint_directory_is_in_every_attempt(client: Client, ctl: Call, tmp_path: Path) -> None:
@@ -403,19 +436,13 @@ def test_a_data_set_in_the_checkpoint_directory_is_in_every_attempt(client: Clie
 def test_a_step_resumes_from_the_previous_one_only_if_it_asks_to(client: Client, ctl: Call) -> None:
     job = finished(client, "echo 100 >ckpt/epoch", checkpoint="ckpt")
 
-    afresh = ctl("run", f"--input=job:{job}", "--checkpoint=ckpt", "echo */epoch")
+    afresh = ctl("run", f"--input=job:{job}", "--checkpoint=ckpt", "true", code=1)
     resumed = ctl("run", f"--input=job:{job}", f"--checkpoint=ckpt=job:{job}", "cat ckpt/epoch")
 
-    assert afresh.stdout == f"ckpt.job-{job}/epoch\n"
     assert f"--checkpoint ckpt=job:{job}" in afresh.stderr
     assert resumed.stdout == "100\n"
     assert "warning" not in resumed.stderr
-
-
-def test_a_checkpoint_directory_named_by_a_number_is_set_aside_too(client: Client, ctl: Call) -> None:
-    job = finished(client, "echo 100 >42/epoch", checkpoint="42")
-
-    assert ctl("run", f"--input=job:{job}", "--checkpoint=42", "echo */epoch").stdout == f"42.job-{job}/epoch\n"
+    assert run(client, "cat ckpt/ckpt/epoch", inputs=f"job:{job}=ckpt", checkpoint="ckpt") == "100"
 
 
 def test_the_steps_of_a_project_find_their_data_and_each_other(client: Client, ctl: Call, tmp_path: Path) -> None:
@@ -505,7 +532,7 @@ def test_an_empty_directory_does_not_tie_results_to_their_host(
     finally:
         cluster.restart("h1")
 
-    assert all("empty directories" in way.stderr for way in ways)
+    assert not any("warning" in way.stderr for way in ways)
     assert (tmp_path / "got/ckpt/w").read_text().strip() == run(client, "cat weights/ckpt/w", data="weights") == "1"
 
 
@@ -517,12 +544,13 @@ def test_files_that_only_a_host_has_are_not_passed_over_in_silence(client: Clien
 
 
 def test_a_task_gets_its_files_when_their_host_is_back(cluster: LocalCluster, client: Client, wait_until: Call) -> None:
-    job = finished(client, "echo 1 >a", on_host="h1")
+    job = finished(client, "echo 1 >a; touch named", on_host="h1", outputs=["named"])
+    unnamed = finished(client, "echo 1 >a", on_host="h1")
     cluster.kill("h1", signal.SIGTERM)
     try:
         taker = client.command(["cat", "a"], inputs=f"job:{job}", on_host="h2")
         with pytest.raises(Rejected, match="host h1, which has them, does not answer"):
-            client.add_data("away", f"job:{job}")
+            client.add_data("away", f"job:{unnamed}")
         wait_until(lambda: taker.tasks()[0].attempt > 1)
     finally:
         cluster.restart("h1")

@@ -157,17 +157,15 @@ def test_an_unchanged_large_file_keeps_its_chunks_and_only_text_is_compressed(tm
 @pytest.mark.parametrize("seed", range(20, 23))
 def test_a_random_directory_comes_back(seed, compact):
     random_directories.make("d", seed)
-    left_out = {}
 
-    transferred(task_files.input_members(["d"], left_out), compact=compact)
+    transferred(task_files.input_members(["d"]), compact=compact)
 
     assert describe("../arrived/d") == describe("d")
-    assert sorted(left_out.values()) == ["a named pipe"] * 3 + ["a socket"] * 3
 
 
 def test_tar_and_the_page_read_a_compact_archive(tmp_path):
     random_directories.make("d", 1)
-    data = packed(task_files.input_members(["d"], {}), compact=True)
+    data = packed(task_files.input_members(["d"]), compact=True)
 
     subprocess.run(["tar", "xzf", "-"], input=data, cwd=tmp_path, check=True, capture_output=True)
 
@@ -192,7 +190,7 @@ def test_an_output_link_may_climb_out_of_a_real_directory_only():
 @pytest.mark.parametrize("through_map", [False, True])
 def test_a_file_that_changes_while_it_is_read_is_read_again_or_named(through_map):
     Path("busy").write_bytes(bytes(3 * MIB))
-    members, left_out, steps = task_files.input_members(["b", "busy", "a=z"]), {}, iter(range(1, 3))
+    members, steps = task_files.input_members(["b", "busy", "a=z"]), iter(range(1, 3))
     with open("busy", "r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         mapped[0] = mapped[-1] = 0  # Further writes to these pages do not change the time of the file.
 
@@ -208,9 +206,6 @@ def test_a_file_that_changes_while_it_is_read_is_read_again_or_named(through_map
         steps = iter(range(3, 255))
         with pytest.raises(ArchiveError, match="'busy' changed while it was read"):
             packed(members, **options)
-        rest = packed(members, left_out=left_out, **options)
-    assert [name for name, _, _ in archive.files_in(rest, task_files.LIMITS)] == ["b/x.csv", "z/deep/y.csv", "z/x.csv"]
-    assert list(left_out) == ["busy"]
 
 
 def test_random_extended_headers_give_no_other_error_and_reach_nothing_outside(tmp_path):
@@ -229,10 +224,10 @@ def test_random_extended_headers_give_no_other_error_and_reach_nothing_outside(t
     assert os.stat("b/x.csv").st_nlink == 1
 
 
-@pytest.mark.parametrize(("entry", "is_warned"), [("a=/app/a", True), ("a=app/a", False), ("b=/c", False)])
-def test_an_absolute_name_of_an_input_gives_a_warning(tmp_path, capsys, entry, is_warned):
+def test_an_absolute_name_of_an_input_is_refused(tmp_path):
     (tmp_path / "b=").mkdir()
     for name in ("a", "b=/c"):
         (tmp_path / name).touch()
-    pack_inputs([f"{tmp_path}/{entry}"], (), progress=False)
-    assert ("cannot have the absolute path" in capsys.readouterr().err) == is_warned
+    pack_inputs([f"{tmp_path}/a=app/a", f"{tmp_path}/b=/c"], (), progress=False)
+    with pytest.raises(ArchiveError, match="give a relative NAME"):
+        pack_inputs([f"{tmp_path}/a=/app/a"], (), progress=False)

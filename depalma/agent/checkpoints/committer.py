@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections import defaultdict
+from functools import cache, partial
 
 from msgspec.structs import replace
 
@@ -26,16 +27,14 @@ from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.agent.scratch.staging import StagingDirectory, name_of
-from depalma.errors import CheckpointFailed
+from depalma.errors import ArchiveError, CheckpointFailed
 from depalma.files.globs import matches
-from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import COMMIT, EXIT, INTERVAL, SIGNAL, Checkpoint, CommitWarning, RankFiles
-from depalma.model.path_claims import linked_in_checkpoint
 from depalma.model.protocol import AskRankFiles, RankFilesAnswer
 
-#: The topics of warnings.
-_NOT_COMMITTED, _LEFT_OUT = "checkpoint", "checkpoint files"
+#: The topic of the warning.
+_NOT_COMMITTED = "checkpoint"
 
 
 class _Commits:
@@ -204,10 +203,11 @@ class Committer(AttemptListener):
                 packed = await asyncio.to_thread(directory.pack, files, outputs, archive, has_ended=has_ended)
                 if not has_ended and not self.runs(attempt):  # the scratch directory may be the next task's by now
                     raise CheckpointFailed("the task has ended")
-                self._runner.emit(WarnUser(ref, _LEFT_OUT, left_out_text("the checkpoint", packed.left_out)))
                 async with self._store.holding(attempt, archive) as (digest, size_bytes):
                     checkpoint = replace(checkpoint, digest=digest, size_bytes=size_bytes)
                     await self._store.store(attempt, checkpoint, None if is_for_rank_0 else _warnings_of(attempt))
+            except ArchiveError as error:
+                raise CheckpointFailed(str(error)) from error
             except OSError as error:
                 raise CheckpointFailed(f"it cannot be packed on this host: {error.strerror or error}") from error
             finally:
@@ -234,11 +234,10 @@ class Committer(AttemptListener):
         scratch = str(self._staging.ended(attempt.ref)) if has_ended else self._runner.scratch_of(attempt)
         if not scratch:
             raise CheckpointFailed("the task has ended")
-        directory = CheckpointDirectory(scratch, spec.checkpoint, linked_in_checkpoint(spec))
+        given = cache(partial(self._staging.was_given, attempt.ref))  # Most directories never need that list.
         # What the project or an input has put there is rank 0's, and is gone once there is a version.
-        if attempt.follows_rank_0 or attempt.argument.checkpoint_ranks:
-            return directory._replace(is_foreign=await asyncio.to_thread(self._staging.was_given, attempt.ref))
-        return directory
+        has_foreign_files = attempt.follows_rank_0 or bool(attempt.argument.checkpoint_ranks)
+        return CheckpointDirectory(scratch, spec.checkpoint, lambda found: given()(found), has_foreign_files)
 
 
 def _checkpoint(origin: str, taken_ns: int) -> Checkpoint:
@@ -255,8 +254,8 @@ def _check_no_output_in_image(scratch: str, globs: tuple[str, ...]) -> None:
 
 def _warnings_of(attempt: LocalAttempt) -> tuple[CommitWarning, ...]:
     """Returns the warnings about files that an attempt's versions lack, which are stored with these."""
-    topics = filter(attempt.warnings.get, (_LEFT_OUT, DROPPED_FILES))
-    return tuple(CommitWarning(topic, attempt.warnings[topic]) for topic in topics)
+    text = attempt.warnings.get(DROPPED_FILES)
+    return (CommitWarning(DROPPED_FILES, text),) if text else ()
 
 
 def _now_ns() -> int:

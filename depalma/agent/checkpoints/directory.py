@@ -15,8 +15,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from depalma.agent.directory.agent_directory import opened_directory
+from depalma.agent.monitor.stray_files import SCRATCH_NAME
 from depalma.agent.scratch import content_hashes, scratch_walk
 from depalma.agent.scratch.content_hashes import Hashes
+from depalma.agent.scratch.scratch_layout import leads_out
 from depalma.errors import ArchiveError, CheckpointFailed
 from depalma.files import sparse, task_files
 from depalma.files.walker import Found
@@ -44,7 +46,6 @@ class Packed(NamedTuple):
     """What has gone into an archive."""
 
     hashes: Hashes  #: empty if the task has ended, since its files cannot change any more
-    left_out: dict[str, str]  #: the reasons, by name
     modes: Modes
 
 
@@ -57,9 +58,9 @@ class CheckpointDirectory(NamedTuple):
 
     scratch: str
     name: str
-    data_sets: frozenset[str] = frozenset()  #: the names of links that every attempt gets anew, and no version holds
-    #: Tells the entries that another rank's archive holds. Their names begin with that of the directory.
-    is_foreign: Callable[[Found], bool] = lambda _: False
+    #: Tells the entries that the attempt has got and not changed. Their names begin with that of the directory.
+    was_given: Callable[[Found], bool] = lambda _: False
+    has_foreign_files: bool = False  #: another rank's archive holds the given files
 
     def listing(self) -> Listing:
         """Returns the name, size, time and inode of each file in the checkpoint directory."""
@@ -86,12 +87,13 @@ class CheckpointDirectory(NamedTuple):
         The task's `outputs` go into the same archive, as they are.
         With `has_ended` the task cannot write any more, so contents are not hashed to detect concurrent writes.
         """
-        as_the_task_sees_it = rf"/.*/scratch/\w+/{re.escape(self.name)}"
+        as_the_task_sees_it = rf"/.*/scratch/\w+(/{SCRATCH_NAME})?/{re.escape(self.name)}"
         with self._opened() as path:
             try:
                 modes = modes_of(self._entries(path))
                 files = task_files.Outputs(path, self._entries(path), as_the_task_sees_it)
                 files.add_all()
+                files.check_whole()
                 members = files.members | {f"{OUTPUTS_DIRECTORY}/{name}": found for name, found in outputs.items()}
                 _check_room(members.values(), target.parent)
                 hashes = {} if has_ended else content_hashes.of_files(self._entries(path))
@@ -100,17 +102,17 @@ class CheckpointDirectory(NamedTuple):
                     task_files.write_archive(members.items(), file, within, compress=False, compact=True)
                 if rewritten := content_hashes.changed(hashes, scratch_walk.readable(path)):
                     raise NotReady(f"{min(rewritten)!r} changed while it was read")
-                return Packed(hashes, files.left_out, modes)
+                return Packed(hashes, modes)
             finally:
                 # This also replaces an error from above, whose real cause is then the file that changed meanwhile.
                 if changed := _listing(self._entries(path)) ^ expected:
                     raise NotReady(f"{min(changed).name!r} changed while it was read")
 
     def _entries(self, path: str) -> Iterator[Found]:
-        """Yields the entries of the checkpoint directory, without the links to data sets and other ranks' files."""
+        """Yields the entries of the directory, without other ranks' files and the links that each attempt gets anew."""
         for entry in scratch_walk.readable(path):
-            is_foreign = not entry.is_directory and self.is_foreign(entry._replace(name=f"{self.name}/{entry.name}"))
-            if not (is_foreign or (entry.link and entry.name in self.data_sets)):
+            may_be_elsewhere = leads_out(entry) or (self.has_foreign_files and not entry.is_directory)
+            if not (may_be_elsewhere and self.was_given(entry._replace(name=f"{self.name}/{entry.name}"))):
                 yield entry
 
     @contextlib.contextmanager

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 
 from depalma.agent.core import events as ev
 from depalma.agent.core import exits, warnings
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
+from depalma.files.globs import matches
 from depalma.model import Report, faults
 from depalma.model.faults import Fault
 from depalma.model.reports import ERROR_CODES
@@ -64,7 +67,25 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
             report = msgspec.structs.replace(report, result=None)
     elif report.error_code == STUCK:
         report = msgspec.structs.replace(report, error_code="")
+    # An attempt that has failed keeps its own cause, unless a later one would go on from it without the lost files.
+    goes_on = report.outcome in ("succeeded", "moved") or attempt.exit_version
+    if attempt.loss and goes_on and report.outcome != "cancelled":
+        attempt.exit_version = ""
+        return msgspec.structs.replace(
+            report, outcome="failed", error=attempt.loss, error_code="bad_outputs", exception=None, result=None
+        )
     return exits.without_version(report, problem) if problem and was_signalled else report
+
+
+def cut_outputs_error(cut_files: Sequence[str], outputs: Sequence[str]) -> str:
+    """Returns the error of a command whose killed processes were writing these files; empty if none is an output."""
+    for name in cut_files:
+        if any(matches(name, f"{glob}/**") for glob in outputs):
+            return (
+                f"the output {name!r} may be cut: a process in the background had it open for writing, and was killed "
+                "when the task ended; `wait` for that process, or keep its file out of --output"
+            )
+    return ""
 
 
 def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float) -> Report:

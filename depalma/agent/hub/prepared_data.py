@@ -14,7 +14,6 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from depalma.model.jobs import DataVersion
-from depalma.model.path_claims import Claim
 
 _CACHE = "HF_DATASETS_CACHE"
 
@@ -33,9 +32,9 @@ def variables(repositories: Sequence[DataVersion], given: Mapping[str, str]) -> 
     return {_CACHE: posixpath.join(usual, f"depalma-{hashlib.sha256(msgspec.json.encode(data_sets)).hexdigest()[:16]}")}
 
 
-def confusion_warning(repositories: Sequence[DataVersion], claims: Mapping[DataVersion, Claim]) -> str:
-    """Returns a warning if `load_dataset` may take one data set of a job for another; else an empty string."""
-    by_default = [data for data in claims if _is_data_set(data) and not data.path]
+def confusion_problem(repositories: Sequence[DataVersion], paths: Mapping[DataVersion, str]) -> str:
+    """Returns why `load_dataset` may take one data set of a job for another; empty if it cannot."""
+    by_default = [data for data in paths if _is_data_set(data) and not data.path]
     for data in repositories:
         for other in by_default if _is_data_set(data) and not data.path else ():
             if other.repository.id == data.repository.id and _commit(other) != _commit(data):
@@ -44,8 +43,8 @@ def confusion_warning(repositories: Sequence[DataVersion], claims: Mapping[DataV
                     f"To read {data.name}, give it a directory with =PATH, and load that"
                 )
     by_name: dict[str, DataVersion] = {}
-    for data, claim in claims.items():
-        name = posixpath.basename(claim.path)
+    for data, path in paths.items():
+        name = posixpath.basename(path)
         if _is_data_set(data) and (other := by_name.setdefault(name, data)).hub != data.hub:
             return (
                 f"{other.name} and {data.name} are both in directories named {name!r}, so `load_dataset` may take one "

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 
 from depalma.agent.attempt_listener import AttemptListener
 from depalma.agent.core.events import LocalAttempt
@@ -23,9 +22,11 @@ class AttemptNotes(AttemptListener):
     async def started(self, attempt: LocalAttempt) -> None:
         """Records an attempt's slot and output patterns on disk, so that its files are kept if this agent dies."""
         if scratch := self._runner.scratch_of(attempt):
+            user = attempt.job.template.proven_user
+            place = scratch.removeprefix(f"{self._runner.directories.of(user).scratch}/")
             try:
                 self._staging.note_named(attempt.ref, attempt.job.spec.outputs)
-                self._runner.interrupted.note(attempt.ref, os.path.basename(scratch), attempt.job.template.proven_user)
+                self._runner.interrupted.note(attempt.ref, place, user)
             except OSError as error:
                 log.warning("the files of attempt %s would not outlive this agent: %s", name_of(attempt.ref), error)
 

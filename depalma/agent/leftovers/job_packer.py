@@ -20,7 +20,7 @@ from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.leftovers import leftover_files
 from depalma.agent.scratch import scratch_walk
 from depalma.errors import DepalmaError
-from depalma.files import merging, names, task_files, walker
+from depalma.files import merging, task_files, walker
 from depalma.files.tree_packing import TreePacker
 from depalma.model.blob_protocol import (
     FILES_GONE,
@@ -98,14 +98,13 @@ class JobPacker:
                 await self._blobs.upload(order.digest)
                 return Reply(packed=Packed(order.digest))
             async with self._workplace() as place:
-                left_out = await asyncio.to_thread(self._restore, order.left, place / "files")
-                warning = names.left_out_text("the job's files", left_out) if left_out else ""
+                await asyncio.to_thread(self._restore, order.left, place / "files")
                 if isinstance(order, PackDataSet):
-                    packed = await self._pack_data_set(order, place, warning)
+                    packed = await self._pack_data_set(order, place)
                 else:
                     await asyncio.to_thread(_write_archive, place / "files", place / "blob")
                     archive = await self._blobs.adopt(place / "blob", durable=False)
-                    packed = Packed(archive.digest, archive.size_bytes, warning=warning)
+                    packed = Packed(archive.digest, archive.size_bytes)
                 pins.enter_context(self._blobs.cache.pinned(packed.digest))
                 self._blobs.spare(packed.digest)
             return Reply(packed=packed)
@@ -123,18 +122,13 @@ class JobPacker:
         finally:
             await asyncio.to_thread(remove_recursively, place)
 
-    def _restore(self, left: Iterable[LeftBy], top: Path) -> dict[str, str]:
-        """Links the attempts' leftover files below `top` under their names.
-
-        Returns what was never kept, with reasons.
-        """
+    def _restore(self, left: Iterable[LeftBy], top: Path) -> None:
+        """Links the attempts' leftover files below `top` under their names. Errors: Incomplete, OSError."""
         top.mkdir()
-        left_out: dict[str, str] = {}
         for attempt, directory in left:
-            left_out |= leftover_files.restore(self._output, attempt, top / directory)
-        return left_out
+            leftover_files.restore(self._output, attempt, top / directory)
 
-    async def _pack_data_set(self, order: PackDataSet, place: Path, warning: str) -> Packed:
+    async def _pack_data_set(self, order: PackDataSet, place: Path) -> Packed:
         """Merges a job's output archives and leftover files, later over earlier, into a data set in the cache."""
         for digest, directory in order.archives:
             with self._blobs.cache.pinned(digest):
@@ -148,7 +142,7 @@ class JobPacker:
         self._blobs.cache.evict(room_bytes=manifest.size_bytes)
         await asyncio.to_thread(_write_tree, packer, manifest, place / "blob")
         await self._blobs.cache.chunked.adopt(place / "blob", manifest)
-        return Packed(manifest.digest, manifest.size_bytes, packer.files, packer.size_bytes, warning)
+        return Packed(manifest.digest, manifest.size_bytes, packer.files, packer.size_bytes)
 
 
 def _write_archive(directory: Path, target: Path) -> None:

@@ -29,6 +29,7 @@ from depalma.agent.directory.agent_directory import read_slice, remove_recursive
 from depalma.agent.leftovers.tool_caches import ToolCaches
 from depalma.agent.scratch import scratch_walk
 from depalma.files import links
+from depalma.files.names import listed
 from depalma.files.walker import Found, look_at, shared_inode
 from depalma.files.writer import Attributes, BadEntry, DirectoryWriter
 from depalma.model import AttemptRef
@@ -70,7 +71,7 @@ def keep(
     with contextlib.suppress(OSError):
         for entry, is_notable in _named_first(scratch, named):
             disk_bytes += 0 if entry.is_directory else entry.status.st_blocks * 512
-            if is_ours(entry) or is_elsewhere(entry):
+            if entry.is_special or is_ours(entry) or is_elsewhere(entry):
                 continue
             entry_bytes = 0 if entry.is_directory else entry.status.st_size
             count, size_bytes = count + 1, size_bytes + entry_bytes
@@ -208,20 +209,20 @@ def _move(entry: Found, target: Path, number: int, former_path: str) -> Leftover
     return file
 
 
-def restore(output: Path, ref: AttemptRef, target: Path) -> dict[str, str]:
-    """Gives the files of an attempt their names again, as hard links below `target`. Errors: Incomplete, OSError.
-
-    Returns the names of what was never kept, such as pipes, with the reasons.
-    """
+def restore(output: Path, ref: AttemptRef, target: Path) -> None:
+    """Gives the files of an attempt their names again, as hard links below `target`. Errors: Incomplete, OSError."""
     directory, whose = directory_of(output, ref), f"the files that task {ref[0]}.{ref[1]} left"
-    advice = "run that job again, and name its files with --output"
+    advice = (
+        "run that job again, and name its files with --output; "
+        f"if its named outputs are enough, use `depalmactl data add NAME job:{ref[0]}` and --data NAME"
+    )
     target.mkdir(parents=True, exist_ok=True)
     writer, left_out = DirectoryWriter(target), {}
     try:
         ended_ns = (directory / "index").stat().st_mtime_ns
         for number, file in enumerate(_index(directory)):
             name = os.fsdecode(unquote_to_bytes(file.path))
-            if file.path == "*" and file.problem != UNNAMED_REMOVED:
+            if file.path == "*":
                 raise Incomplete(f"not all of {whose} are kept ({file.problem}); {advice}")
             if file.link:
                 writer.add_link(name, os.fsdecode(unquote_to_bytes(file.link)), ended_ns)
@@ -237,7 +238,8 @@ def restore(output: Path, ref: AttemptRef, target: Path) -> dict[str, str]:
         raise Incomplete(f"{whose} have been removed; {advice}") from None
     except (BadEntry, ValueError) as error:
         raise Incomplete(f"{whose} are damaged ({error}); {advice}") from error
-    return left_out
+    if left_out:
+        raise Incomplete(f"{whose} lack {listed(left_out)}; replace links by copies (cp -L), {advice}")
 
 
 def _add_file(writer: DirectoryWriter, found: Found, size_bytes: int) -> None:

@@ -29,7 +29,7 @@ def index(scratch: str, globs: Sequence[str], was_given: Callable[[Found], bool]
     outputs.add_matching(globs)
     parents = {found.name.rpartition("/")[0] for found in entries}
     files = [found for found in entries if found.name not in parents]
-    files = [found for found in files if not (was_given(found) or leftover_files.is_ours(found))]
+    files = [found for found in files if not (found.is_special or was_given(found) or leftover_files.is_ours(found))]
     listed: list[LeftoverFile] = []
     room_bytes = _INDEX_BYTES
     for found in sorted(files, key=lambda found: found.name not in outputs.members):

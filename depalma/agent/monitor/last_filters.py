@@ -5,22 +5,21 @@ No shell waits for the `tee` of `exec > >(tee log)`. Killed with its script, it 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.monitor.image_changes import first_names
 from depalma.agent.monitor.task_processes import look_at
+from depalma.agent.monitor.written_files import written_by
 
 #: A filter gets so long for the rest of its input. A program that ignores the end of its input costs this time.
 _FINISH_S = 5.0
 #: One that still computes gets so long. A compressor with many threads holds hundreds of megabytes at that point.
 _COMPUTING_S = 60.0
-#: A filter gets so long to start, or to catch up with a pipe that a helper in the background keeps open.
+#: A filter gets so long to start, or to catch up with a pipe that a helper in the background keeps open. So does a
+#: writer of files, which may be handling the `kill $!` of its script.
 _CATCH_UP_S = 1.0
 #: The states of a process that computes, or waits for a disk.
 _BUSY = ("R", "D")
-#: These write at once what they have read.
-_UNBUFFERED = ("tee", "cat")
 
 
 def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
@@ -36,26 +35,20 @@ def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
     # Filters such as `tac` close their input before they write the last of their output.
     without_input = look_at(pid for pid, source in sources.items() if not source)
     may_be_ending = any(one.stat.state in _BUSY for one in without_input)
-    is_catching_up = waited_s < _CATCH_UP_S and (may_be_starting or bool(inputs or without_input))
+    is_catching_up = waited_s < _CATCH_UP_S and (
+        may_be_starting or bool(inputs or without_input) or _write_files(orphans)
+    )
     return has_input_ended or may_be_ending or is_catching_up
 
 
-def unfinished(pids: Iterable[int]) -> set[str]:
-    """Returns the names of the filters whose output may lack its end if they are killed now.
+def only_prints(pid: int) -> bool:
+    """Returns whether a process is a filter that writes no file, so that an early end of its input can do no harm."""
+    return _reads_pipe(pid) and not _write_files([pid])
 
-    Killing their writers first would let them flush, but they would take that for the end of complete data.
-    """
-    readers = [one for one in look_at(pids) if _reads_pipe(one.pid) and one.name not in _UNBUFFERED]
-    return {one.name for one in readers if process_tree.would_go_on(one.pid)}
+
+def _write_files(pids: Collection[int]) -> bool:
+    return any(not path.startswith("/dev/") for path in written_by(pids))
 
 
 def _reads_pipe(pid: int) -> bool:
     return process_tree.link(pid, "fd/0").startswith("pipe:")
-
-
-def cut_output_warning(names: Iterable[str]) -> str:
-    """Returns the warning for the `unfinished` filters that have been killed."""
-    return (
-        f"the output of {first_names(sorted(names))} may lack its end, since it was killed with a "
-        "pipe as its input; let a script stop its monitors before it ends, and wait for its other background programs"
-    )

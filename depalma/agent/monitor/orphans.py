@@ -12,9 +12,11 @@ import signal
 from collections.abc import Mapping
 
 from depalma.agent.monitor import last_filters, process_tree
+from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.spawner import FORK_SERVER, NO_TASKS, SpawnedProcess, marker
 from depalma.agent.monitor.task_limits import LimitExceeded
 from depalma.agent.monitor.unkillable import UnkillableProcesses
+from depalma.agent.monitor.written_files import written_below
 
 #: The agent names a forked worker within this time. An older child of a fork server is taken for an orphan.
 _ADOPT_WITHIN_S = 5.0
@@ -49,7 +51,7 @@ class Orphans:
         return children
 
     def note_what_is_left(self, command: SpawnedProcess) -> None:
-        """Notes the names of the processes that an ended command has left running, before they are killed."""
+        """Notes the processes that an ended command has left running, and their files, before they are killed."""
         orphans = self._children() - self._by_pid.keys() - self._unkillable.pids - {command.pid}
         if not orphans:
             command.ended_alone = not command.exec_processes
@@ -57,8 +59,27 @@ class Orphans:
         for pid in orphans:
             self._attribute(pid)
         names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
-        command.left_running = tuple(sorted(names))
-        command.cut_filters |= last_filters.unfinished(command.pids())
+        command.left_running = tuple(sorted(names.union(command.left_running)))
+        if command.kill_at is None or command.lingers_since_s:  # It has ended by itself.
+            command.cut_files += _written_files(command)
+
+    def let_filters_print(self, command: SpawnedProcess) -> bool:
+        """Kills what an ended command has left, but for the filters that only print. Returns whether to wait for those.
+
+        After `exec > >(grep loss)`, a monitor in the background keeps the pipe open, and `grep` keeps its last lines.
+        """
+        alive = {pid: now.ppid for pid in command.pids() if (now := process_tree.stat(pid)) and now.state != "Z"}
+        filters = set(filter(last_filters.only_prints, alive))
+        if command.has_only_filters or not filters or filters == alive.keys():
+            return False
+        self.note_what_is_left(command)
+        command.left_running = tuple(sorted(set(command.left_running) - set(map(process_tree.name, filters))))
+        # All stop before any dies, or `gzip >out.gz` would take its writer's death for the end of complete data.
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for pid in (pid for pid in reversed(alive) if pid not in filters):  # children first
+                process_tree.send(pid, alive[pid], number)
+        command.has_only_filters, command.lingers_since_s = True, boottime()
+        return True
 
     def forget(self, pid: int) -> None:
         """Stops counting a process as an orphan, since it was reaped or has turned out to be a forked worker."""
@@ -97,3 +118,12 @@ class Orphans:
         if not candidates or may_have_expired or mark.startswith(marker(0)[:-1]):
             process_tree.send_to_descendants(pid, signal.SIGKILL)
             process_tree.send(pid, os.getpid(), signal.SIGKILL)
+
+
+def _written_files(command: SpawnedProcess) -> tuple[str, ...]:
+    """Returns the files that the live processes of a command are writing, by their names in its scratch directory."""
+    pids = [pid for pid in command.pids() if process_tree.would_go_on(pid)]
+    names = written_below(pids, command.scratch)
+    if (changes := command.image_changes) and (kept := changes.kept_directory()):  # These are moved there afterwards.
+        names += (os.path.normpath(f"./{changes.project_directory()}/{name}") for name in written_below(pids, kept))
+    return tuple(names)

@@ -1,60 +1,92 @@
-"""Notices what a command writes above its scratch directory, as to `../results`. Standard library only.
+"""Gives each scratch directory a parent of its own, and finds what a task has left there. Standard library only.
 
-That directory holds the scratch directories of all slots, and nothing else in it is ever collected. Such files are only
-named, and not removed, since the monitor cannot know which of the running tasks has written them.
+```
+scratch/SLOT/                 the parent; only the tasks of this slot reach it as `..`, one after the other
+scratch/SLOT/task/            the scratch directory
+scratch/SLOT/task.packages/   likewise `task.project` and `task.root`
+```
+
+The parent is looked at after each task, and not made read-only: modes do not stop root.
 """
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
-import time
-from itertools import islice
+import stat
 
-from depalma.agent.monitor import attempt_packages
-from depalma.agent.monitor.image_changes import entries_of, first_names
-
-#: CLOCK_REALTIME_COARSE, by which Linux stamps files. It is a few milliseconds behind `time.time`.
-CLOCK_OF_FILES = 5
-#: The slots of workers, the neighbours of any slot, such as `3.root`, and the directory of shipping/loading.py.
-_OURS = re.compile(r"w\d+|w?\d+\.(packages|project|root)(\.[0-9a-f]+)?|shipped")
-#: A longer search would hold up the monitor at the end of each command.
-_MOST_ENTRIES = 200
+SCRATCH_NAME = "task"
+#: Stray files are moved to this directory of the scratch directory, so that the failed task's user can fetch them.
+KEPT_IN = "above-scratch"
+_OURS = re.compile(rf"{SCRATCH_NAME}(\.packages|\.project|\.root(\.[0-9a-f]{{16}})?)?")
+#: A parent without strays gets this time of change. While it has it, one system call tells that nothing is new.
+_CLEAN_AT_NS = 10**18
+_MOST_NAMED = 5
 
 
-class StrayFiles:
-    """Is made just before a command starts. `slots` is the directory above its scratch directory."""
-
-    def __init__(self, slots: str) -> None:
-        self._slots = slots
-        self._since_ns = time.clock_gettime_ns(CLOCK_OF_FILES)
-
-    def warning(self) -> str:
-        """Returns the warning for the strays that have changed since then; empty if there are none."""
-        strays = (entry for entry in entries_of(self._slots) if not _is_ours(entry))
-        changed = sorted(f"../{name}" for name in self._changed(list(islice(strays, _MOST_ENTRIES))))
-        if not changed:
-            return ""
-        return (
-            f"this task, or another one on its host, has written above its scratch directory: {first_names(changed)}; "
-            "such files are not kept, and later tasks may find them; write below $DEPALMA_SCRATCH instead"
-        )
-
-    def _changed(self, entries: list[os.DirEntry[str]]) -> set[str]:
-        """Searches breadth first. Returns the names of those entries which have changed, or have something that has."""
-        changed = set()
-        pending = [(entry.name, entry) for entry in entries]
-        for top, entry in pending:  # The list grows meanwhile.
-            with contextlib.suppress(OSError):
-                if entry.stat(follow_symlinks=False).st_ctime_ns >= self._since_ns:
-                    changed.add(top)
-                elif entry.is_dir(follow_symlinks=False):
-                    pending += ((top, below) for below in islice(entries_of(entry.path), _MOST_ENTRIES - len(pending)))
-        return changed
+def scratch_in(parent: str) -> str:
+    """Returns the scratch directory of the slot that has this directory."""
+    return f"{parent}/{SCRATCH_NAME}"
 
 
-def _is_ours(entry: os.DirEntry[str]) -> bool:
-    if entry.name.isdigit():  # Unlike `../2024`, the slot of a command has this neighbour.
-        return os.path.lexists(entry.path + attempt_packages.SUFFIX)
-    return bool(_OURS.fullmatch(entry.name))
+def strays(parent: str) -> list[str]:
+    """Returns the names in a parent that are not ours. One that is missing or locked is mended. Errors: OSError."""
+    try:
+        status = os.lstat(parent)
+        if not stat.S_ISDIR(status.st_mode):
+            os.unlink(parent)
+            raise FileNotFoundError(parent)
+    except FileNotFoundError:
+        os.makedirs(parent, 0o700, exist_ok=True)
+        return []
+    if status.st_mode & 0o700 != 0o700:
+        os.chmod(parent, 0o700)
+    if status.st_mtime_ns == _CLEAN_AT_NS:
+        return []
+    os.utime(parent, ns=(_CLEAN_AT_NS, _CLEAN_AT_NS))  # This comes first, so that no entry slips in unseen.
+    names = sorted(name for name in os.listdir(parent) if not _OURS.fullmatch(name))
+    if names:
+        os.utime(parent)
+    return names
+
+
+def clear(parent: str, trash: str, *, keeps: bool = False) -> str:
+    """Moves the strays of a parent to the trash, or with `keeps` into the scratch directory, if that is possible.
+
+    Returns the error of the task that has left them; empty if there are none. Errors: OSError, but not with `keeps`:
+    the task has to fail in any case, and the call before the next task tries again.
+    """
+    names = []
+    try:
+        if names := strays(parent):
+            place = _move(parent, names, trash)
+            if keeps and not os.path.islink(scratch_in(parent)):
+                os.rename(place, f"{scratch_in(parent)}/{KEPT_IN}")
+    except OSError:
+        if not keeps:
+            raise
+    return error_for(names) if names else ""
+
+
+def _move(parent: str, names: list[str], trash: str) -> str:
+    """Moves entries of a parent into a new directory of the trash, and returns that."""
+    place = f"{trash}/{os.urandom(8).hex()}.strays"
+    os.mkdir(place, 0o700)
+    for name in names:
+        try:
+            os.rename(f"{parent}/{name}", f"{place}/{name}")
+        except FileNotFoundError:  # A thread of the task has removed it meanwhile.
+            continue
+        except PermissionError:  # A directory that must not be written cannot be moved either.
+            os.chmod(f"{parent}/{name}", 0o700)
+            os.rename(f"{parent}/{name}", f"{place}/{name}")
+    return place
+
+
+def error_for(names: list[str]) -> str:
+    """Returns the error of a task that has left these strays."""
+    listed = ", ".join(f"../{name}" for name in names[:_MOST_NAMED]) + (" and more" if names[_MOST_NAMED:] else "")
+    return (
+        f"it has written above its scratch directory: {listed}; write below $DEPALMA_SCRATCH, "
+        "or send the directory above as a project with --project .."
+    )

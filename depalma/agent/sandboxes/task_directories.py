@@ -24,6 +24,7 @@ from pathlib import Path
 
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.directory.agent_directory import move, opened_directory, remove_recursively
+from depalma.agent.monitor.stray_files import scratch_in
 from depalma.agent.sandboxes.leftover_output import keep_left_output
 from depalma.agent.scratch.staging import name_of
 from depalma.model import AttemptRef
@@ -62,6 +63,14 @@ class TaskDirectory:
 
         This does nothing here, since tasks outside of sandboxes write there directly. `UserDirectory` overrides it.
         """
+
+    def keep_scratch(self, slot: str, ref: AttemptRef) -> None:
+        """Moves the scratch directory of a dead worker to where that of an ended attempt belongs."""
+        with contextlib.suppress(OSError), opened_directory(f"{self.scratch}/{slot}") as parent:
+            self._keep_directory(scratch_in(parent), f"{self._root}/staged/{name_of(ref)}.done")
+
+    def _keep_directory(self, source: str, target: str) -> None:
+        move(source, target)
 
     def collect_slot(self, slot: str) -> None:
         """Moves the spools and the scratch directory of a dead worker to their places in the agent's directory.
@@ -137,6 +146,9 @@ class UserDirectory(TaskDirectory):
         self._take("spool", f"{slot}.err", stat.S_ISREG)
         self._take("spool", f"{slot}.order", stat.S_ISREG)
         self._take("scratch", slot, stat.S_ISDIR)
+
+    def _keep_directory(self, source: str, target: str) -> None:
+        self._move_out(source, target, stat.S_ISDIR)
 
     def _take(self, part: str, name: str, is_wanted: Callable[[int], bool]) -> None:
         self._move_out(f"{self._parts[part]}/{name}", f"{self._root}/{part}/{name}", is_wanted)

@@ -16,7 +16,7 @@ from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.needs import Need
 from depalma.agent.host.host_facts import printable
 from depalma.agent.hub.cache import HubVerifier
-from depalma.agent.hub.prepared_data import confusion_warning
+from depalma.agent.hub.prepared_data import confusion_problem
 from depalma.agent.projects.needs import ProjectSnapshotNeed
 from depalma.agent.scratch.fetch_faults import fault_of
 from depalma.agent.scratch.left_file_fetcher import LeftFileFetcher
@@ -24,12 +24,10 @@ from depalma.agent.scratch.needs import StagedFilesNeed
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.errors import ArchiveError, DepalmaError
-from depalma.files.names import left_out_text
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import INHERITED, RankFiles
-from depalma.model.jobs import checkpoint_dependency, trees_of
-from depalma.model.path_claims import data_claims, start_of
-from depalma.model.protocol import JobOutput
+from depalma.model.jobs import JobSpec, checkpoint_dependency, trees_of
+from depalma.model.path_claims import below, data_paths, is_within, start_of
 
 log = logging.getLogger(__name__)
 
@@ -99,13 +97,13 @@ class AttemptInputs:
             )
 
     async def _stage(self, attempt: ev.LocalAttempt) -> None:
-        """Fetches all files that an attempt starts with, lays out its scratch directory, and passes on warnings."""
+        """Fetches all files that an attempt starts with, and lays out its scratch directory."""
         spec, template = attempt.job.spec, attempt.job.template
         files = InputFiles(
             source=await self._snapshot_of(attempt),
             start_in=start_of(spec),
             checkpoint=spec.checkpoint,
-            inherits_checkpoint=checkpoint_dependency(spec) is not None,
+            seeding_jobs=_seeding_jobs(spec),
         )
         await self._add_data(files, attempt)
         with contextlib.ExitStack() as pins:
@@ -118,22 +116,17 @@ class AttemptInputs:
                 with _errors_about(f"the output files of job {output.source}", output.digest):
                     if output.problem:
                         raise ArchiveError(output.problem)
-                    with self._dispensing_with(output, attempt.ref):
-                        digest = await self._fetch_left(output, attempt.ref, pins) if output.left_on else output.digest
-                        files.add_job_output(output, await fetched(digest))
+                    with contextlib.suppress(DepalmaError) if output.is_optional else contextlib.nullcontext():
+                        packed = await self._left_files.fetch(output, pins) if output.left_on else output
+                        files.job_outputs.append((output, await fetched(packed.digest)))
             with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
                 files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
-                warnings = await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
+                await asyncio.to_thread(self._staging.place_files, files, attempt.ref)
             if spec.checkpoint and attempt.argument.checkpoint:
-                left_out = await self._place_version(attempt, fetched)
-                warnings["checkpoint links"] = left_out_text("the checkpoint directory", left_out)
-        for topic, text in warnings.items():
-            self._deliver(ev.WarnUser(attempt.ref, topic, text))
+                await self._place_version(attempt, fetched)
 
-    async def _place_version(
-        self, attempt: ev.LocalAttempt, fetched: Callable[[str], Awaitable[Path]]
-    ) -> dict[str, str]:
-        """Gives an attempt the version that it resumes from. Returns what had to be left out, with the reasons.
+    async def _place_version(self, attempt: ev.LocalAttempt, fetched: Callable[[str], Awaitable[Path]]) -> None:
+        """Gives an attempt the version that it resumes from.
 
         Each rank of a job over several hosts gets the files of all, as on a shared file system, and its own come last.
         """
@@ -148,38 +141,15 @@ class AttemptInputs:
                 (own if is_own else foreign).append(await fetched(files.digest))
         with_outputs = given.checkpoint_origin != INHERITED
         with _errors_about("the checkpoint", given.checkpoint):
-            return await asyncio.to_thread(
+            await asyncio.to_thread(
                 self._staging.place_version, own, foreign, attempt.ref, spec.checkpoint, with_outputs=with_outputs
             )
 
-    async def _fetch_left(self, output: JobOutput, ref: AttemptRef, pins: contextlib.ExitStack) -> str:
-        """Fetches and pins the archive of the files that another job has left on a host, and returns its digest.
-
-        A warning from the packing of those files is passed on to the user of the attempt `ref`.
-        """
-        packed = await self._left_files.fetch(output, pins)
-        if packed.warning:
-            self._warn_about(output, ref, packed.warning)
-        return packed.digest
-
-    @contextlib.contextmanager
-    def _dispensing_with(self, output: JobOutput, ref: AttemptRef) -> Iterator[None]:
-        """Turns an error into a warning if the attempt may run without these files."""
-        try:
-            yield
-        except DepalmaError as error:
-            if not (output.is_optional or (output.may_be_gone and isinstance(error, ArchiveError))):
-                raise
-            missing = "the unnamed files" if output.left_on else "the checkpoint"
-            self._warn_about(output, ref, f"the task runs without {missing}: {error}")
-
-    def _warn_about(self, output: JobOutput, ref: AttemptRef, text: str) -> None:
-        topic = f"{'files' if output.left_on else 'checkpoint'} of job {output.source}"
-        self._deliver(ev.WarnUser(ref, topic, printable(f"job:{output.source}: {text}")))
-
     async def _add_data(self, files: InputFiles, attempt: ev.LocalAttempt) -> None:
         """Unpacks the job's data sets, verifies those from the hub, and adds their directories to `files`."""
-        claims, user = data_claims(attempt.job.spec), attempt.job.template.proven_user
+        paths, user = data_paths(attempt.job.spec), attempt.job.template.proven_user
+        if problem := confusion_problem(attempt.job.spec.data, paths):
+            raise ArchiveError(problem)
         for data in attempt.job.spec.data:
             digest = data.tree.digest if data.tree else ""
             with _errors_about(f"data set {data.name}", digest):
@@ -188,12 +158,10 @@ class AttemptInputs:
                     verified = await self._hub_verifier.files_in(directory, data.repository, data.hub)
                     files.from_hub.append(verified)
                     directory = verified.directory
-                    if data in claims and data.pattern and not data.path:  # `ORG/NAME` has all parts of the commit.
-                        directory = Path(posixpath.relpath(f"/{verified.snapshot}", f"/{claims[data].path}/.."))
-            if data in claims:
-                files.data_sets[claims[data]] = directory
-        if warning := confusion_warning(attempt.job.spec.data, claims):
-            self._deliver(ev.WarnUser(attempt.ref, "data sets of the hub", warning))
+                    if data in paths and data.pattern and not data.path:  # `ORG/NAME` has all parts of the commit.
+                        directory = Path(posixpath.relpath(f"/{verified.snapshot}", f"/{paths[data]}/.."))
+            if data in paths:
+                files.data_sets[paths[data]] = data.name, directory
 
     def _attempts_with_tree(self, digest: str, user: str) -> set[AttemptRef]:
         """Returns a user's attempts on this host whose jobs use the data set or project snapshot with this digest."""
@@ -204,6 +172,13 @@ class AttemptInputs:
     def _on_tree_removed(self, digest: str, user: str) -> None:
         """Tells the core that an unpacked directory was evicted, so that a project snapshot is unpacked again."""
         self._deliver(ev.Evicted(ProjectSnapshotNeed(user, digest)))
+
+
+def _seeding_jobs(spec: JobSpec) -> frozenset[int]:
+    """Returns the jobs whose files may be in a job's checkpoint directory: by `job:N=DIR`, or by `DIR=job:N`."""
+    inherited = checkpoint_dependency(spec)
+    directed = (one for one in spec.after if one.files and is_within(below(start_of(spec), one.files), spec.checkpoint))
+    return frozenset(one.job for one in (inherited, *directed) if one is not None)
 
 
 @contextlib.contextmanager

@@ -12,10 +12,14 @@ from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.blobs.trees import FETCH_FOR_S
 from depalma.blob_files.errors import BadBlob, UnknownBlob
 from depalma.errors import ArchiveError
-from depalma.model.blob_protocol import FILES_GONE, NOT_PACKED, PACKED_FOR_S, LeftFilesWanted, Packed
+from depalma.model.blob_protocol import FILES_GONE, HOST_AWAY, NOT_PACKED, PACKED_FOR_S, LeftFilesWanted, Packed
 from depalma.model.protocol import JobOutput
 
 _PAUSE_S = 0.25
+
+
+class HostAway(BlobUnavailable):
+    """The host that has the files does not answer, and may come back."""
 
 
 class LeftFileFetcher:
@@ -58,6 +62,8 @@ class LeftFileFetcher:
             except (BadBlob, UnknownBlob) as error:
                 if error.code == FILES_GONE:
                     raise ArchiveError(str(error)) from None
+                if error.code == HOST_AWAY:
+                    raise HostAway(str(error)) from None
                 if error.code == NOT_PACKED or time.monotonic() > answered_s + FETCH_FOR_S:
                     raise BlobUnavailable(str(error)) from None
             else:

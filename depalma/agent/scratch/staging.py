@@ -26,6 +26,7 @@ from depalma.agent.checkpoints.directory import CheckpointDirectory, FileState, 
 from depalma.agent.directory.agent_directory import remove_recursively
 from depalma.agent.leftovers import leftover_files, live_files
 from depalma.agent.monitor import scratch_links
+from depalma.agent.monitor.stray_files import SCRATCH_NAME
 from depalma.agent.scratch import content_hashes, scratch_walk
 from depalma.agent.scratch.content_hashes import Hashes
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout, remove_entry, restore_links
@@ -62,13 +63,6 @@ class _Committed(NamedTuple):
 _NOTHING_COMMITTED = _Committed("", set(), {})
 
 
-class PackedOutputs(NamedTuple):
-    """The outputs of an attempt."""
-
-    archive: Path | None  #: None if nothing matches
-    left_out: dict[str, str]  #: the reasons, by name
-
-
 class StagingDirectory:
     """The directory `staged`. All methods block, and are to be called in a thread."""
 
@@ -76,8 +70,9 @@ class StagingDirectory:
         self._root = root / "staged"
         self._output = root / "output"
         #: A regular expression for where tasks have their scratch directories, in sandboxes and outside of them.
-        tops = "|".join(map(re.escape, (str(root), os.path.realpath(root), scratch_links.TOP)))
-        self._scratch = f"({tops})(/[^/]+/[^/]+/work)?/scratch/[^/]+"
+        roots = "|".join(map(re.escape, (str(root), os.path.realpath(root))))
+        in_slot = rf"({roots})(/[^/]+/[^/]+/work)?/scratch/[^/]+(/{SCRATCH_NAME}(\.project)?)?"
+        self._scratch = f"{in_slot}|{re.escape(scratch_links.DIRECTORY)}/[^/]+"
         self._committed: dict[AttemptRef, _Committed] = {}
         self._input_hashes: dict[AttemptRef, Hashes] = {}  #: until they are compared, after the attempt has ended
         self._packed: dict[AttemptRef, set[_Version]] = {}  #: outputs that the cluster does not have yet
@@ -90,20 +85,19 @@ class StagingDirectory:
             remove_recursively(self._root)
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
 
-    def place_files(self, files: InputFiles, ref: AttemptRef) -> dict[str, str]:
-        """Makes the scratch directory of an attempt. Returns warnings by topic. Errors: ArchiveError, OSError."""
+    def place_files(self, files: InputFiles, ref: AttemptRef) -> None:
+        """Makes the scratch directory of an attempt. Errors: ArchiveError, OSError."""
         target = self._root / name_of(ref)
         remove_recursively(target)
         with tempfile.TemporaryDirectory(prefix=".", dir=self._root) as name:
             building = Path(name)
-            warnings = ScratchLayout(files, building / "scratch", building / "next").build()
+            ScratchLayout(files, building / "scratch", building / "next").build()
             (building / "scratch").rename(target)
         target.chmod(0o700)
         # Unlike msgspec, `json` can hold names that are not UTF-8.
         versions = list(map(_version, walker.walk(str(target))))
         self._given_file(ref).write_text(json.dumps([versions, files.source is not None]))
         self._input_hashes[ref] = _hash_inputs(target, files.source)
-        return warnings
 
     def _given_file(self, ref: AttemptRef) -> Path:
         return self._root / f"{name_of(ref)}.given"
@@ -134,11 +128,11 @@ class StagingDirectory:
 
     def place_version(
         self, own: list[Path], foreign: list[Path], ref: AttemptRef, name: str, *, with_outputs: bool
-    ) -> dict[str, str]:
+    ) -> None:
         """Puts a version into the scratch directory that `place_files` has made. Errors: ArchiveError, OSError.
 
         `name` is the checkpoint directory. Of the archives, those of other ranks are `foreign`, and a later one wins.
-        Returns the data sets and links in that directory that had to be left out, with the reasons.
+        A version `with_outputs` is the task's own, and any other is inherited.
         """
         scratch = self._root / name_of(ref)
         target = scratch / name
@@ -159,7 +153,7 @@ class StagingDirectory:
             versions = {_version(found) for found in files if not found.is_directory}
             hashes = content_hashes.of_files(found._replace(name=found.name[len(name) + 1 :]) for found in files)
             self._committed[ref] = _Committed(name, versions, hashes, modes_of(walker.walk(str(target))))
-            return restore_links(former, target)
+            restore_links(former, target, is_own=with_outputs)
 
     def _add_given(self, ref: AttemptRef, entries: Iterable[Found]) -> None:
         given = self._given(ref)
@@ -174,11 +168,15 @@ class StagingDirectory:
     def outputs_so_far(
         self, ref: AttemptRef, scratch: str, globs: tuple[str, ...], checkpoint: str
     ) -> dict[str, Found]:
-        """Returns the named outputs that an attempt has written outside its checkpoint directory. Errors: OSError."""
+        """Returns the named outputs that an attempt has written outside its checkpoint directory.
+
+        Errors: ArchiveError, OSError.
+        """
         if not globs:
             return {}
         outputs = task_files.Outputs(scratch, scratch_walk.readable(scratch), self._scratch, self.was_given(ref))
         outputs.add_matching(globs)
+        outputs.check_whole()
         return {name: found for name, found in outputs.members.items() if not f"{name}/".startswith(f"{checkpoint}/")}
 
     def note_committed(
@@ -217,26 +215,26 @@ class StagingDirectory:
         """Returns the scratch directory of an attempt that has ended."""
         return self._root / f"{name_of(ref)}.done"
 
-    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> PackedOutputs:
-        """Makes an archive of an attempt's outputs. Errors: ArchiveError, OSError."""
+    def pack_outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> Path | None:
+        """Makes an archive of an attempt's outputs; none if nothing matches. Errors: ArchiveError, OSError."""
         directory = self.ended(ref)
         directory.mkdir(mode=0o700, exist_ok=True)  # if it wrote nothing; missing outputs are reported below
         outputs = self._outputs(ref, globs)
+        outputs.check_whole()
         outputs.check_named(globs)
-        members, left_out = outputs.members, outputs.left_out
+        members = outputs.members
         if not members:
-            return PackedOutputs(None, left_out)
+            return None
         # Here `sweep` removes it if it is not taken.
         archive = self._root / f"{name_of(ref)}.outputs"
         try:
             with open(archive, "wb") as file:
-                task_files.write_archive(members.items(), file, os.path.realpath(directory), left_out=left_out)
-            outputs.check_named(globs)  # again, for a file that did not stop changing
+                task_files.write_archive(members.items(), file, os.path.realpath(directory))
         except BaseException:
             archive.unlink(missing_ok=True)  # at once, since the disk may be full
             raise
-        self._packed[ref] = {_version(found) for name, found in members.items() if name not in left_out}
-        return PackedOutputs(archive, left_out)
+        self._packed[ref] = set(map(_version, members.values()))
+        return archive
 
     def _outputs(self, ref: AttemptRef, globs: tuple[str, ...]) -> task_files.Outputs:
         """Returns the selection of an ended attempt's files that its job's output patterns name."""

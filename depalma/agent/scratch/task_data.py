@@ -18,7 +18,6 @@ from depalma.agent.output.output_tails import OutputTails
 from depalma.agent.scratch.fetch_faults import fault_of
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.errors import ArchiveError, DepalmaError
-from depalma.files.names import left_out_text
 from depalma.files.task_files import NotWritten
 from depalma.model import AttemptRef, Payload
 from depalma.model.digests import is_chunked
@@ -176,24 +175,20 @@ class TaskData:
                 self._deliver(ev.WarnUser(action.attempt, ev.AWAITS_ROOM, ""))
 
     async def _pack_outputs(self, action: ev.Upload) -> tuple[Path | None, tuple[int, ...]]:
-        """Packs an ended attempt's output files, and warns its user of any that are left out.
+        """Packs an ended attempt's output files.
 
         Returns the archive, if any file matches, and the positions of the named outputs that the task did not write.
         Those are an error unless `action.may_lack_outputs`. Errors: ArchiveError, OSError.
         """
         pack = partial(self._staging.pack_outputs, action.attempt)
-        unwritten: tuple[int, ...] = ()
         try:
-            packed, left_out = await asyncio.to_thread(pack, action.outputs)
+            return await asyncio.to_thread(pack, action.outputs), ()
         except NotWritten as error:
             if not action.may_lack_outputs:
                 raise
             unwritten = tuple(position for position, name in enumerate(action.outputs) if name in error.names)
             others = tuple(name for name in action.outputs if name not in error.names)
-            packed, left_out = await asyncio.to_thread(pack, others)
-        if left_out:
-            self._deliver(ev.WarnUser(action.attempt, "output files", left_out_text("the outputs", left_out)))
-        return packed, unwritten
+            return await asyncio.to_thread(pack, others), unwritten
 
     def _result_file(self, action: ev.Upload) -> Path:
         return self._blobs.cache.directory.with_name("out") / action.digest

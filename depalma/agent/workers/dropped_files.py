@@ -10,8 +10,9 @@ from time import clock_gettime_ns, sleep, time_ns  # by name: a task may patch t
 
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
-from depalma.agent.monitor.stray_files import CLOCK_OF_FILES
 
+#: CLOCK_REALTIME_COARSE, by which Linux stamps files. It is a few milliseconds behind `time.time`.
+CLOCK_OF_FILES = 5
 #: The clock of files ticks at least every 10 ms.
 _LONGEST_TICK_MS = 10
 

@@ -72,7 +72,7 @@ def result(
     """Fetch the files of a job, or print what its function returned.
 
     --output saves the files that the job was asked to keep, or else the checkpoint and the files that its tasks left:
-    those of one task in DIR, those of several in DIR/INDEX. A running task gives its files as they are now. Only
+    those of one task in DIR, those of an array in DIR/INDEX. A running task gives its files as they are now. Only
     --force replaces files.
 
     Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
@@ -137,8 +137,8 @@ def _get_files(
 ) -> None:
     """Downloads the files of one task, or of all tasks of a job, into `directory`, and prints where they are.
 
-    If the host of one of several tasks is out of reach, the other tasks are still saved. The process then exits with 1,
-    unless that task is a rank which has left the outputs to another one.
+    If the host of one of several tasks is out of reach or lacks files, the rest is still saved. The process then exits
+    with 1, unless that task is a rank which has left the outputs to another one.
 
     Errors: Failure if there are no files, or if they cannot be unpacked.
     """
@@ -154,7 +154,7 @@ def _get_files(
         why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
         why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
         raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
-    alone = index is not None or view["tasks"]["total"] == 1
+    alone = index is not None or result_files.is_single(view)
     rows, is_complete = [], True
     placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
     has_ranks = (view["asked"] or {}).get("hosts", 0) > 1
@@ -179,6 +179,10 @@ def _get_files(
                 rows.append({"task": task["id"], "folder": str(target)})
         except (ArchiveError, OSError) as error:
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
+        except result_files.FilesMissing as error:
+            rows.append({"task": task["id"], "folder": str(target)})
+            warn(str(error))
+            is_complete = is_complete and task["id"] in dispensable
         except Rejected as error:
             if alone or error.code != "log_unavailable":
                 raise

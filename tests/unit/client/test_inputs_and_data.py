@@ -9,7 +9,7 @@ import pytest
 from depalma.agent.scratch.scratch_layout import InputFiles, ScratchLayout
 from depalma.client.specs import command_job
 from depalma.errors import ArchiveError, Rejected
-from depalma.model.path_claims import data_claims
+from depalma.model.path_claims import data_paths
 from tests.support.directories import write_files
 
 
@@ -39,15 +39,15 @@ def test_the_client_and_the_host_agree(tmp_path: Path, monkeypatch, data: str, i
     with command_job(["true"], options={"inputs": [inputs]}).inputs as packed:
         packed.seek(0)
         (tmp_path / "archive").write_bytes(packed.read())
-    (claim,) = data_claims(command_job(["true"], options={"data": data}).spec).values()
-    files = InputFiles(inputs=tmp_path / "archive", data_sets={claim: tmp_path / "tree"})
+    (path,) = data_paths(command_job(["true"], options={"data": data}).spec).values()
+    files = InputFiles(inputs=tmp_path / "archive", data_sets={path: ("ds", tmp_path / "tree")})
     on_host = ScratchLayout(files, tmp_path / "top", tmp_path / "spare")
     both = {"inputs": [inputs], "data": data}
 
     if is_refused:
-        with pytest.raises(ArchiveError, match="both an input and a data set"):
+        with pytest.raises(ArchiveError, match=r"both have .*=NAME"):
             on_host.build()
-        with pytest.raises(Rejected, match="both an input and a data set") as refusal:
+        with pytest.raises(Rejected, match=r"both have .*=NAME") as refusal:
             command_job(["true"], options=both)
         assert refusal.value.code == "bad_field"
     else:

@@ -1,32 +1,59 @@
-"""What a command writes above its scratch directory is named."""
+"""What a task leaves above its scratch directory is found, and never reaches the next task."""
 
-import time
+import os
+from pathlib import Path
 
-from depalma.agent.monitor import attempt_packages
+import pytest
+
+from depalma.agent.directory.agent_directory import opened_directory
+from depalma.agent.monitor import attempt_packages, stray_files
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.agent.monitor.stray_files import CLOCK_OF_FILES, StrayFiles
+from depalma.agent.monitor.spawner import SlotDirectories
 from depalma.agent.workers.project_copy import COPY_SUFFIX
 
 
-def test_the_agents_own_directories_are_no_strays(tmp_path):
-    strays = StrayFiles(str(tmp_path))
-    suffixes = "", ROOT_SUFFIX, f"{ROOT_SUFFIX}.0a1b", attempt_packages.SUFFIX, COPY_SUFFIX
-    for name in ("shipped", *(slot + suffix for slot in ("12", "w3") for suffix in suffixes)):
-        (tmp_path / name).mkdir()
-    assert strays.warning() == ""
-    (tmp_path / "12.csv").touch()
-    (tmp_path / "2024").mkdir()
-    assert ": ../12.csv, ../2024;" in strays.warning()
+@pytest.fixture
+def parent(tmp_path: Path) -> Path:
+    (tmp_path / "trash").mkdir()
+    Path(stray_files.scratch_in(f"{tmp_path}/3")).mkdir(parents=True)
+    return tmp_path / "3"
 
 
-def test_an_earlier_stray_is_named_only_if_it_is_written_again(tmp_path):
-    score = tmp_path / "results/run/score"
-    score.parent.mkdir(parents=True)
-    score.touch()
-    written_ns = time.time_ns()
-    while time.clock_gettime_ns(CLOCK_OF_FILES) <= written_ns:
+def clear(parent: Path, *, keeps: bool = True) -> str:
+    return stray_files.clear(str(parent), str(parent.with_name("trash")), keeps=keeps)
+
+
+def test_the_agents_own_directories_are_no_strays(parent):
+    for suffix in (ROOT_SUFFIX, f"{ROOT_SUFFIX}.{'0a' * 8}", attempt_packages.SUFFIX, COPY_SUFFIX):
+        os.mkdir(stray_files.scratch_in(str(parent)) + suffix)
+    assert clear(parent) == ""
+    (parent / "task.csv").touch()
+    assert stray_files.strays(str(parent)) == stray_files.strays(str(parent)) == ["task.csv"]
+
+
+@pytest.mark.parametrize("keeps", [True, False])
+def test_strays_are_blamed_once_and_kept_for_their_task(parent, keeps):
+    (parent / "results").mkdir()
+    (parent / "results/score").write_text("1")
+    assert ": ../results;" in clear(parent, keeps=keeps)
+    assert (clear(parent), os.listdir(parent)) == ("", ["task"])
+    assert (parent / "task/above-scratch/results/score").exists() == keeps
+
+
+def test_a_link_in_place_of_the_parent_is_not_followed(parent, tmp_path):
+    parent.rename(tmp_path / "elsewhere")
+    (tmp_path / "elsewhere/precious").touch()
+    parent.symlink_to("elsewhere")
+    with opened_directory(str(tmp_path)) as top, pytest.raises(NotADirectoryError), opened_directory(f"{top}/3/task"):
         pass
-    strays = StrayFiles(str(tmp_path))
-    assert strays.warning() == ""
-    score.write_text("new")
-    assert ": ../results;" in strays.warning()
+    assert (clear(parent), os.listdir(parent)) == ("", [])
+    assert (tmp_path / "elsewhere/precious").exists()
+
+
+def test_a_slot_that_is_planned_without_a_parent_leaves_its_neighbours_alone(tmp_path):
+    """That happens during an upgrade, as long as the monitor of 0.6 runs."""
+    slots, flat = SlotDirectories(str(tmp_path), 100), f"{tmp_path}/scratch/3"
+    (tmp_path / "scratch/4").mkdir()
+    slots.note_plan(3, flat.encode())
+    assert (slots.scratch_of(3), (tmp_path / "scratch/4").exists()) == (flat, True)
+    assert slots.scratch_of(5) == f"{tmp_path}/scratch/5/task"

@@ -1,4 +1,4 @@
-"""What an attempt finds when several claims overlap its checkpoint directory."""
+"""What an attempt finds when its files overlap."""
 
 from __future__ import annotations
 
@@ -10,8 +10,6 @@ from depalma.agent.checkpoints.directory import CheckpointDirectory
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.errors import ArchiveError
-from depalma.model.jobs import DataVersion, JobSpec
-from depalma.model.path_claims import data_claims, linked_in_checkpoint
 from depalma.model.protocol import JobOutput
 from depalma.model.task_parts import Part
 from tests.support.directories import write_files
@@ -19,123 +17,75 @@ from tests.unit.agent.scratch.test_staging import archive_of
 
 REF = (9, 0, 1)
 SCRATCH = "staged/9.0.1"
-WITH_DATA = JobSpec(kind="command", checkpoint="ckpt", data=(DataVersion("base", path="ckpt/in/base"),))
-(BASE,) = data_claims(WITH_DATA).values()
+BASE = "ckpt/in/base"
 
 
-def place(root: Path, files: InputFiles) -> tuple[set[str], str]:
-    """Returns the names of the attempt's files, and its warnings."""
-    warnings = StagingDirectory(root).place_files(files, REF)
-    names = {str(path.relative_to(root / SCRATCH)) for path in (root / SCRATCH).rglob("*") if path.is_file()}
-    return names, "\n".join(warnings.values())
+def place(root: Path, files: InputFiles) -> dict[str, bytes]:
+    """Returns the files of the attempt."""
+    StagingDirectory(root).place_files(files, REF)
+    top = root / SCRATCH
+    return {str(path.relative_to(top)): path.read_bytes() for path in top.rglob("*") if path.is_file()}
 
 
-def test_the_checkpoint_of_another_job_is_set_aside_with_its_stray_files(tmp_path: Path) -> None:
-    files = InputFiles(start_in="app", checkpoint="app/ckpt")
-    stray = archive_of(tmp_path / "stray", {"app/ckpt/late": b"", "app/log": b""})
-    files.add_job_output(
-        JobOutput(7, "", "app/ckpt", at_top=True, part=Part.CHECKPOINT), archive_of(tmp_path / "a", {"epoch": b""})
-    )
-    files.add_job_output(JobOutput(7, "", ".", at_top=True, is_optional=True, part=Part.LEFT), stray)
-
-    names, warning = place(tmp_path, files)
-
-    assert names == {"app/ckpt.job-7/epoch", "app/ckpt.job-7/late", "app/log"}
-    assert warning.endswith("--checkpoint ckpt=job:7")
+def of_job(root: Path, job: int, part: Part, files: dict[str, bytes], directory: str = ".") -> tuple[JobOutput, Path]:
+    return JobOutput(job, "", directory, part=part), archive_of(root / f"{job}-{part.name}", files)
 
 
-@pytest.mark.parametrize(
-    ("directory", "name", "is_warned"),
-    [
-        (".", "ckpt/a", True),
-        ("ckpt", "a", False),
-        ("ckpt/0", "a", False),
-    ],
-)
-def test_other_files_of_a_job_seed_it_silently_only_if_asked_to(
-    tmp_path: Path, directory: str, name: str, is_warned: bool
-) -> None:
-    files = InputFiles(checkpoint="ckpt")
-    files.add_job_output(JobOutput(7, "", directory, part=Part.OUTPUTS), archive_of(tmp_path / "a", {name: b""}))
+@pytest.mark.parametrize("part", Part)
+def test_the_project_is_the_base_and_other_different_files_clash(tmp_path: Path, part: Part) -> None:
+    source = write_files(tmp_path / "source", {"a": b"old", "b": b"old"})
+    first = of_job(tmp_path, 7, part, {"a": b"new"})
+    equal, other = of_job(tmp_path, 8, part, {"a": b"new"}), of_job(tmp_path, 9, part, {"a": b"other"})
 
-    names, warning = place(tmp_path, files)
-
-    assert names == {str(Path(directory, name))}
-    assert ("--input job:7=NAME" in warning) == is_warned
+    assert place(tmp_path, InputFiles(source=source, job_outputs=[first, equal])) == {"a": b"new", "b": b"old"}
+    with pytest.raises(ArchiveError, match="job 9 and job 7 both have 'a'; keep them apart with --input job:9=NAME"):
+        place(tmp_path, InputFiles(source=source, job_outputs=[first, other]))
+    with pytest.raises(ArchiveError, match="job 7 and an input both have 'a'"):
+        place(tmp_path, InputFiles(inputs=other[1], job_outputs=[first]))
 
 
-def test_a_named_output_stays_in_place_when_the_checkpoint_around_it_is_set_aside(tmp_path: Path) -> None:
-    files = InputFiles(checkpoint="ckpt")
-    checkpoint = JobOutput(7, "", "ckpt", is_optional=True, part=Part.CHECKPOINT, task=2)
-    files.add_job_output(checkpoint, archive_of(tmp_path / "a", {"epoch": b""}))
-    files.add_job_output(
-        JobOutput(7, "", ".", part=Part.OUTPUTS, task=2), archive_of(tmp_path / "b", {"ckpt/best": b""})
-    )
+@pytest.mark.parametrize("step", [1, -1])
+def test_the_newest_part_of_a_task_has_the_file(tmp_path: Path, step: int) -> None:
+    parts = [of_job(tmp_path, 7, part, {"a": part.name.encode()}) for part in Part]
 
-    names, warning = place(tmp_path, files)
-
-    assert names == {"ckpt.job-7.2/epoch", "ckpt/best"}
-    assert "--checkpoint ckpt=job:7.2" in warning
+    assert place(tmp_path, InputFiles(job_outputs=parts[::step])) == {"a": b"LEFT"}
 
 
-def test_the_warning_says_when_several_checkpoints_are_set_aside(tmp_path: Path) -> None:
-    files = InputFiles(checkpoint="ckpt")
-    for job in (7, 8):
-        files.add_job_output(
-            JobOutput(job, "", "ckpt", part=Part.CHECKPOINT), archive_of(tmp_path / str(job), {"epoch": b""})
-        )
+def test_compiled_modules_do_not_clash(tmp_path: Path) -> None:
+    left = [of_job(tmp_path, job, Part.LEFT, {"__pycache__/m.pyc": b"%d" % job}) for job in (7, 8)]
 
-    assert "'ckpt.job-8', and those of the other jobs are beside it" in place(tmp_path, files)[1]
+    assert place(tmp_path, InputFiles(job_outputs=left)) == {"__pycache__/m.pyc": b"7"}
 
 
-def test_a_checkpoint_that_lands_inside_it_gets_the_option_that_goes_on(tmp_path: Path) -> None:
-    files = InputFiles(checkpoint="ckpt")
-    files.add_job_output(
-        JobOutput(7, "", "ckpt/ckpt", part=Part.CHECKPOINT), archive_of(tmp_path / "a", {"epoch": b""})
-    )
+@pytest.mark.parametrize("part", Part)
+def test_another_jobs_files_are_in_the_checkpoint_directory_only_if_asked_for(tmp_path: Path, part: Part) -> None:
+    files = InputFiles(start_in="app", checkpoint="app/ckpt", job_outputs=[of_job(tmp_path, 7, part, {"ckpt/a": b""})])
 
-    names, warning = place(tmp_path, files)
-
-    assert names == {"ckpt/ckpt/epoch"}
-    assert "--checkpoint ckpt=job:7" in warning
-    assert "job:7=NAME" not in warning
+    with pytest.raises(ArchiveError, match=r"job 7 has 'ckpt/a'.*job:7=NAME.*--checkpoint ckpt=job:7$"):
+        place(tmp_path, files)
+    files.seeding_jobs = frozenset([7])
+    assert place(tmp_path, files) == {"app/ckpt/a": b""}
 
 
-@pytest.mark.parametrize(("name", "is_warned"), [("ckpt/epoch", True), ("ckpt/.gitkeep", False), ("ckpt/sent", False)])
-def test_files_of_the_snapshot_seed_it_with_a_warning(tmp_path: Path, name: str, is_warned: bool) -> None:
-    source, inputs = write_files(tmp_path / "source", {name: b""}), archive_of(tmp_path / "a", {"ckpt/sent": b""})
+def test_the_project_and_inputs_seed_the_checkpoint(tmp_path: Path) -> None:
+    source, inputs = write_files(tmp_path / "source", {"ckpt/a": b""}), archive_of(tmp_path / "a", {"ckpt/b": b""})
 
-    names, warning = place(tmp_path, InputFiles(source=source, inputs=inputs, checkpoint="ckpt"))
-
-    assert names == {name, "ckpt/sent"}
-    assert ".depalmaignore" in warning if is_warned else not warning
+    assert place(tmp_path, InputFiles(source=source, inputs=inputs, checkpoint="ckpt")).keys() == {"ckpt/a", "ckpt/b"}
 
 
-def test_an_input_that_an_inherited_checkpoint_replaces_is_named(tmp_path: Path) -> None:
-    inputs = archive_of(tmp_path / "a", {"ckpt/config": b""})
-
-    assert "'ckpt/config'" in place(tmp_path, InputFiles(inputs=inputs, checkpoint="ckpt", inherits_checkpoint=True))[1]
-
-
-def test_a_file_in_its_place_fails_the_task_unless_it_is_a_stray_one(tmp_path: Path) -> None:
-    files = InputFiles(checkpoint="ckpt")
-    files.add_job_output(
-        JobOutput(7, "", ".", is_optional=True, part=Part.LEFT), archive_of(tmp_path / "a", {"ckpt": b""})
-    )
-
-    assert "left out of the inputs: 'ckpt'" in place(tmp_path, files)[1]
+def test_a_file_in_the_place_of_the_checkpoint_fails_the_task(tmp_path: Path) -> None:
     with pytest.raises(ArchiveError, match="the project is in its way"):
-        place(tmp_path, InputFiles(source=tmp_path / "a", checkpoint="ckpt/inner"))
+        place(tmp_path, InputFiles(source=write_files(tmp_path / "a", {"ckpt": b""}), checkpoint="ckpt/inner"))
 
 
 def test_links_that_no_version_holds_are_in_a_later_attempt(tmp_path: Path) -> None:
     source = write_files(tmp_path / "source", {"large": b"1", "ckpt/deleted": b""})
     (source / "ckpt/large").symlink_to("../large")
     staging, directory = StagingDirectory(tmp_path), tmp_path / SCRATCH / "ckpt"
-    staging.place_files(InputFiles(source=source, data_sets={BASE: source}, checkpoint="ckpt"), REF)
+    staging.place_files(InputFiles(source=source, data_sets={BASE: ("base", source)}, checkpoint="ckpt"), REF)
 
     version = archive_of(tmp_path / "version", {"epoch": b"2"})
-    assert not staging.place_version([version], [], REF, "ckpt", with_outputs=True)
+    staging.place_version([version], [], REF, "ckpt", with_outputs=True)
 
     assert [(directory / name).read_text() for name in ("large", "in/base/large", "epoch")] == ["1", "1", "2"]
     assert not (directory / "deleted").exists()
@@ -144,15 +94,20 @@ def test_links_that_no_version_holds_are_in_a_later_attempt(tmp_path: Path) -> N
 @pytest.mark.parametrize("name", ["in", "in/base", "in/base/own"])
 def test_a_data_set_replaces_no_committed_file(tmp_path: Path, name: str) -> None:
     staging = StagingDirectory(tmp_path)
-    staging.place_files(InputFiles(data_sets={BASE: tmp_path / "tree"}, checkpoint="ckpt"), REF)
+    staging.place_files(InputFiles(data_sets={BASE: ("base", tmp_path / "tree")}, checkpoint="ckpt"), REF)
 
     version = archive_of(tmp_path / "version", {name: b"2"})
-    assert list(staging.place_version([version], [], REF, "ckpt", with_outputs=True)) == ["in/base"]
+    with pytest.raises(ArchiveError, match=r"'in/base'.*=NAME"):  # It is another job's version.
+        staging.place_version([version], [], REF, "ckpt", with_outputs=False)
+
+    staging.place_files(InputFiles(data_sets={BASE: ("base", tmp_path / "tree")}, checkpoint="ckpt"), REF)
+    staging.place_version([version], [], REF, "ckpt", with_outputs=True)
     assert (tmp_path / SCRATCH / "ckpt" / name).read_text() == "2"
 
 
 def test_a_directory_with_only_a_data_set_is_empty(tmp_path: Path) -> None:
     """Otherwise a task that has deleted its state would commit an empty version."""
-    place(tmp_path, InputFiles(data_sets={BASE: tmp_path / "tree"}, checkpoint="ckpt"))
+    staging = StagingDirectory(tmp_path)
+    staging.place_files(InputFiles(data_sets={BASE: ("base", tmp_path / "tree")}, checkpoint="ckpt"), REF)
 
-    assert not CheckpointDirectory(str(tmp_path / SCRATCH), "ckpt", linked_in_checkpoint(WITH_DATA)).listing()
+    assert not CheckpointDirectory(str(tmp_path / SCRATCH), "ckpt", staging.was_given(REF)).listing()

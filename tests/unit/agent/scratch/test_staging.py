@@ -13,7 +13,6 @@ from depalma.agent.checkpoints.directory import CheckpointDirectory, NotReady
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.files import archive, task_files
-from depalma.model.path_claims import Claim, Kind
 from depalma.model.protocol import JobOutput
 from depalma.model.task_parts import Part
 from depalma.model.working_directory import DirectoryReport
@@ -72,10 +71,8 @@ def test_inputs_replace_what_a_project_has_and_follow_none_of_its_links(tmp_path
         source=source,
         start_in="app",
         inputs=archive_of(tmp_path / "inputs", {"a": b"new", ".depalma/start": b"2"}),
-        data_sets={Claim(Kind.DATA_SET, "app/images", "data set images"): tmp_path / "tree"},
-    )
-    files.add_job_output(
-        JobOutput(7, directory="out", part=Part.OUTPUTS), archive_of(tmp_path / "outputs", {"b": b"3"})
+        data_sets={"app/images": ("images", tmp_path / "tree")},
+        job_outputs=[(JobOutput(7, directory="out", part=Part.OUTPUTS), archive_of(tmp_path / "outputs", {"b": b"3"}))],
     )
 
     StagingDirectory(tmp_path).place_files(files, (1, 0, 1))

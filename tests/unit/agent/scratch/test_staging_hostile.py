@@ -1,4 +1,4 @@
-"""Output files of a task that means harm to its agent: what it leaves is packed or left out, and soon."""
+"""Output files of a task that means harm to its agent: what it leaves is packed or refused, and soon."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.scratch.staging import PackedOutputs, StagingDirectory
+from depalma.agent.scratch.staging import StagingDirectory
+from depalma.errors import ArchiveError
 from depalma.files import task_files
 from depalma.model.working_directory import DirectoryReport
 from tests.support.directories import output_members
@@ -26,7 +27,7 @@ def done(tmp_path: Path) -> Path:
     return directory
 
 
-def collect(done: Path, *globs: str) -> PackedOutputs:
+def collect(done: Path, *globs: str) -> Path | None:
     aside = done.rename(done.parent.parent / "aside")
     stage = StagingDirectory(aside.parent)  # which begins empty
     aside.rename(done)
@@ -46,7 +47,8 @@ def test_a_directory_in_a_directory_a_thousand_times_is_cut_off(done: Path) -> N
         here = below
     os.close(here)
 
-    assert list(collect(done, "a").left_out.values()) == ["deeper than 100 directories"]
+    with pytest.raises(ArchiveError, match="deeper than 100 directories"):
+        collect(done, "a")
     assert not done.exists()
 
 
@@ -55,7 +57,7 @@ def test_the_holes_of_a_huge_file_are_not_read(done: Path) -> None:
         os.ftruncate(file.fileno(), 1 << 42)
     begin_s = time.thread_time()
 
-    task_files.unpack(collect(done, "holes").archive, done)
+    task_files.unpack(collect(done, "holes"), done)
 
     assert (done / "holes").stat().st_size == 1 << 42
     assert time.thread_time() - begin_s < 2.0
@@ -92,7 +94,7 @@ with tempfile.TemporaryDirectory(dir="/tmp") as name:
         file.chmod(0)
         file.parent.chmod(0)
         if way == "outputs":
-            archive = staging.pack_outputs((1, 0, 1), ("state",)).archive
+            archive = staging.pack_outputs((1, 0, 1), ("state",))
         else:
             checkpoint.pack(checkpoint.listing(), {}, archive)
         task_files.unpack(archive, root / way)
