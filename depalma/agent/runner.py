@@ -28,7 +28,7 @@ from depalma.agent.core.events import (
     WorkerReady,
     WorkersOutdated,
 )
-from depalma.agent.core.outcomes import bare_report
+from depalma.agent.core.outcomes import bare_report, cut_outputs_error
 from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.warnings import is_warned_by_sigterm
 from depalma.agent.core.worker_key import WorkerKey, limits_of
@@ -43,6 +43,7 @@ from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.channel import Message
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
 from depalma.agent.monitor.spawner import FORK_SERVER
+from depalma.agent.monitor.stray_files import scratch_in
 from depalma.agent.monitor.task_limits import NOTHING, TaskLimits, encode
 from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
@@ -65,7 +66,6 @@ from depalma.model.in_task import report_file_name
 from depalma.model.jobs import JOB_SLOT
 from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, PrivateWorkersEnded
 from depalma.model.typed_commands import needs_slot
-from depalma.model.working_directory import DirectoryReport
 from depalma.upgrades.previous_monitor import for_previous_monitor
 
 log = logging.getLogger(__name__)
@@ -167,10 +167,14 @@ class Runner:
         """Returns the plan of a job on a slot; the slot's `last` one if it fits. Errors: `PLANNING_ERRORS`."""
         if last is not None and last.job is job:
             return last
-        plan = LaunchPlan(job, self.directories.of(job.template.proven_user).path, slot)
+        plan = LaunchPlan(job, self.directories.of(job.template.proven_user).path, slot, self._place_of(slot))
         for feature in self.features:
             feature.add_to(plan)
         return plan
+
+    def _place_of(self, slot: str) -> str:
+        """Returns a slot's scratch directory below `scratch/`. A monitor of 0.6 gives those of commands no parent."""
+        return scratch_in(slot) if self.has_current_monitor or slot.startswith("w") else slot
 
     def inherited_environment(self, user: str) -> int:
         """Returns the number under which the monitor stores the variables that a user's processes inherit.
@@ -312,10 +316,10 @@ class Runner:
         was_not_started = code in (126, 127) and end.error and not has_run
         fault = Fault(faults.NOT_STARTED) if was_not_started else None
         directory = self.scratch_meter.report(ref, left_files=end.left_files, in_submit_dir=end.in_submit_dir)
-        if end.left_running and outcome == "succeeded":
+        command.attempt.loss = printable(end.loss or cut_outputs_error(end.cut_files, command.attempt.job.spec.outputs))
+        if end.left_running and outcome == "succeeded" and not command.attempt.loss:  # It is a fact for `show`.
             note = printable(f"processes that it left running were killed: {', '.join(end.left_running[:5])}")
             error = f"{note}; {error}" if error else note
-            directory = replace(directory or DirectoryReport(), has_killed_processes=True)
         command.attempt.was_terminated = end.was_terminated
         if not end.error_code:  # A time limit also has to end output that hangs after the exit.
             command.attempt.exited_ago_s = time.time() - end.ended_at
@@ -571,22 +575,20 @@ class Runner:
         how = f"signal {-code} ({signal_name(-code)})" if code < 0 else f"exit code {code}"
         reason = printable(end.error) or f"worker process died: {how}"
         self._exits.ended(handle, reason if code else "")
-        self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}")
+        ref, task_directory = next(iter(handle.sent), None), self.directories.of(handle.worker_key.proven_user)
+        if ref is not None:
+            task_directory.keep_scratch(f"w{handle.number}", ref)
+        task_directory.collect_slot(f"w{handle.number}")
         if not handle.ready:
             reason += self.output.last_words(f"w{handle.number}")
-        ref = next(iter(handle.sent), None)
         directory = None
         if ref is not None:
             self._drop_argument(ref)
             for stream in ("stdout", "stderr"):
                 cut(self.output.live(f"w{handle.number}", stream), self.output_limit_bytes, running=False)
-            self.output.clear_scratch(f"w{handle.number}", self.root / f"staged/{name_of_attempt(ref)}.done")
             directory = self.scratch_meter.report(ref, left_files=True)
         trash = self.root / "trash" / f"w{handle.number}.{handle.key}"
         wrote = self.output.salvage(f"w{handle.number}", ref, trash)
-        for suffix in handle.plan.scratch_suffixes if handle.plan is not None else ():
-            self.directories.of(handle.worker_key.proven_user).collect_slot(f"w{handle.number}{suffix}")
-            self.output.clear_scratch(f"w{handle.number}{suffix}", Path(f"{trash}{suffix}"))
         exit_code, number = (None, -code) if code < 0 else (code, None)
         self.emit(
             WorkerEnded(
@@ -687,8 +689,8 @@ class Runner:
         running = [(one.attempt.ref, one.attempt.job.template.proven_user, str(one.slot)) for one in heads]
         busy = [handle for handle in self.workers.values() if handle.sent]
         running += [(next(iter(one.sent)), one.worker_key.proven_user, f"w{one.number}") for one in busy]
-        of = self.directories.of
-        return {ref: (f"{of(who).scratch}/{slot}", f"{of(who).path}/scratch/{slot}") for ref, who, slot in running}
+        places = ((ref, self.directories.of(who), self._place_of(slot)) for ref, who, slot in running)
+        return {ref: (f"{one.scratch}/{place}", f"{one.path}/scratch/{place}") for ref, one, place in places}
 
     def spool_of(self, running: int | WorkerHandle) -> Path:
         """Returns the path of the spool files of a worker, or of the command on a slot, without their ending."""

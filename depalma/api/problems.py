@@ -41,6 +41,7 @@ STATUS: dict[str, int] = {
     "rejected": 409,
     "not_finished": 409,
     "not_packed": 409,
+    "host_away": 409,
     "events_gone": 410,
     "too_large": 413,
     "unsupported_encoding": 415,

@@ -38,6 +38,7 @@ async def spec_of_task(state: ClusterState, blobs: BlobService, job: Job, task: 
         count=len(positions),
         first_index=0 if spec.indices else job.first + positions.start,
         indices=spec.indices[positions.start : positions.stop],
+        is_array=spec.kind == "command" and positions == range(1),
         after=tuple(_dependency_of_task(state, spec, one, task) for one in spec.after),
         arguments=await _arguments_at(blobs, job, positions),
     )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import sys
 from pathlib import Path
 
 import msgspec
@@ -14,7 +13,6 @@ from depalma.client.decoding import decoded
 from depalma.client.http.transport import JSON
 from depalma.client.routes import data_sets
 from depalma.client.routes.blobs import Body
-from depalma.client.task_archives import warn_of_left_out
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import download_tree, upload_packed
 from depalma.errors import ArchiveError, Rejected
@@ -34,15 +32,13 @@ def add(name: str, directory: Path, progress: bool | None) -> ApiCall[DataSetAdd
     """
     former = yield from _version_to_replace(name)
     packer = TreePacker(directory, compact=True)
-    left_out: dict[str, str] = {}
     with TransferBar("reading", progress) as bar:
-        for found in scan(directory, left_out=left_out):
+        for found in scan(directory):
             if found.link and links.target_of(found.name, found.link) is None:
                 raise ArchiveError(
                     f"{found.path}: the link leads to {found.link}, which is neither a file nor part of the data set"
                 )
             packer.add(found, bar)
-    warn_of_left_out("the data set", left_out)
     tree, sent_bytes = Payload(), 0
 
     def upload_all(_is_repeat: bool) -> ApiCall[Body]:
@@ -77,8 +73,6 @@ def add_from_job(name: str, job: int, task: int | None) -> ApiCall[DataSetAdded]
         else:
             if not answer["pending"]:
                 break
-    if answer["warning"] and sys.stderr is not None:
-        sys.stderr.write(f"depalma: {answer['warning']}\n")
     return DataSetAdded(
         name=name,
         version=answer["version"],

@@ -43,19 +43,22 @@ def change(jobs: list[int], options: Mapping[str, Any], **fields: Any) -> ApiCal
 def retry(stream: ResultStream, jobs: list[int], options: Mapping[str, Any]) -> ApiCall[list[int]]:
     """Retries jobs with `ChangeOptions`, and returns those that run again or have changed.
 
-    It warns if a job's project was edited since its submission, as the retry lacks those edits.
+    It warns if a job's project or inputs were edited since its submission, as the retry lacks those edits.
     """
+    from depalma.client.outdated_inputs import notes_on_inputs
     from depalma.client.outdated_projects import notes_on_edits
 
     answer = yield from job_control.change("retry", jobs, {"changes": changes_of(options) or None, "cancelled": True})
     _expect_notices(stream, answer.get("function_jobs", ()))
     log_warnings(answer)
     log_warnings({"warnings": (yield from notes_on_edits(answer["changed"]))})
+    log_warnings({"warnings": (yield from notes_on_inputs(answer["changed"]))})
     return answer["changed"]
 
 
 def submit_like(stream: ResultStream, earlier: int | str, options: Mapping[str, Any]) -> ApiCall[int]:
     """Submits a copy of a job or task in which these `JobOptions` are replaced, and returns its id."""
+    from depalma.client.outdated_inputs import notes_on_inputs
     from depalma.client.outdated_projects import notes_on_edits
 
     if specs.project_options(options):
@@ -92,6 +95,7 @@ def submit_like(stream: ResultStream, earlier: int | str, options: Mapping[str, 
     answer = yield from submissions.submit_like(job, upload_all)
     _expect_notices(stream, answer.get("function_jobs", ()))
     log_warnings({**answer, "warnings": [answer.get("note"), *(yield from notes_on_edits([job], task))]})
+    log_warnings({"warnings": (yield from notes_on_inputs([answer["id"]]))})
     return answer["id"]
 
 

@@ -80,6 +80,10 @@ def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
             fields["memory_max_bytes"] = most_bytes
     if "signal" in values:
         fields |= values.pop("signal")._asdict()
+    if values.get("array", Array(tasks=0))._replace(max_running=0) == Array():  # Its numbers are those of any job.
+        fields["is_array"] = True
+        if values.get("hosts"):
+            values["array"] = values["array"]._replace(indices=(0,))
     if "hosts" in values:
         values["gang"] = values.get("gang") or values["hosts"]
         values["array"] = _named("array", on_hosts, values.get("array", Array()), values["hosts"])

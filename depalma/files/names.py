@@ -52,8 +52,7 @@ def parents_of(name: str) -> list[str]:
     return ["/".join(parts[:length]) for length in range(1, len(parts))]
 
 
-def left_out_text(of_what: str, reasons: Mapping[str, str]) -> str:
-    """Returns a line for users about the files that were not transferred; empty if there are none."""
-    listed = [f"{name[:_LISTED_CHARACTERS]!r} ({reasons[name]})" for name in sorted(reasons)[:_LISTED]]
-    more = f" and {len(reasons) - _LISTED} more" if len(reasons) > _LISTED else ""
-    return f"left out of {of_what}: {', '.join(listed)}{more}" if reasons else ""
+def listed(reasons: Mapping[str, str]) -> str:
+    """Lists the first of some files for users, each with what is wrong with it."""
+    first = [f"{name[:_LISTED_CHARACTERS]!r} ({reasons[name]})" for name in sorted(reasons)[:_LISTED]]
+    return ", ".join(first) + (f" and {len(reasons) - _LISTED} more" if len(reasons) > _LISTED else "")

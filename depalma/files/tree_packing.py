@@ -66,10 +66,8 @@ _CHUNK = struct.Struct("<32sI")  #: hash and size
 Purpose = Literal["data set", "snapshot", "packages", "files of a job"]
 
 
-def scan(
-    root: Path, leaves_out: Callable[[str, bool], bool] | None = None, left_out: dict[str, str] | None = None
-) -> Iterator[Found]:
-    """Yields what a tree holds of a directory, and notes pipes, sockets and devices in `left_out`. Errors: OSError.
+def scan(root: Path, leaves_out: Callable[[str, bool], bool] | None = None) -> Iterator[Found]:
+    """Yields what a tree holds of a directory, which is all but pipes, sockets and devices. Errors: OSError.
 
     `leaves_out` is for `walker.walk`. Links within the directory are made relative. A link to a file elsewhere counts
     as that file, and other links stay as they are.
@@ -80,8 +78,6 @@ def scan(
             yield _resolved(found, real_root)
         elif not found.is_special:
             yield found
-        elif left_out is not None:
-            left_out[found.name] = found.problem
 
 
 def _resolved(link: Found, root: str) -> Found:

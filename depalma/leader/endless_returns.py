@@ -43,7 +43,9 @@ class EndlessReturns:
             return None
         error = f"given up, because {why}: " + report.error.rstrip().rpartition("\n")[2]
         fault = replace(report.fault or Fault(), is_final=True)
-        code = "bad_inputs" if fault.kind in (faults.UNPREPARED, faults.NO_ROOM) else report.error_code
+        code = (
+            "bad_inputs" if fault.kind in (faults.UNPREPARED, faults.NO_ROOM, faults.SOURCE_AWAY) else report.error_code
+        )
         return replace(report, outcome="failed", error=error, error_code=code, result=None, fault=fault)
 
 
@@ -56,6 +58,6 @@ def _is_hopeless(job: Job, report: Report, setbacks: Setbacks, hosts: Iterable[H
         return False
     if at - setbacks.since >= LONGEST_S:
         return True
-    if report.fault is not None and report.fault.kind == faults.NO_ROOM:
-        return False  # A host may have room once its tasks have ended, which no_room.py waits for.
+    if report.fault is not None and report.fault.kind in (faults.NO_ROOM, faults.SOURCE_AWAY):
+        return False  # A host may come back, or have room once its tasks have ended, which no_room.py waits for.
     return all(host.name in setbacks.hosts for host in hosts if host.facts and suits(job.request, host))

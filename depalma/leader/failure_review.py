@@ -43,6 +43,8 @@ MOST_HOSTS = 3
 TASK_PAUSE = (0.1, 1.5, 30.0)
 HOST_PAUSE = (5.0, 3.0, 600.0)
 _LOOK_S = 0.02
+#: These are no host's faults. The task is tried again after a pause.
+_WAITS = (Fault(faults.NOT_READY), Fault(faults.SOURCE_AWAY))
 _QUOTED_CHARACTERS = 500
 
 
@@ -158,7 +160,7 @@ class FailureReview:
                 recorded[place] = failure
                 if job.spec.retries:
                     self._pause_task(job, report)
-            elif job is not None and (cause or report.outcome == "failed" or report.fault == Fault(faults.NOT_READY)):
+            elif job is not None and (cause or report.outcome == "failed" or report.fault in _WAITS):
                 failures.append((place, job, cause))
                 if cause and not problem and _is_evidence(job, report, cause):
                     self.attribution.note_failure(job, session.host, cause, began_s)

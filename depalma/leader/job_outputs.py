@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.blob_protocol import LeftBy
 from depalma.model.protocol import JobOutput
-from depalma.model.task_parts import Part, parts_of, place_of, task_directories
+from depalma.model.task_parts import Part, is_array, parts_of, place_of, task_directories
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
@@ -33,12 +33,12 @@ class StoredPart(NamedTuple):
 
 
 class JobFiles(Struct):
-    """Where the files of a job are. Each of several tasks has a directory of its own."""
+    """Where the files of a job are. Each task of an array, and each of several, has a directory of its own."""
 
     stored: list[StoredPart] = []  #: of each task, the oldest first
     left: dict[str, list[LeftBy]] = {}  #: by host
     hosts: set[str] = set()  #: where the tasks ran
-    #: The hosts that have more than empty directories. Nothing fails for the lack of what the others have.
+    #: The hosts that have more than empty directories and caches. Nothing fails for the lack of what the others have.
     needed_hosts: set[str] = set()
 
     def __bool__(self) -> bool:
@@ -51,7 +51,7 @@ def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> J
     Without `everything`, named outputs are returned alone if there are any, without checkpoints and left files.
     """
     files = JobFiles()
-    if task is not None or job.total == 1:
+    if task is not None or _is_single(job):
         _add_task(files, job, job.first if task is None else task, ".", everything=everything)
     else:
         directory_of = _directories_of(job)
@@ -77,6 +77,10 @@ def must_have_files(source: Job, dependency: Dependency) -> bool:
     return dependency.when == "ok" and (is_chosen_task or not source.spec.outputs)
 
 
+def _is_single(job: Job) -> bool:
+    return job.total == 1 and not is_array(job.spec)
+
+
 def _directories_of(job: Job) -> Callable[[int], str]:
     """Returns a function that gives, for a task's index, the name of the subdirectory for that task's files."""
     return task_directories(range(job.first, job.first + job.total), job.spec.indices, job.spec.tags)
@@ -100,7 +104,8 @@ def _add_task(files: JobFiles, job: Job, index: int, directory: str, *, everythi
             files.stored.append(StoredPart(part, archive, _below(directory, place_of(part, job.spec.checkpoint))))
         else:
             files.left.setdefault(outcome.host, []).append(LeftBy((job.id, index, outcome.attempt), directory))
-            if outcome.directory and (outcome.directory.names or outcome.directory.files_bytes):
+            # Caches count only if they are all that the task has.
+            if (left := outcome.directory) and (left.names or (left.files_bytes and not any(archives.values()))):
                 files.needed_hosts.add(outcome.host)
 
 
@@ -155,10 +160,10 @@ def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
     An entry with a `problem` comes first if the source is being retried, or lacks files that it must have.
     """
     task, target = dependency.task, dependency.files
-    if dependency.each and task is not None and source.total > 1:
+    if dependency.each and task is not None and not _is_single(source):
         target = _below(target, _directories_of(source)(task))
     # Two steps of a project find these files at the same place in it, in whichever subdirectory each has started.
-    is_one_task = task is not None or source.total == 1
+    is_one_task = task is not None or _is_single(source)
     at_top = target == "." and is_one_task and bool(source.spec.project and source.spec.project.source)
     taken = JobOutput(source.id, directory=target, at_top=at_top, task=task)
 
@@ -167,24 +172,13 @@ def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
         yield replace(taken, problem=f"{dependency.source} is being retried; retry this job when it has ended")
     elif not files and must_have_files(source, dependency):
         yield replace(taken, problem=f"that {'job' if task is None else 'task'} {NO_FILES}")
-    # Beside the files that a job was asked to keep, its other files must not make the next job fail.
-    has_outputs = any(stored.part is Part.OUTPUTS for stored in files.stored)
     for part, archive, directory in files.stored:
-        yield replace(
-            taken,
-            part=part,
-            digest=archive.digest,
-            directory=_below(target, directory),
-            is_optional=has_outputs and part is Part.CHECKPOINT,
-        )
-    # The named outputs of a task that has failed are among its left files.
-    are_left_extra = end == "succeeded" if source.spec.outputs else bool(files.stored)
+        yield replace(taken, part=part, digest=archive.digest, directory=_below(target, directory))
     for host, left in files.left.items():
         yield replace(
             taken,
             part=Part.LEFT,
             left_on=host,
             attempts_hash=hashlib.sha256(repr(left).encode()).hexdigest(),
-            is_optional=are_left_extra or host not in files.needed_hosts,
-            may_be_gone=dependency.when != "ok",
+            is_optional=host not in files.needed_hosts,
         )

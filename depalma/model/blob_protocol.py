@@ -27,6 +27,8 @@ DISPOSABLE_MARK = "disposable"
 PACKED_FOR_S = 60.0
 #: The error codes for files of a job that no longer exist, and for those that cannot be packed at the moment.
 FILES_GONE, NOT_PACKED = "output_gone", "not_packed"
+#: The host that has the files is still a member of the cluster, but does not answer.
+HOST_AWAY = "host_away"
 
 # ---------------------------------------------------------------- over HTTP
 
@@ -84,7 +86,6 @@ class Packed(Struct, frozen=True):
     size_bytes: int = 0
     files: int = 0  #: This field and the next one are set only for a data set.
     files_bytes: int = 0
-    warning: str = ""  #: names what was left out
     pending: bool = False  #: the host is still at work: ask again
 
 

@@ -6,6 +6,8 @@ from msgspec import Struct
 
 #: No master and no connected host has a blob that the task needs.
 MISSING_BLOB = "missing_blob"
+#: Files that the task takes from another job are only on a host that is away.
+SOURCE_AWAY = "source_away"
 #: The host's disk has no room for the task's data.
 NO_ROOM = "no_room"
 #: The task's data or code could not be fetched or unpacked, for any other reason.

@@ -375,10 +375,10 @@ class JobOutput(Struct, frozen=True, array_like=True, gc=False):
     problem: str = ""  #: instead of these: why the files cannot be had, so that the tasks which need them fail
     at_top: bool = False  #: `directory` is relative to the scratch directory, not to where in it the task starts
     left_on: str = ""  #: instead of a digest: the host on which the job has left the files without naming them
-    is_optional: bool = False  #: the task gets a warning, and does not fail, if the files are gone or in the way
+    is_optional: bool = False  #: they are only empty directories and caches, without which the task runs too
     part: Part | None = None
     task: int | None = None  #: the only task whose files are taken; None = those of all tasks
-    may_be_gone: bool = False  #: the task gets a warning if the files are gone, even if they are not optional
+    unused: bool = False  #: keeps the place of a field of 0.6
     #: With `left_on`: a hash of the attempts that have left the files, which a retry of that job replaces.
     attempts_hash: str = ""
 

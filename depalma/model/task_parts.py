@@ -11,6 +11,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from functools import lru_cache
 
+from depalma.model.jobs import JobSpec
 from depalma.model.slurm_arrays import ARRAY_TAG, NODES_TAG, tagged_indices, tagged_nodes
 
 
@@ -36,6 +37,13 @@ def parts_of(*, has_checkpoint: bool, has_outputs: bool, has_left: bool, everyth
 def place_of(part: Part, checkpoint_directory: str) -> str:
     """Returns the directory, relative to the task's scratch directory, to which the names in a part are relative."""
     return checkpoint_directory if part is Part.CHECKPOINT else "."
+
+
+def is_array(spec: JobSpec) -> bool:
+    """Returns whether a job is an array or a map of commands, where even a single task has its own directory."""
+    is_map = spec.kind == "command" and spec.arguments is not None
+    has_indices = spec.is_array or spec.first_index > 0 or bool(spec.indices)
+    return is_map or has_indices or any(tag.startswith(ARRAY_TAG) for tag in spec.tags)
 
 
 def task_directories(tasks: range, indices: tuple[int, ...], tags: tuple[str, ...]) -> Callable[[int], str]:

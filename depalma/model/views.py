@@ -84,6 +84,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     gang: int
     hosts: int = 0
     first_index: int
+    is_array: bool = False  #: even a single task has the directory of its index among the job's files
     gpu_memory_bytes: int = 0
     gpu_model: str = ""
     idle_gpu_s: float = 0.0
@@ -94,6 +95,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     checkpoint: str = ""
     cwd: str = ""
     inputs_bytes: int = 0  #: packed
+    inputs_digest: str = ""  #: of their archive
     inputs: tuple[str, ...] = ()  #: the first names, where they are cheap to find
     data: tuple[DataVersion, ...] = ()
     outputs: tuple[str, ...] = ()

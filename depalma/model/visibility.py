@@ -63,6 +63,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     # The specification of a job
     JobSpec: _seen_by(
         everybody="kind name user priority tags group on_host count first_index open cpus memory_bytes max_running "
+        "is_array "
         "retries timeout_s grace_s restartable hold code_index python cpu_time_s max_processes max_files "
         "max_output_bytes scratch_bytes isolate labels prefer gpus resources pack limits preempt backoff_s "
         "retry_exit_codes timeout_retries lost_retries start_within_s start_at after gang task_start_within_s "
@@ -112,8 +113,9 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Asked: _seen_by(
         everybody="cpus memory_bytes memory_max_bytes gpus resources alternatives timeout_s survive_s group on_host "
         "labels retries max_running gang hosts first_index gpu_memory_bytes gpu_model idle_gpu_s ports terminal "
-        "idle_s inputs_bytes has_script is_shell_line",
+        "idle_s inputs_bytes is_array has_script is_shell_line",
         readers="checkpoint cwd inputs data outputs project image options fills_quotes",
+        owner="inputs_digest",
     ),
     AskedOption: _seen_by(readers="field label kind value"),
     WarnedTask: _seen_by(readers="task warnings"),

@@ -18,6 +18,7 @@ REMOVED = (
     r"commands: depalmactl notebook --(backoff|code-index|in-scratch|max-output|resume-on-timeout)",
     r"commands: depalmactl notebook --(retries|retry-exit-code|timeout-retries)",
     r"http: GET /v1/submissions",
+    r"http: POST /v1/(agent/left-files|data/\{\w*\}/from-job) answer\.warning",
     r"http: GET /v1/masters answer\.feature_level",
     r"http: POST /v1/attachments answer\.(chunked|compact_files|everywhere)",
     r"python: depalma\.accounting\.(AccountingPage|GROUPS|GroupBy)",

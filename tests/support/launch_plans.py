@@ -15,7 +15,7 @@ from depalma.model.protocol import Assignment, JobTemplate
 
 def plan_of(spec: JobSpec, *features: Feature, user: str = "", slot: str = "0") -> LaunchPlan:
     """Returns the plan of job 7 on an agent whose directory is /agent."""
-    plan = LaunchPlan(LocalJob(JobTemplate(7, spec, 0, "", user), (), ""), "/agent", slot)
+    plan = LaunchPlan(LocalJob(JobTemplate(7, spec, 0, "", user), (), ""), "/agent", slot, f"{slot}/task")
     for feature in (Basics(Path("/agent"), "h1", "socket"), *features):
         feature.add_to(plan)
     return plan

@@ -332,17 +332,10 @@ def test_an_uncommitted_write_through_a_memory_map_stays_on_the_host(ctl, client
     assert (tmp_path / "got/ckpt/a").read_text() == "final"
 
 
-def test_the_warning_of_left_out_files_outlasts_a_retry_and_later_commits(client, ctl, tmp_path):
-    first = "echo 1 >ckpt/a; ln -s /etc/passwd ckpt/model; depalmactl checkpoint; exit 3"
-    job = shell(client, f"if [ -e ckpt/a ]; then echo 2 >ckpt/a; else {first}; fi").wait(60)
-    ctl("retry", str(job.id))
-    task = client.job(job.id).wait(60).tasks()[0]
-    assert task.state == "succeeded"
-    assert "in an earlier attempt: left out of the checkpoint: " in str(task)
-    heir = client.command(["true"], checkpoint=f"ckpt=job:{job.id}").wait(60)
-    assert "in an earlier attempt: left out of the checkpoint: " in str(heir.tasks()[0])
-    with pytest.warns(UserWarning, match="left out of the checkpoint: "):
-        heir.checkpoint(tmp_path / "got")
+def test_a_commit_that_would_lack_a_file_is_refused(client):
+    job = shell(client, "echo 1 >ckpt/a; ln -s /etc/passwd ckpt/model; depalmactl checkpoint || exit 3").wait(60)
+    assert (job.tasks()[0].exit_code, job.tasks()[0].checkpoint) == (3, None)
+    assert "'model' (a link that leads out" in job.logs(stream="stderr")
 
 
 @pytest.mark.long

@@ -121,11 +121,10 @@ def test_a_line_with_cd_runs_although_the_current_directory_is_gone(call, tmp_pa
         assert call("run 'cd . && echo here'").stdout == "here\n"
 
 
-def test_wait_tells_of_processes_that_were_killed_at_the_end(call):
-    call("submit --array 1-4 'sleep 600 &'")
-    said = call("wait last").stderr
-    assert "processes that it left running were killed" in said
-    assert "the same happened to 1 other task" in said
+def test_only_show_tells_of_processes_that_were_killed_at_the_end(call):
+    call("submit 'sleep 600 &'")
+    assert "killed" not in call("wait last").stderr
+    assert "processes that it left running were killed" in " ".join(call("show last.0").stdout.split())
 
 
 def test_a_file_does_not_hide_the_program_of_its_name(call):

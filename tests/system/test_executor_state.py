@@ -240,7 +240,7 @@ def test_outputs_take_only_the_files_of_setup_that_they_match(client: Client) ->
     assert [task.warnings for task in job.tasks()] == [()] * 3
 
 
-def test_an_output_that_setup_keeps_open_gets_a_warning(client: Client) -> None:
+def test_an_output_that_setup_keeps_open_fails_its_calls(client: Client) -> None:
     class Writer:
         def setup(self) -> None:
             Path("rules.txt").write_text("rules")
@@ -250,7 +250,7 @@ def test_an_output_that_setup_keeps_open_gets_a_warning(client: Client) -> None:
             print(item, file=self.log, flush=True)
 
     job = client.map(Writer(), range(2), outputs=["*.txt"], max_running=1, on_host=client.hosts()[0].name).wait(60)
-    assert "keeps log.txt open" in job.tasks()[0].warnings[0]
+    assert ["keeps log.txt open" in task.error for task in job.tasks()] == [True, True]
 
 
 def test_the_workers_of_a_map_exit_in_order(client: Client, tmp_path: Path, wait_until: Any) -> None:

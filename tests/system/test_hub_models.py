@@ -271,11 +271,11 @@ def test_a_host_never_takes_the_rows_of_another_revision_or_part_from_its_cache(
     assert ann.python(PRINT_ROWS, "hf://datasets/lab/rows/README.md", "hf://datasets/lab/rows/data/b.csv") == "more"
 
 
-def test_data_sets_that_the_library_may_confuse_get_a_warning(hub, ann):
+def test_data_sets_that_the_library_may_confuse_fail_their_job(hub, ann):
     for name in ("one", "two"):
         hub.push(f"datasets/{name}/same", {"README.md": README, "data/a.csv": name.encode()})
     job = ann.ctl("submit", "--data=hf://datasets/one/same", "--data=hf://datasets/two/same", "--", "true").stdout
-    ann.output_of(job)
+    ann.ctl("wait", job.strip(), code=1)
     assert "may take one for the other" in " ".join(ann.ctl("show", f"{job.strip()}.0").stdout.split())
 
 

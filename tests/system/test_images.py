@@ -219,7 +219,7 @@ def test_the_root_is_writable_counted_and_thrown_away(ann, app, cluster):
     for _ in range(2):
         job = ann.command(shell(line), image=app, on_host="h1", env={"COLOUR": "blue"})
         assert (output_of(job), job.logs(stream="stderr")) == ("datablue", "")
-    assert not list(directory_of(cluster, "h1").glob("people/ann/work/scratch/[0-9]*.root"))
+    assert not list(directory_of(cluster, "h1").glob("people/ann/work/scratch/[0-9]*/task.root"))
     job = ann.command(shell("head -c 9M /dev/zero >/large; sleep 99"), image=app, scratch="1M")
     assert job.wait(60).tasks()[0].error_code == "scratch_limit"
 

@@ -396,7 +396,7 @@ def test_an_application_is_told_that_its_parent_directory_is_not_the_images(clie
     job = client.command([IMAGE_COMMAND], image=app, outputs=["score"]).wait(100)
     stderr = job.logs(stream="stderr")
     assert "paths that begin with .. miss the image's files, since the task does not start in its /app\n" in stderr
-    assert "has written above its scratch directory: ../score;" in stderr
+    assert "has written above its scratch directory: ../score;" in job.tasks()[0].error
 
 
 def test_a_filter_that_is_the_last_to_leave_an_image_does_not_count_as_killed(client, image):

@@ -66,7 +66,7 @@ def test_result_gives_the_files_of_a_running_task(ann, ctl, tmp_path, wait_until
     wait_until(lambda: job.tasks()[0].state == "running" and "ready" in job.logs())
     said = ctl("result", str(job.id), "--all", "--output", "all").stderr
     assert "as they are now" in said
-    assert re.findall(r"(\w+) is left out", said) == ["pipe", "up"]
+    assert re.findall(r"(\w+) is left out", said) == ["up"]
     got = files(tmp_path / "all")
     assert got.pop("out/log").replace(b"more\n", b"") == b"".join(b"%d\n" % n for n in range(1, 400_001))
     assert got == {"%41 \udcff": b"odd\n"}

@@ -24,7 +24,7 @@ def place_of(executor) -> str:
 
 
 def is_scratch(path: str) -> bool:
-    return Path(path).parent.name == "scratch"
+    return Path(path).parent.parent.name == "scratch"
 
 
 @pytest.fixture

@@ -77,7 +77,7 @@ def view_of(text):
 def without_the_job(view):
     """Replaces what names the job or its slot."""
     text = json.dumps(view | dict.fromkeys(view.keys() & OF_A_JOB))
-    return json.loads(re.sub(r"/scratch/w?[0-9_]+", "/scratch/SLOT", text))
+    return json.loads(re.sub(r"/scratch/w?[0-9_]+(/task)?", "/scratch/SLOT", text))
 
 
 @pytest.mark.parametrize("in_image", [False, True], ids=["host", "image"])

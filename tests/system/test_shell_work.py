@@ -117,10 +117,10 @@ def test_all_that_a_failed_task_wrote_comes_back(call: Call) -> None:
     said = call("run --retries 1 --input same --input changed --output log --output never", text, code=3).stderr
     assert "directory: log, " in said, "named files come first"
     assert "changed, d/empty, d/large and 1 more" in said
-    assert "link was not kept: a link to '../same'" in call("result last --output got").stderr
+    assert "link was not kept (a link to '../same')" in call("result last --output got", code=1).stderr
     expected = {"changed": b"2\n", "log": b"2\n", "d/empty": b"", "d/large": bytes(2500000), "a\n\udcff": b"x\n"}
     assert files("got") == expected
-    call("result last --attempt 1 --output first")
+    call("result last --attempt 1 --output first", code=1)
     assert files("first") == expected | {"log": b"1\n"}
 
 

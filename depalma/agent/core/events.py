@@ -340,10 +340,38 @@ class LocalAttempt:
     """An attempt that is on this host and has not been reported."""
 
     __slots__ = (
-        "announced", "argument", "asked_lease_s", "assigned_s", "executor", "exit_version", "exited_ago_s",
-        "forced_outcome", "gpu_use", "grace_s", "has_planned_version", "idle_in_gang_s", "is_cancelled", "job",
-        "last_values", "limit_code", "missing_needs", "notice", "outliving", "polls", "ports", "preparation", "reason",
-        "ref", "state", "system_exit", "undisturbed_until_s", "warnings", "was_terminated", "was_used", "worker_key",
+        "announced",
+        "argument",
+        "asked_lease_s",
+        "assigned_s",
+        "executor",
+        "exit_version",
+        "exited_ago_s",
+        "forced_outcome",
+        "gpu_use",
+        "grace_s",
+        "has_planned_version",
+        "idle_in_gang_s",
+        "is_cancelled",
+        "job",
+        "last_values",
+        "limit_code",
+        "loss",
+        "missing_needs",
+        "notice",
+        "outliving",
+        "polls",
+        "ports",
+        "preparation",
+        "reason",
+        "ref",
+        "state",
+        "system_exit",
+        "undisturbed_until_s",
+        "warnings",
+        "was_terminated",
+        "was_used",
+        "worker_key",
     )  # fmt: skip
 
     def __init__(self, ref: AttemptRef, job: LocalJob, argument: Assignment, assigned_s: float) -> None:
@@ -378,6 +406,7 @@ class LocalAttempt:
         self.gpu_use: GpuUse | None = None  #: once it has ended
         self.system_exit: int | None = None  #: the code with which its function has called `sys.exit`
         self.was_terminated = False  #: see `ProcessExit`
+        self.loss = ""  #: files that it has written are known to be dropped or cut, so it fails with this error
         self.exited_ago_s = 0.0  #: how long after its exit the monitor has told of it; the runner sets it
         self.undisturbed_until_s = 0.0  #: it is known to have been neither warned nor stopped before this time
         self.exit_version = ""  #: once it has ended: the origin of the version that it leaves, if any (`exits.py`)

@@ -247,7 +247,7 @@ class OutputFiles:
         return self.short_tail(ref) if ref is not None and wrote else None
 
     def clear_scratch(self, slot: str, target: Path) -> None:
-        """Moves the scratch directory of a dead worker to `target`, where it can be deleted later."""
+        """Moves a dead worker's scratch directory with its parent to `target`, where it can be deleted later."""
         scratch = self.root.parent / "scratch" / slot
         try:
             if not os.path.lexists(scratch):
@@ -354,10 +354,15 @@ def move(source: str, target: str) -> None:
 def opened_directory(path: str) -> Iterator[str]:
     """Yields a path that keeps leading to this directory even if a task swaps it for a symbolic link.
 
-    Errors: OSError, also if `path` is a link already.
+    Errors: OSError, also if `path` is a link already, or has one anywhere below a path that this function has given.
     """
-    fd = os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    flags, names = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, path.split("/")
+    first = 6 if path.startswith("/proc/self/fd/") else len(names)
+    fd = os.open("/".join(names[:first]), flags)
     try:
+        for name in names[first:]:
+            above, fd = fd, os.open(name, flags, dir_fd=fd)
+            os.close(above)
         yield f"/proc/self/fd/{fd}"
     finally:
         os.close(fd)

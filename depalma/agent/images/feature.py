@@ -15,7 +15,6 @@ from depalma.agent.launch.basics import AGENT_PYTHON
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.launch.variables import Source
-from depalma.agent.monitor.image_roots import ROOT_SUFFIX
 from depalma.agent.workers.project_copy import SOURCE_TREE
 from depalma.model.images import (
     IMAGE_COMMAND,
@@ -42,7 +41,6 @@ class ImageFeature(Feature):
             return
         plan.has_own_root = True
         plan.interpreter, plan.package_directory = image.interpreter, f"{TOOLS}/site-packages/depalma"
-        plan.scratch_suffixes.append(ROOT_SUFFIX)
         plan.wrappers.append(partial(self._in_image, plan, image))
 
         variables.inherited = variables_of(image)

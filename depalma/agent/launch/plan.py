@@ -56,13 +56,13 @@ PLANNING_ERRORS = (OSError, ValueError, RuntimeError)
 class LaunchPlan:
     """How the attempts of a job are started on one slot or in one worker. All paths are as the tasks see them."""
 
-    def __init__(self, job: LocalJob, directory: str, slot: str) -> None:
+    def __init__(self, job: LocalJob, directory: str, slot: str, place: str) -> None:
         self.job = job
         self.spec = job.spec
         self.user = job.template.proven_user  #: in whose sandbox the job runs; empty = in none
         self.directory = directory  #: holds `scratch/`, `spool/` and `staged/`
         self.slot = slot  #: such as `3` for commands, and `w3` for a worker
-        self.scratch = f"{directory}/scratch/{slot}"
+        self.scratch = f"{directory}/scratch/{place}"  #: `place` is such as `3/task`
 
         # Features change the rest.
         self.variables = Variables(os.environ)
@@ -74,8 +74,6 @@ class LaunchPlan:
         self.code_directory = ""  #: the first entry of a worker's `sys.path`
         self.has_staged_files = False  #: a prepared directory becomes the scratch directory
         self.has_own_root = False  #: the processes do not see the host's root directory
-        #: The endings of the directories beside the scratch directory that are thrown away when a worker ends.
-        self.scratch_suffixes: list[str] = []
 
     def variables_of(self, attempt: LocalAttempt) -> dict[str, str]:
         """Returns the variables that an attempt has besides those of its job and its own numbers."""

@@ -1,8 +1,8 @@
 """Gives each attempt a place for what it installs with pip (projects/task_pip.py). Standard library only.
 
 ```
-scratch/SLOT.packages/          becomes a virtual environment when a task first runs pip
-scratch/SLOT.packages/site/     empty until then, and afterwards a link to the packages of that environment
+scratch/SLOT/task.packages/          becomes a virtual environment when a task first runs pip
+scratch/SLOT/task.packages/site/     empty until then, and afterwards a link to the packages of that environment
 ```
 
 `site` has to exist from the start, because a running Python never looks again at a directory of its path that was

@@ -105,7 +105,7 @@ class ImageChanges:
 
         The task may have replaced any part of the path by a link, which would lead elsewhere outside of the image.
         """
-        slots = os.path.dirname(self.scratch)
+        slots = os.path.dirname(os.path.dirname(self.scratch))
         return os.path.isdir(path) and os.path.realpath(path) == os.path.realpath(slots) + path.removeprefix(slots)
 
 

@@ -62,6 +62,8 @@ class ProcessExit(NamedTuple):
     was_terminated: bool = False  #: it was sent a signal that no program of it was meant to survive
     warning: str = ""  #: for its user
     has_skipped_command: bool = False  #: its image's entry point has run, and has ended without running the command
+    loss: str = ""  #: why it must not succeed, whatever its status: it has written files where they are not kept
+    cut_files: tuple[str, ...] = ()  #: files of its scratch directory that the killed processes had open for writing
 
 
 #: Makes a worker that a fork server has started known under a key. `start` tells it from a later process with its id.

@@ -504,7 +504,8 @@ class Monitor:
             return False
         if not command.lingers_since_s:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
-        return last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s)
+        waited_s = boottime() - command.lingers_since_s
+        return last_filters.are_finishing(command.orphans, waited_s) or self.orphans.let_filters_print(command)
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.
@@ -584,13 +585,6 @@ class Monitor:
         self.suspender.forget(process.key)
         image_problem, warning = self.slot_directories.leave_image(process)
         status = process.status or 0
-        doubts = (
-            last_filters.cut_output_warning(process.cut_filters) if process.cut_filters else "",
-            process.stray_files.warning() if process.stray_files is not None else "",
-        )
-        if doubt := "; ".join(filter(None, doubts)):
-            output_pipes.add_to_stderr(os.fsencode(f"depalma: {doubt}\n"), process.pipes)
-            warning = "; ".join(filter(None, (doubt, warning)))
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.
         problem, output_problem = process.start_failure(), self.slot_directories.finish(process)
@@ -600,7 +594,7 @@ class Monitor:
         error = "; ".join(filter(None, (cause.words, process.stuck)))
         began, ended = process.started_at, process.ended_at
         traces = process.wrote, process.usage, process.left_files, process.in_submit_dir, process.left_running
-        notes = process.was_terminated, warning, bool(image_problem) and not problem
+        notes = process.was_terminated, warning, bool(image_problem) and not problem, process.loss, process.cut_files
         self.exits.add(ProcessExit(process.key, status, began, ended, error, cause.code, *traces, *notes))
         if process.slot >= 0:
             self._start_next(process.slot)

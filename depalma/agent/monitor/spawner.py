@@ -28,6 +28,7 @@ from depalma.agent.monitor import (
     output_pipes,
     process_tree,
     scratch_links,
+    stray_files,
     submit_directory,
 )
 from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
@@ -42,7 +43,6 @@ from depalma.agent.monitor.mounts import MayHang
 from depalma.agent.monitor.output_pipes import OutputPipe
 from depalma.agent.monitor.process_tree import MARKER
 from depalma.agent.monitor.program_resolver import ProgramRequest, ProgramResolver
-from depalma.agent.monitor.stray_files import StrayFiles
 from depalma.agent.monitor.task_limits import (
     LimitExceeded,
     LimitWatch,
@@ -104,11 +104,12 @@ class SpawnedProcess:
     __slots__ = (
         "awaited",
         "cause",
-        "cut_filters",
+        "cut_files",
         "ended_alone",
         "ended_at",
         "exec_processes",
         "exec_task",
+        "has_only_filters",
         "image_changes",
         "in_submit_dir",
         "is_saving",
@@ -123,6 +124,7 @@ class SpawnedProcess:
         "lifeline",
         "limit_watch",
         "lingers_since_s",
+        "loss",
         "messages",
         "orphans",
         "output_paths",
@@ -130,10 +132,10 @@ class SpawnedProcess:
         "pipes",
         "relay",
         "report_pipes",
+        "scratch",
         "slot",
         "started_at",
         "status",
-        "stray_files",
         "stuck",
         "usage",
         "was_terminated",
@@ -143,6 +145,7 @@ class SpawnedProcess:
     def __init__(self, key: int, slot: int, output_paths: tuple[str, str]) -> None:
         self.key = key
         self.slot = slot  #: -1: no spool and no scratch directory of its own
+        self.scratch = ""  #: its scratch directory, if it has a slot
         self.keep_scratch = ""  #: where its scratch directory goes; empty = to the trash
         self.output_paths = output_paths  #: where spooled output goes; empty = it went to a file of the user's choice
         self.pid = 0
@@ -157,7 +160,7 @@ class SpawnedProcess:
         self.image_changes: ImageChanges | None = None  #: if it is a command in an image
         self.kept_files: KeptFiles | None = None  #: if it has `image_changes`
         self.keeping: Iterator[None] | None = None  #: the remaining steps that move its files out of its image
-        self.stray_files: StrayFiles | None = None  #: if it is a command with inputs or an image
+        self.loss = ""  #: see `ProcessExit`
         self.wrote = False  #: there is output of it
         self.left_files = self.in_submit_dir = False  #: see `ProcessExit`
         self.exec_processes: list[SpawnedProcess] = []  #: what users run inside it
@@ -171,7 +174,8 @@ class SpawnedProcess:
         self.report_pipes: list[OutputPipe] = []  #: that of its reported lines, if it has one
         self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
         self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
-        self.cut_filters: set[str] = set()  #: see `last_filters.unfinished`
+        self.cut_files: tuple[str, ...] = ()  #: see `ProcessExit`
+        self.has_only_filters = False  #: see `Orphans.let_filters_print`
         self.lingers_since_s = 0.0  #: when its main process was found to have ended before others (CLOCK_BOOTTIME)
         self.ended_alone = False  #: no other process of it was there when its main one ended
         self.awaited: list[TaskProcess] = []  #: those that handle its warning or its SIGTERM
@@ -274,6 +278,7 @@ class SlotDirectories:
         self._open: dict[int, list[int]] = {}
         self._scratch_ready: set[int] = set()  #: slots with an empty one
         self._packages_ready: set[int] = set()  #: slots with a place for packages
+        self._without_parent: set[int] = set()
         self._trashed = 0
         for directory in (self.spool, self.scratch, self.trash):
             os.makedirs(directory, mode=0o700, exist_ok=True)
@@ -292,9 +297,28 @@ class SlotDirectories:
             self._open[slot] = pair
         return pair
 
+    def note_plan(self, slot: int, planned: bytes) -> None:
+        """Notes the scratch directory that the agent has planned for a slot.
+
+        While an agent has a monitor of 0.6, it plans without parents, also for the new monitor in a sandbox.
+        """
+        if planned.endswith(b"/scratch/%d" % slot):
+            self._without_parent.add(slot)
+
+    def path_of(self, slot: int) -> str:
+        """Returns the path of a slot's scratch directory."""
+        parent = f"{self.scratch}/{slot}"
+        return parent if slot in self._without_parent else stray_files.scratch_in(parent)
+
+    def _clear_parent(self, slot: int, *, keeps: bool = False) -> str:
+        if slot in self._without_parent:
+            return ""
+        return stray_files.clear(f"{self.scratch}/{slot}", self.trash, keeps=keeps)
+
     def scratch_of(self, slot: int, inputs: str = "") -> str:
         """Returns a slot's scratch directory. It is empty, unless the directory `inputs` is renamed to become it."""
-        path = f"{self.scratch}/{slot}"
+        path = self.path_of(slot)
+        self._clear_parent(slot)  # of a monitor that was killed, or of files that could not be moved before
         if slot not in self._packages_ready:
             attempt_packages.renew(path, self.trash)
             self._packages_ready.add(slot)
@@ -357,7 +381,7 @@ class SlotDirectories:
 
         It notes on the process whether there were output and files. Errors: OSError.
         """
-        slot = process.slot
+        slot, path = process.slot, self.path_of(process.slot)
         pair = self._open.get(slot)
         try:
             if pair is not None:
@@ -368,12 +392,13 @@ class SlotDirectories:
                     del self._open[slot]
                     self._keep(slot, pair, sizes_bytes, process.output_paths)
         finally:
-            if attempt_packages.is_used(f"{self.scratch}/{slot}"):
-                attempt_packages.renew(f"{self.scratch}/{slot}", self.trash)
-            self._renew_scratch(slot, process.keep_scratch)
+            if attempt_packages.is_used(path):
+                attempt_packages.renew(path, self.trash)
+            process.loss = self._clear_parent(slot, keeps=True)
+            self._renew_scratch(slot, path, process.keep_scratch)
             process.left_files = slot not in self._scratch_ready
             if process.image_changes is not None:
-                self._move_away(f"{self.scratch}/{slot}{ROOT_SUFFIX}")
+                self._move_away(path + ROOT_SUFFIX)
 
     def _keep(self, slot: int, pair: list[int], sizes_bytes: list[int], output_paths: tuple[str, str]) -> None:
         """Renames a slot's non-empty spools to the task's output files, shortened to the limit, and closes them."""
@@ -398,11 +423,11 @@ class SlotDirectories:
         leave_spare(fd, path)
         return fd
 
-    def _renew_scratch(self, slot: int, keep: str) -> None:
+    def _renew_scratch(self, slot: int, path: str, keep: str) -> None:
         """Moves a slot's scratch directory to `keep`, or to the trash, unless it is empty and can be reused."""
         if slot in self._scratch_ready:
             self._scratch_ready.discard(slot)  # If the move fails, `scratch_of` tries again before the next task.
-            if not self._move_away(f"{self.scratch}/{slot}", keep):
+            if not self._move_away(path, keep):
                 self._scratch_ready.add(slot)
 
     def _move_away(self, path: str, keep: str = "") -> bool:
@@ -440,12 +465,13 @@ class Spawner:
     def spawn(self, process: SpawnedProcess, request: SpawnRequest, fd: int, until_s: float) -> None:
         """Starts what is asked for, in a session of its own; `until_s`: the end of the lease. Errors: SpawnError."""
         slot, cwd = request.slot, request.cwd
+        if slot >= 0:
+            self.slots.note_plan(slot, request.variables.get(b"DEPALMA_SCRATCH", b""))
+            process.scratch = self.slots.path_of(slot)
         process.keep_scratch = request.keep_scratch
         if slot >= 0 and LAUNCH.encode() in request.variables:
-            process.image_changes = ImageChanges(f"{self.slots.scratch}/{slot}")
+            process.image_changes = ImageChanges(process.scratch)
             process.kept_files = KeptFiles(process.image_changes, _below_scratch(request, b"DEPALMA_CHECKPOINT"))
-        if slot >= 0 and (request.inputs or process.image_changes):  # Other commands are spared the search.
-            process.stray_files = StrayFiles(self.slots.scratch)
         environment = self._environment(request)
         if slot < 0:
             environment[GROUPS.encode()] = self.groups.shared().encode()
@@ -580,10 +606,10 @@ class Spawner:
         """Makes the control groups and the watch for a task's limits. Only new output in `files` counts."""
         outputs = [(f"/proc/self/fd/{fd}", os.fstat(fd).st_size) for fd in files]
         named = [(os.readlink(path), size_bytes) for path, size_bytes in outputs]
-        if process.slot >= 0:
-            scratch = self.slots.scratch_of(process.slot)
-        else:  # A worker's directory is named like its spool files, such as `w3.out`.
-            scratch = f"{self.slots.scratch}/{os.path.basename(named[0][0]).partition('.')[0]}"
+        # A worker's directory is named like its spool files, such as `w3.out`.
+        scratch = process.scratch or stray_files.scratch_in(
+            f"{self.slots.scratch}/{os.path.basename(named[0][0]).partition('.')[0]}"
+        )
         return watched(self.groups, str(process.key), limits, scratch, list(dict(named).items()))
 
     def _stdin(self, given: bytes | str, opened: list[int]) -> int:

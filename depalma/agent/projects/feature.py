@@ -11,7 +11,6 @@ import msgspec
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import IMPORT_VARIABLES, Source
-from depalma.agent.monitor import attempt_packages
 from depalma.agent.monitor.attempt_packages import PIP_DIRECTORY, PIP_PYTHON
 from depalma.agent.projects import activation
 from depalma.agent.projects.directory import EnvironmentDirectory
@@ -40,7 +39,6 @@ class ProjectFeature(Feature):
     def add_to(self, plan: LaunchPlan) -> None:
         pip_directory = "" if plan.has_own_root else self._runtime.pip_directory  # An image has its own pip.
         plan.variables.set(Source.TASK, {PIP_DIRECTORY: pip_directory, PIP_PYTHON: ""})
-        plan.scratch_suffixes += attempt_packages.SUFFIX, COPY_SUFFIX
         plan.variables.withhold(JOB_PROJECT, SOURCE_TREE)  # They may describe the task that submitted the job.
         project = plan.spec.project
         if project is None:

@@ -36,7 +36,7 @@ if "depalma" not in sys.modules:  # Started by file name.
     if package_root not in sys.path:
         sys.path.append(package_root)
 
-from depalma.agent.monitor import attempt_packages, scratch_links
+from depalma.agent.monitor import attempt_packages, scratch_links, stray_files
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
 from depalma.agent.workers import argument_files, child_process, outcomes, worker_job
 from depalma.agent.workers.argument_files import read_item, read_whole
@@ -99,7 +99,8 @@ class Worker:
         self.sock = sock
         self.result_limit_bytes = result_limit_bytes
         self.root = root
-        self.scratch = f"{root}/scratch/w{number}"
+        self._parent, self._trash = f"{root}/scratch/w{number}", f"{root}/trash"
+        self.scratch = stray_files.scratch_in(self._parent)
         self.jobs: dict[int, WorkerJob] = {}
         self.pid = os.getpid()
         #: The job whose environment and code are set up in this process.
@@ -122,9 +123,10 @@ class Worker:
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
         self._isolated: IsolatedTasks | None = None
         self._groups = os.environ.pop("DEPALMA_CGROUPS", "")
+        stray_files.clear(self._parent, self._trash)
         os.makedirs(self.scratch, mode=0o700, exist_ok=True)
         os.environ["DEPALMA_SCRATCH"] = self.scratch
-        attempt_packages.renew(self.scratch, f"{root}/trash")
+        attempt_packages.renew(self.scratch, self._trash)
         self._real_scratch = os.path.realpath(self.scratch)
         self._start_variables = dict(os.environ)
         self._environment = Environment()
@@ -236,7 +238,7 @@ class Worker:
             return False
         self._await_exec_sessions()
         if attempt_packages.is_used(self.scratch):
-            attempt_packages.renew(self.scratch, f"{self.root}/trash")
+            attempt_packages.renew(self.scratch, self._trash)
         return True
 
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
@@ -244,6 +246,8 @@ class Worker:
         ref = task.job, task.task, task.attempt
         if self._dropped is not None and (warning := self._dropped.after_call()):
             self._warn(task, warning, "dropped")
+        if error := stray_files.clear(self._parent, self._trash, keeps=True):
+            self._say("loss", ref, error)
         wrote = False
         if self._output.end_task():
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
@@ -280,6 +284,7 @@ class Worker:
 
     def _drop_late_files(self) -> None:
         """Discards files that were written since the last answer, as by an exec session of the last task."""
+        stray_files.clear(self._parent, self._trash)
         if self._project is not None:
             self._project.clean(took_s=0.0)
         self._renew_scratch("")
@@ -341,13 +346,13 @@ class Worker:
             yield
         finally:
             self._say("preparing", ref, "")
+        if strays := stray_files.strays(self._parent):  # Later calls would lack them.
+            raise RuntimeError(f"{name}: {stray_files.error_for(strays)}")
         in_scratch.note(job.outputs, job.checkpoint)
         if job.outputs and not job.has_one_task and (still_open := in_scratch.open_outputs(job.outputs)):
-            self._warn(
-                task,
-                f"{name} keeps {still_open[0]} open, but as an output the file leaves with this call. "
-                "What later calls write to it is lost; open it in each call",
-                "dropped",
+            raise RuntimeError(
+                f"{name} keeps {still_open[0]} open, but as an output the file leaves with this call, and what later "
+                "calls write to it would be lost; open it in each call"
             )
         if self._project and in_project is not None:
             in_project.note(job.outputs)
@@ -438,7 +443,7 @@ class Worker:
 
     def _new_trash(self) -> str:
         self._trashed += 1
-        return f"{self.root}/trash/{self.pid}.{self._trashed}"
+        return f"{self._trash}/{self.pid}.{self._trashed}"
 
 
 def _pip_variables(whole: dict[str, str]) -> dict[str, str]:

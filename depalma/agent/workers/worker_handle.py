@@ -177,6 +177,8 @@ class WorkerHandle:
                 return report
             case ("dropped", ref, str(warning)):
                 self.sent[ref].warnings[DROPPED_FILES] = as_warning(warning)
+            case ("loss", ref, str(error)):
+                self.sent[ref].loss = as_warning(error)
             case ("warning", ref, str(warning)):
                 text = as_warning(warning)
                 if len(self.sent[ref].warnings) < _MOST_WARNINGS:

@@ -42,7 +42,6 @@ class JobAdded(Struct, frozen=True):
     version: int = 0
     files: int = 0
     size_bytes: int = 0
-    warning: str = ""  #: names what was left out
 
 
 class VersionAdded(Struct, frozen=True):
@@ -94,7 +93,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
         return api.reply(request, JobAdded(pending=True), status=202)
     applied = await _add(api, request, DataSetToAdd(name, Payload(digest=tree.digest), tree.files, tree.files_bytes))
     assert isinstance(applied.value, int)
-    added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes, warning=tree.warning)
+    added = JobAdded(version=applied.value, files=tree.files, size_bytes=tree.files_bytes)
     return api.reply(request, added, status=201, version=applied.version)
 
 

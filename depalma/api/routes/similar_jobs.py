@@ -276,7 +276,7 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     if spec.private_workers or spec.client:  # The copy may belong to another program.
         spec = replace(spec, private_workers=os.urandom(8).hex())
     if "count" in changes:
-        spec = replace(spec, first_index=0, indices=())
+        spec = replace(spec, first_index=0, indices=(), is_array=False)
     changes = changes | {"after": _dependencies(earlier, changes)}
     if "image" in changes:
         changes = image_copies.completed_changes(earlier, changes)

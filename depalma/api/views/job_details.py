@@ -23,6 +23,7 @@ from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
 from depalma.model.digests import is_chunked
 from depalma.model.jobs import OPTIONS
+from depalma.model.task_parts import is_array
 from depalma.model.views import Asked, AskedOption
 from depalma.model.visibility import Audience, audience_of
 from depalma.scheduler import foreign_load
@@ -70,6 +71,8 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     fields |= {
         "resources": spec.resources or {},
         "inputs": inputs,
+        "inputs_digest": spec.inputs.digest if spec.inputs else "",
+        "is_array": is_array(spec),
         "has_script": spec.script,
         "is_shell_line": bool(spec.line),
         "fills_quotes": has_quoted_places(spec) if spec.kind == "command" and spec.arguments is not None else None,

@@ -66,12 +66,11 @@ class ProjectSnapshot:
         self.files: list[Found] = []
         self.secrets: list[str] = []  #: the names that were left out only because they look like secrets
         self.ignored: list[str] = []  #: the other ones, apart from caches; those of directories end with a slash
-        self.special: dict[str, str] = {}  #: the pipes, sockets and devices that were left out, and what each is
         self._root = root
         # By directory, the ignore files that apply in it; the nearest comes first.
         self._own_rules = {"": _read(f"{root}/{_OWN_IGNORE_FILE}")}
         self._git_rules = {"": _read(f"{root}/.gitignore") + _git_rules_above(root)}
-        for found in scan(root, self._leaves_out, self.special):
+        for found in scan(root, self._leaves_out):
             self.files.append(found)
             if len(self.files) > MAX_FILES:
                 raise self._too_large(f"more than {MAX_FILES:,} files", by_count=True)

@@ -25,7 +25,6 @@ from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
 from depalma.errors import ArchiveError
-from depalma.files.names import left_out_text
 from depalma.files.tree_packing import Purpose, scan
 from depalma.files.walker import Found
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform
@@ -192,10 +191,7 @@ class SentProject:
                     )
 
     def _tell_of_left_out(self, entry: CacheEntry) -> None:
-        """Names the files that were left out: special files each time, and the others when their list changes."""
-        for snapshot in self._snapshots.values():
-            if snapshot.special:
-                self._cluster.tell(left_out_text("the snapshot", snapshot.special))
+        """Names the ignored files when their list changes."""
         # A compiled package from elsewhere is in no snapshot, but its build lacked the ignored files too.
         built = [Path(source.directory) for source in self._resolution.built_sources] if self._resolution else []
         elsewhere = [ProjectSnapshot(one) for one in built if not any(map(one.is_relative_to, self._snapshots))]

@@ -66,6 +66,7 @@ class AskedJson(TypedDict, total=False):
     gang: int
     hosts: int
     first_index: int
+    is_array: bool
     gpu_memory_bytes: int
     gpu_model: str
     idle_gpu_s: float
@@ -75,6 +76,7 @@ class AskedJson(TypedDict, total=False):
     checkpoint: str
     cwd: str
     inputs_bytes: int
+    inputs_digest: str
     inputs: list[str]
     data: list[DataVersionJson]
     outputs: list[str]
@@ -714,7 +716,6 @@ class JobAddedJson(TypedDict, total=False):
     version: int
     files: int
     size_bytes: int
-    warning: str
 
 
 class JobCreatedJson(TypedDict, total=False):
@@ -858,6 +859,7 @@ class JobSpecJson(TypedDict, total=False):
     client: str
     preload: list[str]
     calls_per_worker: int
+    is_array: bool
 
 
 class JobUsageJson(TypedDict, total=False):

@@ -63,16 +63,16 @@ def fetch_checkpoints(
 ) -> None:
     """Unpacks the newest checkpoint of each task, or that `version`, and prints where it is. Errors: Failure."""
     from depalma.client.decoding import decoded
-    from depalma.client.result_files import with_directories
+    from depalma.client.result_files import is_single, with_directories
     from depalma.client.task_archives import fetch_archive, version_in
     from depalma.errors import ArchiveError
     from depalma.model import Payload
     from depalma.model.checkpoints import CheckpointView
 
     view = session.run(job_routes.job(job))
-    is_single = index is not None or view["tasks"]["total"] == 1
+    is_alone = index is not None or is_single(view)
     rows: list[_SavedCheckpoint] = []
-    for task, target in with_directories(view, ids.tasks(session, job, index), directory, is_alone=is_single):
+    for task, target in with_directories(view, ids.tasks(session, job, index), directory, is_alone=is_alone):
         newest = task["checkpoint"]
         if newest is None:
             continue

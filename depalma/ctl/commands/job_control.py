@@ -96,14 +96,15 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
     Of a cancelled job, all tasks run again that had not succeeded. The job keeps its id. Jobs that were cancelled
     because this one failed wait for it again. To repeat a whole job, use `submit --like JOB`.
 
-    A job with a project runs its old snapshot. To take your edits, use `submit --like JOB --project .`.
+    A job keeps its old project and inputs. To take your edits, use `submit --like JOB` with --project or --input.
     """
+    from depalma.client.outdated_inputs import notes_on_inputs
     from depalma.client.outdated_projects import notes_on_edits
 
     fields = {"changes": _changes(session, jobs, options), "cancelled": True}
     why_not = "no task has failed; `submit --like` repeats a job, and with `--checkpoint DIR=job:N` goes on from it"
     retried = _control(session, "retry", jobs, "retried", why_not, fields)
-    for note in session.run(notes_on_edits(retried)):
+    for note in (*session.run(notes_on_edits(retried)), *session.run(notes_on_inputs(retried))):
         session.warn(clean(note))
 
 

@@ -119,6 +119,10 @@ def script_spec(
                 write_bundle(Path(directory) / "slurm")
             inputs = [*options["inputs"], f"{directory}=.depalma"]
             stage_files(session, options | {"inputs": inputs}, spec)
+        if script.path is not None:
+            from depalma.client.outdated_inputs import note_script
+
+            note_script(spec["inputs"]["digest"], script.path)
     return spec
 
 

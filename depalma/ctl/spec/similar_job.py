@@ -56,6 +56,7 @@ def find_earlier(session: CliSession, like: str) -> Earlier:
 
 def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any]) -> int:
     """Submits the copy, says if it lacks the user's edits, and returns its id."""
+    from depalma.client.outdated_inputs import notes_on_inputs
     from depalma.client.outdated_projects import notes_on_edits
 
     warn_of_unknown_places(session, [changes])
@@ -66,6 +67,8 @@ def post_copy(session: CliSession, earlier: Earlier, changes: dict[str, Any]) ->
     if (changes.get("project", project) or {}).get("source") == project.get("source"):
         for note in session.run(notes_on_edits([job], earlier.task)):
             session.warn(clean(note))
+    for note in session.run(notes_on_inputs([copy])):
+        session.warn(clean(note))
     return copy
 
 

@@ -16,7 +16,7 @@ from depalma.agent.core.worker_key import THREAD_VARIABLES, WorkerKey
 from depalma.agent.gangs.feature import GangFeature
 from depalma.agent.gpus.feature import GpuFeature
 from depalma.agent.hub.feature import HubFeature
-from depalma.agent.hub.prepared_data import confusion_warning
+from depalma.agent.hub.prepared_data import confusion_problem
 from depalma.agent.launch.variables import Source, Variables
 from depalma.agent.ports.feature import PortsFeature
 from depalma.agent.scratch.feature import FilesFeature
@@ -25,7 +25,7 @@ from depalma.model import JobSpec
 from depalma.model.hub import HubPin
 from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import DataVersion, Parent, Payload
-from depalma.model.path_claims import data_claims
+from depalma.model.path_claims import data_paths
 from depalma.model.rendezvous import Roster
 from tests.support.launch_plans import attempt_of, plan_of
 
@@ -151,7 +151,7 @@ def test_a_session_has_the_commands_variables_and_keeps_its_own_words(tmp_path):
     command, session = plan.command(attempt, {}), plan.session(attempt, spec.argv, {})
     assert (command.argv, session.argv) == (["serve", str(attempt.ports["web"]), "{port}"], spec.argv)
     assert command.variables == session.variables
-    assert session.variables["DEPALMA_CHECKPOINT"] == "/agent/scratch/0/ckpt"
+    assert session.variables["DEPALMA_CHECKPOINT"] == "/agent/scratch/0/task/ckpt"
 
 
 def test_two_workers_of_a_job_with_many_variables_do_not_share_a_checkpoint_directory(tmp_path):
@@ -163,7 +163,7 @@ def test_two_workers_of_a_job_with_many_variables_do_not_share_a_checkpoint_dire
     for slot, handle in handles.items():
         variables = marshal.loads(Path(files[slot]).read_bytes())[4]
         handle.close()
-        assert variables["DEPALMA_CHECKPOINT"] == f"/agent/scratch/{slot}/ckpt"
+        assert variables["DEPALMA_CHECKPOINT"] == f"/agent/scratch/{slot}/task/ckpt"
     assert not list(tmp_path.iterdir())
 
 
@@ -177,9 +177,9 @@ def test_the_example_for_contributors_works():
     assert plan.variables.resolve()["MAKEFLAGS"] == "-j1"
 
 
-@pytest.mark.parametrize(("path", "is_warned"), [("", True), ("old", False)])
-def test_two_revisions_of_a_data_set_need_a_path(path, is_warned):
+@pytest.mark.parametrize(("path", "is_refused"), [("", True), ("old", False)])
+def test_two_revisions_of_a_data_set_need_a_path(path, is_refused):
     (new,) = from_hub("hf://datasets/a/b", "1")
     old = replace(new, name="hf://datasets/a/b@v1", path=path, hub=replace(new.hub, commit="f" * 40))
     spec = JobSpec(kind="command", argv=("true",), data=(new, old))
-    assert ("whatever revision" in confusion_warning(spec.data, data_claims(spec))) == is_warned
+    assert ("whatever revision" in confusion_problem(spec.data, data_paths(spec))) == is_refused

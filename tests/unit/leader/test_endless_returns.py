@@ -50,6 +50,15 @@ async def test_a_task_that_every_host_gives_back_fails_once_and_why_tells_of_it(
     assert not job.is_final
 
 
+@virtual
+async def test_a_task_goes_on_waiting_for_the_host_that_has_its_input() -> None:
+    lab = Lab(2, lambda *_: returned(faults.SOURCE_AWAY))
+    job = await lab.submit()
+    await lab.advance(3600)
+    assert not job.is_final
+    assert MOST_SETBACKS < job.last_attempt(0) < 200
+
+
 @pytest.mark.parametrize("fields", [{"count": 100}, {"count": 2, "gang": 2}])
 @virtual
 async def test_arrays_and_gangs_end_too(fields: dict[str, int]) -> None:

@@ -104,7 +104,7 @@ function parseArray(text) {
   if (!text) return {};
   const [, first, last] = /^(\d+)-(\d+)$/.exec(text)?.map(Number) ?? [];
   if (!(first <= last)) throw new Error("Array: give the first and the last index, like 0-9.");
-  return { first_index: first, count: last - first + 1 };
+  return { first_index: first, count: last - first + 1, ...(last === 0 && { is_array: true }) };
 }
 
 function parseHosts(text, array) {

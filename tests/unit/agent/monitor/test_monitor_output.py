@@ -8,7 +8,6 @@ from typing import Any
 import psutil
 import pytest
 
-from depalma.agent.monitor.last_filters import cut_output_warning
 from depalma.agent.monitor.messages import SpawnRequest
 from depalma.model.in_task import OUTPUT_NOT_WRITTEN
 
@@ -88,6 +87,7 @@ CLOSES_ITS_INPUT = "import os; data = os.read(0, 9); os.close(0); sum(range(10**
         ("exec > >(tac); exec > >(tac); echo all", ()),
         pytest.param(f"echo all > >(exec {sys.executable} -Sc '{CLOSES_ITS_INPUT}')", (), id="input closed"),
         ("exec > >(read -r word; env echo $word); sleep 100 & echo all", ("sleep",)),
+        pytest.param("exec > >(exec tac); sleep 100 & echo all", ("sleep",), id="a monitor keeps its input open"),
     ],
 )
 def test_a_filter_has_some_time_for_the_rest_of_its_input(monitor: Any, script: str, names: tuple[str, ...]) -> None:
@@ -100,18 +100,16 @@ def test_a_filter_has_some_time_for_the_rest_of_its_input(monitor: Any, script: 
 @pytest.mark.parametrize(
     ("script", "code", "name"),
     [
-        ("exec > >(exec tac); sleep 100 & echo lost; exit 3", 3, "tac"),
-        pytest.param("echo all > >(cat; exec sleep 1000)", 0, "sleep", marks=pytest.mark.long),
+        ("exec > >(exec tac >log); sleep 100 & echo lost; exit 3", 3, "tac"),
+        pytest.param("echo all > >(exec >log; cat; exec sleep 1000)", 0, "sleep", marks=pytest.mark.long),
     ],
     ids=["input still open", "too slow"],
 )
-def test_a_filter_that_is_killed_gives_a_warning(monitor: Any, script: str, code: int, name: str) -> None:
+def test_the_file_of_a_filter_that_is_killed_is_named(monitor: Any, script: str, code: int, name: str) -> None:
     monitor.lease()
     monitor.spawn(1, "bash", "-c", script)
-    warning = cut_output_warning({name})
     assert monitor.exit(1) == (code, "")
-    assert monitor.exits[1].warning == warning
-    assert (monitor.root / "output/1.err").read_text() == f"depalma: {warning}\n"
+    assert (monitor.exits[1].cut_files, monitor.exits[1].warning) == (("log",), "")
     assert name in monitor.exits[1].left_running
 
 
