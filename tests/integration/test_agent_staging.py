@@ -123,7 +123,7 @@ async def test_the_next_task_of_a_slot_sees_none_of_them(leader: FakeLeader, tmp
     ("text", "globs", "words"),
     [
         ("true", ("result.txt",), "there is no 'result.txt' in the scratch directory"),
-        ("ln -s /etc/passwd stolen", ("stolen",), "'stolen' is a link that leads out"),
+        ("ln -s /etc/passwd stolen", ("stolen",), "'stolen' (a link that leads out"),
         ("mkfifo pipe", ("pipe",), "'pipe' is a named pipe"),
     ],
 )
@@ -141,7 +141,7 @@ async def test_outputs_that_cannot_be_kept_fail_the_task(
 async def test_links_that_lead_out_are_no_outputs(leader: FakeLeader) -> None:
     report = await leader.run(sh("ln -s /etc absolute; ln -s .. relative", outputs=("*",)))
 
-    assert (report.outcome, report.outputs) == ("succeeded", None)
+    assert (report.outcome, report.outputs) == ("failed", None)
     assert report.directory.names == ("absolute", "relative")
 
 

@@ -200,7 +200,7 @@ async def test_a_task_changes_nothing_that_the_agent_or_others_rely_on(host: Hos
 
 async def test_the_agent_follows_no_link_of_a_task(host: Host) -> None:
     secrets = host.home / "secrets"
-    link = f'echo text; for file in ../../spool/[0-9].out; do ln -sf {secrets}/agent.token "$file"; done'
+    link = f'echo text; for file in ../../../spool/[0-9].out; do ln -sf {secrets}/agent.token "$file"; done'
     ref, _ = await host.sleeper("ann", link)
     assert "cannot be read" in (await host.leader.ask_output(ref)).error
     await host.end(ref)
@@ -364,7 +364,7 @@ async def test_an_orderly_stop_warns_tasks(doomed: Host) -> None:
 async def test_what_a_command_has_printed_outlasts_the_incarnation(doomed: Host, end: str) -> None:
     leader = doomed.leader
     ref, process = await doomed.sleeper("ann", "echo so far")
-    await doomed.sleeper("bob", f"echo his >../../spool/9.out; echo {ref[0]}/1.1 >../../spool/9.attempt")
+    await doomed.sleeper("bob", f"echo his >../../../spool/9.out; echo {ref[0]}/1.1 >../../../spool/9.attempt")
     before = leader.hellos[-1].incarnation
     if end == "sandbox":
         process.parent().parent().kill()

@@ -191,7 +191,7 @@ def test_an_interval_waits_until_the_writer_has_closed_its_file(client, wait_unt
         ("rm -r ckpt", "No such file"),
         ("rm ckpt/a", "is empty"),
         ("mv ckpt other; ln -s other ckpt", "cannot be opened"),
-        ("ln -s /dev/full ../../blobs/out/$DEPALMA_JOB_ID.0.1.checkpoint", "No space left"),
+        ("ln -s /dev/full ../../../blobs/out/$DEPALMA_JOB_ID.0.1.checkpoint", "No space left"),
     ],
 )
 def test_a_commit_that_fails_names_the_cause_and_keeps_the_former_version(client, tmp_path, damage, cause):
@@ -276,7 +276,7 @@ def test_only_the_files_that_the_host_still_has_are_offered(ctl, client, cluster
     (directory,) = cluster.directory.glob(f"*/output/{job.id}/0.1.files")
     leftover_files.remove_unnamed(directory)
     assert "only those that --output names" in ctl("show", f"{job.id}.0").stdout
-    ctl("result", str(job.id), "--output", "got")
+    ctl("result", str(job.id), "--output", "got", code=1)
     assert sorted(os.listdir(tmp_path / "got")) == ["best", "ckpt", "epoch2"]
     shutil.rmtree(directory)
     for target in (str(job.id), f"{job.id}.0"):

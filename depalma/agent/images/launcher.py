@@ -282,7 +282,7 @@ def _make_new(changes: str) -> None:
     What an earlier process has left at that path is moved inside, to be deleted with the new changes.
     """
     new = f"{changes}.{os.urandom(8).hex()}"
-    os.mkdir(new, 0o700)
+    os.makedirs(new, 0o700)  # The parent of a new worker's scratch directory is not there yet.
     if os.path.lexists(changes):
         os.rename(changes, f"{new}/earlier")
     os.rename(new, changes)
