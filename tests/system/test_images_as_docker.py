@@ -1004,3 +1004,9 @@ def test_an_argument_of_the_given_entry_point_is_not_taken_for_a_missing_program
     done = ctl("run", "--image", image(), "--entrypoint", "sh", "--input", "fit.sh", "--", "fit.sh")
     assert done.stdout == "fitted\n"
     assert "PATH" not in done.stderr
+
+
+def test_a_killed_writer_of_an_output_in_the_image_fails_its_task(client, image):
+    line = "cd /app; sh -c 'echo row; exec sleep 600' >table & until [ -s table ]; do :; done"
+    job = client.command([IMAGE_COMMAND], image=image("workingdir=/app", cmd=shell(line)), outputs=["table"])
+    assert "'table' may be cut" in job.wait(100).tasks()[0].error
