@@ -77,7 +77,8 @@ def test_the_former_monitor_serves_until_its_host_is_idle(old, tmp_path):
         cluster.exchange("m1", today())
         cluster.exchange("h1", today(), signal.SIGUSR1)
 
-        assert client.command(["true"], checkpoint="ckpt").wait(60).state == "succeeded"
+        writes = ["sh", "-ec", "touch $DEPALMA_SCRATCH/out $DEPALMA_CHECKPOINT/a"]
+        assert client.command(writes, checkpoint="ckpt", outputs=["out"]).wait(60).state == "succeeded"
         assert client.submit(abs, -1).result(60) == 1  # This leaves an idle worker and a fork server.
         of_former = [former, *former.children(recursive=True)]
         (tmp_path / "gate").touch()
@@ -85,6 +86,7 @@ def test_the_former_monitor_serves_until_its_host_is_idle(old, tmp_path):
         assert [attempt.state for attempt in job.wait(60).tasks()[0].attempts] == ["succeeded"]
         wait_until(lambda: not living(of_former), what="the end of the former monitor")
         assert client.submit(abs, -2).result(60) == 2
+        assert client.command(writes, checkpoint="ckpt", outputs=["out"]).wait(60).state == "succeeded"
 
 
 def test_the_previous_client_runs_its_manual_on_todays_cluster(old, tmp_path):
