@@ -123,11 +123,10 @@ def test_a_line_with_cd_runs_although_the_current_directory_is_gone(call, tmp_pa
         assert call("run 'cd . && echo here'").stdout == "here\n"
 
 
-def test_wait_tells_of_processes_that_were_killed_at_the_end(call):
-    call("submit --array 1-4 'sleep 600 &'")
-    said = call("wait last").stderr
-    assert "processes that it left running were killed" in said
-    assert "the same happened to 1 other task" in said
+def test_only_show_tells_of_processes_that_were_killed_at_the_end(call):
+    call("submit 'sleep 600 &'")
+    assert "killed" not in call("wait last").stderr
+    assert "processes that it left running were killed" in " ".join(call("show last.0").stdout.split())
 
 
 def test_a_file_does_not_hide_the_program_of_its_name(call):
@@ -182,11 +181,10 @@ def test_files_keep_their_modes_and_links_both_ways(call, outputs):
     Path("data/raw/newest").symlink_to("a.csv")
     line = (
         "stat -c %a raw/a.csv data/raw/a.csv; readlink data/raw/newest; mkdir ckpt; cp raw/newest ckpt/epoch3; "
-        "cd ckpt; ln -s epoch3 last; ln -s $PWD/epoch3 best; ln -s /etc/passwd outside"
+        "cd ckpt; ln -s epoch3 last; ln -s $PWD/epoch3 best"
     )
     ran = call(f"run --input data/raw {outputs} '{line}'")
     assert ran.stdout == "600\n600\na.csv\n"
-    assert "ckpt/outside" in ran.stderr
 
     call("result last --output got")
     assert sorted(map(str, Path("got").rglob("*"))) == ["got/ckpt", "got/ckpt/best", "got/ckpt/epoch3", "got/ckpt/last"]

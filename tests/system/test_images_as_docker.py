@@ -396,7 +396,7 @@ def test_an_application_is_told_that_its_parent_directory_is_not_the_images(clie
     job = client.command([IMAGE_COMMAND], image=app, outputs=["score"]).wait(100)
     stderr = job.logs(stream="stderr")
     assert "paths that begin with .. miss the image's files, since the task does not start in its /app\n" in stderr
-    assert "has written above its scratch directory: ../score;" in stderr
+    assert "has written above its scratch directory: ../score;" in job.tasks()[0].error
 
 
 def test_a_filter_that_is_the_last_to_leave_an_image_does_not_count_as_killed(client, image):
@@ -997,3 +997,9 @@ def test_an_argument_of_the_given_entry_point_is_not_taken_for_a_missing_program
     done = ctl("run", "--image", image(), "--entrypoint", "sh", "--input", "fit.sh", "--", "fit.sh")
     assert done.stdout == "fitted\n"
     assert "PATH" not in done.stderr
+
+
+def test_a_killed_writer_of_an_output_in_the_image_fails_its_task(client, image):
+    line = "cd /app; sh -c 'echo row; exec sleep 600' >table & until [ -s table ]; do :; done"
+    job = client.command([IMAGE_COMMAND], image=image("workingdir=/app", cmd=shell(line)), outputs=["table"])
+    assert "'table' may be cut" in job.wait(100).tasks()[0].error
