@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from depalma.model.images import IMAGE_COMMAND
 from depalma.model.jobs import Columns, JobSpec
 from depalma.model.map_template import count_places
-from depalma.model.shell_lines import names_no_program, shell_syntax, split_words, unquoted_part
+from depalma.model.shell_lines import names_no_program, needs_shell, split_words, unquoted_part
 from depalma.model.typed_commands import ONE_VALUE, begins_with_assignment, command_line, first_word, typed_words
 
 #: What a new command leaves of the former one, unless it names these fields.
@@ -24,9 +24,9 @@ def edited_fields(spec: JobSpec, text: str) -> dict[str, Any]:
     """Returns the fields of a job that runs an edited text in place of its command. Errors: ValueError."""
     if not text.strip():
         raise ValueError("it is empty")
-    # Bash stays even if the text does not need it, since it may have exported functions or read BASH_ENV.
-    fields = {**NO_COMMAND, "shell": "bash" if spec.shell == "bash" else ""}
-    if not (spec.line or shell_syntax(text.strip()) or begins_with_assignment(spec, text.strip())):
+    # Words that name an exported function keep their Bash, and the step of a graph stays strict.
+    fields = {**NO_COMMAND, "shell": "" if spec.shell == "/bin/sh" else spec.shell}
+    if not (spec.line or needs_shell(text.strip()) or begins_with_assignment(spec, text.strip())):
         return fields | {"argv": split_words(text)}
     if names_no_program(text.strip()):  # Such a line may succeed without any work.
         raise ValueError(

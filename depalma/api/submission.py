@@ -20,7 +20,6 @@ from depalma.model.attachments import NOTHING, Table, attached_to, digests_in, t
 from depalma.model.digests import is_chunked
 from depalma.model.map_template import TemplateError
 from depalma.model.path_claims import claims_problem
-from depalma.model.shell_lines import shell_for
 from depalma.model.typed_commands import template_of
 from depalma.state.handlers.validation import spec_problem
 from depalma.upgrades.job_variables import without_passed_on
@@ -72,7 +71,7 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
 
 
 async def prepare_command(spec: JobSpec) -> JobSpec:
-    """Checks the fields of a typed command, and returns the spec with the shell for its line. Errors: Problem."""
+    """Checks the fields of a typed command, and returns the spec. Errors: Problem."""
     if not (spec.line or spec.shell or spec.script or spec.columns):
         return spec
     if spec.kind != "command":
@@ -84,24 +83,12 @@ async def prepare_command(spec: JobSpec) -> JobSpec:
             raise bad_field("columns.count", columns.count, f"1, or with in_rows up to {MAX_COLUMNS}")
         if sum(len(name) + 1 for name in columns.names) > MAX_HEADINGS_CHARACTERS:
             raise bad_field("columns.names", "more", f"at most {MAX_HEADINGS_CHARACTERS} characters together")
-    if not (spec.line or (spec.columns and spec.argv)):
-        return spec
-    try:
-        return await asyncio.to_thread(_with_shell, spec)  # A line may be long.
-    except TemplateError as error:
-        raise Problem("bad_field", f"{'line' if spec.line else 'argv'}: {error}") from None
-
-
-def _with_shell(spec: JobSpec) -> JobSpec:
-    """Returns the spec with the shell that its line needs. Errors: TemplateError if it is a map that cannot run."""
-    template = template_of(spec) if spec.arguments is not None or spec.open else None
-    if spec.shell or not spec.line:
-        return spec
-    # The braces of `{1},{2}` are no list of bash's, and the shell never sees them.
-    shell = shell_for(template.line(("",), 1)[0] if template else spec.line)
-    if shell != "bash" and template and template.evaluates_values:
-        return spec  # Each task's values decide.
-    return msgspec.structs.replace(spec, shell=shell)
+    if (spec.line or (spec.columns and spec.argv)) and (spec.arguments is not None or spec.open):
+        try:
+            await asyncio.to_thread(template_of, spec)  # A line may be long.
+        except TemplateError as error:
+            raise Problem("bad_field", f"{'line' if spec.line else 'argv'}: {error}") from None
+    return spec
 
 
 def check_spec(spec: JobSpec) -> None:

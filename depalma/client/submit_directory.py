@@ -1,9 +1,10 @@
-"""Asks hosts to run a job in the current directory, if they share it."""
+"""Asks hosts to run a job in the current directory, if they share it, and with the caller's umask."""
 
 from __future__ import annotations
 
 import os
-import re
+
+from msgspec.structs import replace
 
 from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import JobSpec
@@ -11,7 +12,7 @@ from depalma.model.submit_directory import needs_other_directory
 
 
 def runs_here(spec: JobSpec, *, needs_scratch: bool) -> bool:
-    """Returns whether a job of `depalmactl` is to run in the submitter's current directory, if the host shares it.
+    """Returns whether a job of `depalmactl` is to run in the submitter's current directory, if hosts share it.
 
     A script is, and so is a command such as `./step`, unless the job names a directory of its own, or has an option
     that works only in a scratch directory. `needs_scratch` stands for what the spec does not show: `--in-scratch`, and
@@ -19,25 +20,41 @@ def runs_here(spec: JobSpec, *, needs_scratch: bool) -> bool:
     """
     if needs_scratch or needs_other_directory(spec):
         return False
-    return spec.script or _is_program_here(spec)
+    program = "".join(spec.argv[:1] or spec.line.replace(";", " ").split()[:1])
+    return spec.script or ("/" in program and not program.startswith("/") and os.path.isfile(program))
 
 
 def current() -> SubmitDirectory | None:
     """Returns the current directory, as a job names it to run there; None if no host could find it."""
     try:
-        directory, found = os.getcwd(), os.stat(".")
-        directory.encode()
-    except (OSError, UnicodeEncodeError):
+        return _described(os.getcwd())
+    except OSError:
         return None
-    return SubmitDirectory(directory, found.st_ino, int(found.st_ctime)) if directory[0] == "/" else None
 
 
-def _is_program_here(spec: JobSpec) -> bool:
-    """Returns whether a command, or its shell line, begins with the relative path of a local file such as `./step`.
+def of_cwd(cwd: str, *, was_relative: bool) -> SubmitDirectory | None:
+    """Returns the `submit_directory` of a command with a `cwd`; None if this machine has no such directory.
 
-    Such a command would not be found in a scratch directory.
+    A relative one means the caller's own, so hosts have to share it. An absolute one may be each host's own.
     """
-    argv = ("sh", "-c", spec.line) if spec.line else spec.argv
-    first = argv[2].removeprefix("exec ") if len(argv) > 2 and argv[0].endswith("sh") and argv[1] == "-c" else argv[0]
-    names = first, re.split(r"[\s;|&<>]", first.strip(), maxsplit=1)[0]
-    return any("/" in name and not name.startswith("/") and os.path.isfile(name) for name in names)
+    directory = _described(cwd) if cwd else None
+    return replace(directory, is_shared=True) if directory and was_relative else directory
+
+
+def _described(path: str) -> SubmitDirectory | None:
+    try:
+        found = os.stat(path)
+        path.encode()
+    except (OSError, ValueError):
+        return None
+    return _with_umask(SubmitDirectory(path, found.st_ino, int(found.st_ctime))) if path[0] == "/" else None
+
+
+def _with_umask(directory: SubmitDirectory) -> SubmitDirectory:
+    """Adds this process's umask, on Linux. Asking `os.umask` would change it under the other threads."""
+    try:
+        with open("/proc/self/status", "rb") as status:
+            fields = {name: values for name, *values in map(bytes.split, status)}
+        return replace(directory, umask=int(fields[b"Umask:"][0], 8), uid=int(fields[b"Uid:"][0]))
+    except (OSError, KeyError):
+        return directory

@@ -37,7 +37,7 @@ class Surroundings:
     @cached_property
     def _directory(self) -> SubmitDirectory | None:
         here = None if self._in_scratch else submit_directory.current()
-        return None if here is None or _is_of_task(here.path) else _with_umask(here)
+        return None if here is None or _is_of_task(here.path) else here
 
     def added_to(self, job: PreparedJob) -> PreparedJob:
         """Returns a job with the variables. Unless it needs another directory, it also offers the caller's."""
@@ -45,16 +45,6 @@ class Surroundings:
         has_files = job.inputs is not None or spec.image is not None or bool(spec.project and spec.project.source)
         here = None if has_files or needs_other_directory(spec) else self._directory
         return replace(job, spec=replace(spec, env=own | spec.env, unset_env=deleted, submit_directory=here))
-
-
-def _with_umask(directory: SubmitDirectory) -> SubmitDirectory:
-    """Adds this process's umask, on Linux. Asking `os.umask` would change it under the other threads."""
-    try:
-        with open("/proc/self/status", "rb") as status:
-            fields = {name: values for name, *values in map(bytes.split, status)}
-        return replace(directory, umask=int(fields[b"Umask:"][0], 8), uid=int(fields[b"Uid:"][0]))
-    except (OSError, KeyError):
-        return directory
 
 
 def _is_of_task(path: str) -> bool:

@@ -12,9 +12,12 @@ class SubmitDirectory(Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     inode: int = 0
     changed_at: int = 0  #: its ctime, in whole seconds
     hosts: tuple[str, ...] = ()  #: the job runs only on these, since others do not share it; empty = on any
-    #: Functions adopt it if they run under the caller's `uid`. Under another, it could lock the caller out.
+    #: Tasks adopt it if they run under the caller's `uid`. Under another, it could lock the caller out.
     umask: int | None = None
     uid: int = 0
+    #: Whether a command runs there, or else in a scratch directory. The leader fills in None, except for the stored
+    #: jobs of 0.6 and before, for which each host decides.
+    is_shared: bool | None = None
 
     @property
     def identity(self) -> str:

@@ -1,13 +1,4 @@
-"""Chooses the shell for a line or script that names none: /bin/sh, or bash if only bash understands it. [pure]
-
-Users write bash's syntax without saying so, and /bin/sh is often dash, which accepts much of that syntax with another
-meaning: `work &> log` starts `work` in the background and succeeds at once. So the text is searched for constructs that
-only bash has, after its quoted parts, comments and here-documents are masked. Only such a construct selects bash.
-Asking `sh -n` would not do, since dash finds no error in these lines. Always taking bash would change other lines, such
-as `echo 'a\\tb'`.
-
-The same masking tells whether a text is a shell line at all, or only arguments for the entry point of an image.
-"""
+"""Tells a shell line from the words of a program, by its signs and quotes alone. [pure]"""
 
 from __future__ import annotations
 
@@ -25,42 +16,9 @@ _ASSIGNMENT = r"[A-Za-z_]\w*="
 _BEFORE_COMMAND = rf"^\s*(?:(?:{_ASSIGNMENT}|\d?[<>]+\s*)\S*\s*)*"
 #: How an option or a setting begins, also in quotes. `~db` is one of Hydra's.
 _ARGUMENT_START = r"""['"]?(?:[-+]|[\w@{][\w.@/:?{}-]*=|~[\w.]+(?![^\s'"=]))"""
-_COMMAND_START = r"(?:^|[;&|(){`])[ \t]*+(?:(?:if|then|elif|else|while|until|do|!|\w+=[^\s;&|(){`]*)[ \t]+)*"
-_ARGUMENTS = r"[ \t](?:[^;&|\n(]{0,200}[ \t])?"
-#: A word without quotes. It may have blanks inside a substitution, as in `$(dirname $(which conda))/activate`.
-_WORD = r"(?:\$\((?:[^()]|\([^()]*\))*\)|`[^`]*`|[^\s;&|<>()`]){1,500}"
-#: What only bash has at the place of a command.
-_COMMANDS = (
-    r"(?:\[\[|source|declare|typeset|let|shopt|pushd|popd|mapfile|readarray|function|select|coproc|disown|builtin"
-    r"|compgen)(?![^\s;&|)])",
-    r"(?:for[ \t]*)?\(\(",
-    r"\w+(?:=\(|\+=|\[[^\]\s]+\]\+?=)",
-    r"time[ \t]+[^-\s]",  # with options it is the program of that name
-    r"echo[ \t]+(?:-n[ \t]+)?-n?[eE]n?\s",
-    r"(?:printf[ \t]+-v|wait[ \t]+-n|export[ \t]+-[fn]|exec[ \t]+-[acl]|type[ \t]+-[atpP]|local[ \t]+-\w+)\b",
-    rf"read{_ARGUMENTS}-r?[adnNstu]",
-    rf"set{_ARGUMENTS}(?:pipefail|-[a-z]*E)",
-    rf"trap{_ARGUMENTS}(?:ERR|DEBUG|RETURN|SIG[A-Z0-9]+)\b",
-    rf"(?:\[|test){_ARGUMENTS}(?:==|-v)[ \t]",
-)
-#: What only bash has anywhere outside of quotes.
-_OPERATORS = (
-    r"&>|\|&|;&|<<<|[<>]\(|\$'|\$\([ \t]*<[ \t]*[^\s()]*[ \t]*\)",
-    r">&[ \t]*(?:[A-Za-z_~]|[^\s;&|<>]*[./])",  # to a file; after `>&`, sh takes only a descriptor
-    r"(?<![^\s)])(?:[0-9]{2,3}|\{\w+\})[<>]",  # a descriptor above 9, or in a variable
-    r"(?<!\$)\{(?=[^\s{};|&]*(?:,|\w\.\.-?\w))[^\s{};|&]*\}",  # {a,b} and {1..9}
-)
-#: Expansions that only bash has. They also work within double quotes.
-_EXPANSIONS = (
-    r"\$\{(?:!\w|#?\w+\[|(?:\w+|[@*])(?:[/^,@]|:[^-=?+]))",
-    r"\$\[[\w$ ]{1,100}[+*/%][\w$ +*/%-]{1,100}\]",  # the old form of arithmetic
-    r"\$(?:\{#?)?(?:S?RANDOM|SECONDS|PIPESTATUS|BASHPID|BASH_SOURCE|E?UID|HOSTNAME|OSTYPE|EPOCH(?:SECONDS|REALTIME))\b",
-    r"\$\(\([^)]{0,200}(?:\*\*|\+\+|--[ )a-z]|[0-9]#|\bS?RANDOM\b|\bSECONDS\b)",
-)
-_HERE_DOCUMENT = r"""<<-?[ \t]*(?P<quote>['"\\]?)(?P<end>[A-Za-z_][\w-]*)['"]?"""
-_TOKEN = rf"(?s)\\.|\$\(|<<<|[\w \t]+|{_HERE_DOCUMENT}|."
-#: Stands for quoted text: it is part of a word, and means nothing to any of the patterns.
-_QUOTED = "\0"
+_QUOTED = r"""'[^']*'|"(?:[^"\\]|\\.)*"|\\."""
+_HERE_DOCUMENT = r"""(?<!<)<<-?[ \t]*['"\\]?(?P<end>[A-Za-z_][\w-]*+)['"]?(?P<rest>[^\n]*+\n).*?(?:^\t*(?P=end)$|\Z)"""
+_LITERAL_TEXT = re.compile(rf"{_QUOTED}|(?<![^\s;])(?P<comment>#)[^\n]*|{_HERE_DOCUMENT}", re.DOTALL | re.MULTILINE)
 
 
 def is_argument(word: str) -> bool:
@@ -75,130 +33,44 @@ def is_several_arguments(word: str) -> bool:
     return bool(re.match(rf"\s*{_ASSIGNMENT}", word)) and not is_argument(word) and names_no_program(word.strip())
 
 
-def _begins_with_argument(line: str) -> bool:
-    """Returns whether the first word of a line is an option or a setting, which may also be an assignment."""
-    return bool(re.match(_ARGUMENT_START, line))
-
-
 def names_no_program(line: str) -> bool:
-    """Returns whether a shell would find no command in a line, or would take an option or a setting for one."""
-    if _begins_with_argument(line) and not re.match(_ASSIGNMENT, line):
+    """Returns whether a line has only options and settings, so that a shell could succeed without any work."""
+    if re.match(_ARGUMENT_START, line) and not re.match(_ASSIGNMENT, line):
         return True
-    code, expanded = _without_literal_text(line)
-    commands = (re.sub(_BEFORE_COMMAND, "", part) for part in re.split(r"[|&;\n]", code))
-    has_program = any(command[:1] not in ("", "#") and not _begins_with_argument(command) for command in commands)
-    return not (has_program or "$(" in expanded or "`" in expanded)
+    commands = (re.sub(_BEFORE_COMMAND, "", part) for part in re.split(r"[|&;\n]", unquoted_part(line)))
+    has_program = any(command[:1] not in ("", "#") and not re.match(_ARGUMENT_START, command) for command in commands)
+    return not (has_program or re.search(r"\$\(|`", _expanded_part(line)))
 
 
 def split_words(line: str) -> tuple[str, ...]:
-    """Splits a line as a shell would, provided that `shell_syntax` finds nothing in it.
-
-    Errors: ValueError for an open quote.
-    """
+    """Splits a line as a shell would, provided that it needs none. Errors: ValueError for an open quote."""
 
     def for_shlex(part: re.Match[str]) -> str:
-        """Removes the escapes that a shell drops and `shlex` keeps.
-
-        These are line continuations, and within double quotes the backslash before `$` or a backtick.
-        """
+        """Removes what a shell drops and `shlex` keeps: continuations, and in double quotes a backslash before `$`."""
         if part[0].startswith('"'):
             return re.sub(r"(?s)\\([$`])|\\\n|(\\.)", r"\1\2", part[0])
         return "" if part[0] == "\\\n" else part[0]
 
-    return tuple(shlex.split(re.sub(r"""(?s)'[^']*'|"(?:[^"\\]|\\.)*"|\\.""", for_shlex, line)))
+    return tuple(shlex.split(re.sub(_QUOTED, for_shlex, line, flags=re.DOTALL)))
+
+
+def needs_shell(line: str) -> bool:
+    """Returns whether a text has more than words and quotes, such as `|`, `$` or a line break."""
+    has_operator = re.search(r"[|&;<>*\n]|(?<!\S)#|(?<![^\s=])~(?=[\w.-]*/)", unquoted_part(line))
+    return bool(has_operator or re.search("[$`]", _expanded_part(line)))
 
 
 def unquoted_part(line: str) -> str:
-    """Returns the part of a line that is outside of quotes, comments and here-documents."""
-    code, _ = _without_literal_text(line)
-    return code
+    """Returns a line with a NUL for each text in quotes, and without the text of comments and here-documents."""
+
+    def masked(text: re.Match[str]) -> str:
+        if text["end"]:
+            return "<<\0" + unquoted_part(text["rest"])
+        return text["comment"] or ("" if text[0] == "\\\n" else "\0")
+
+    return _LITERAL_TEXT.sub(masked, line)
 
 
-def expanded_part(line: str) -> str:
-    """Returns the part of a line in which a shell expands variables: all but comments and single quotes."""
-    _, expanded = _without_literal_text(line)
-    return expanded
-
-
-def has_command(line: str, pattern: str) -> bool:
-    """Returns whether a regular expression matches at the start of any command of a line, outside of quotes."""
-    code, _ = _without_literal_text(line)
-    return bool(re.search(f"{_COMMAND_START}(?:{pattern})", code, re.MULTILINE))
-
-
-def has_dot_with_arguments(text: str) -> bool:
-    """Returns whether a line or script has `. FILE ARGUMENT`. Dash gives such a file the shell's arguments instead.
-
-    That is no reason to choose bash: the sh of BusyBox passes the arguments, and its images have no bash.
-    """
-    redirections = rf"(?:[ \t]+[0-9]*[<>]+&?[ \t]*{_WORD})*"
-    argument = r"(?![0-9]+[<>])[^\s;&|<>)#]"
-    return has_command(text.replace("\\. ", ". "), rf"\.[ \t]+(?!-){_WORD}{redirections}[ \t]+{argument}")
-
-
-def shell_syntax(line: str) -> str:
-    """Returns the first sign that needs a shell, such as `|`, `$` or a line break; empty for words and quotes."""
-    code, expanded = _without_literal_text(line)
-    found = re.search(r"[|&;<>*\n]|(?<!\S)#|(?<![^\s=])~(?=[\w.-]*/)", code) or re.search("[$`]", expanded)
-    return found[0] if found else ""
-
-
-def shell_for(text: str) -> str:
-    """Returns `bash` if a shell line or script uses syntax that only bash has, and otherwise `/bin/sh`."""
-    code, expanded = _without_literal_text(text)
-    syntax = "|".join([*_OPERATORS, f"{_COMMAND_START}(?:{'|'.join(_COMMANDS)})"])
-    # Arithmetic is in sh too, and must not pass for bash's command `((`.
-    if re.search(syntax, re.sub(r"\$\(\(+", _QUOTED, code), re.MULTILINE):
-        return "bash"
-    return "bash" if re.search("|".join(_EXPANSIONS), expanded) else "/bin/sh"
-
-
-def _without_literal_text(text: str) -> tuple[str, str]:
-    """Returns two views of a shell text, in which patterns can look for syntax without matching literal text.
-
-    The first has only what is outside of all quotes. The second also has what is in double quotes and in unquoted
-    here-documents, where the shell expands `$`. Both lack escaped characters, and the contents of comments and of
-    single quotes.
-    """
-    code: list[str] = []
-    expanded: list[str] = []
-    closers = [""]  # what ends each of the quotes and parentheses that are open
-    documents: list[re.Match[str]] = []  # here-documents that begin with the next line
-    tokens = re.compile(_TOKEN)
-    position = 0
-    while match := tokens.match(text, position):
-        token, position = match[0], match.end()
-        in_double_quotes = closers[-1] == '"'
-        follows_opening = code[-1:] == ["$("] or (code[-1:] == ["`"] and closers[-1] == "`")
-        if token.startswith("\\"):
-            token = "" if token == "\\\n" else _QUOTED
-        elif token == closers[-1]:
-            closers.pop()
-        elif token in ("$(", "`", '"') or (token == "(" and not in_double_quotes):
-            closers.append(")" if token.endswith("(") else token)
-            in_double_quotes = token == '"'
-        elif in_double_quotes:
-            if match["end"]:  # it is no here-document, and may have taken the closing quote
-                token, position = "<", match.start() + 1
-        elif token == "'":
-            position = _find(text, "'", position) + 1
-        elif token == "#" and (position == 1 or text[position - 2] in " \t\n;" or follows_opening):
-            position = _find(text, "[\n`]" if closers[-1] == "`" else "\n", position)
-        elif match["end"]:
-            documents.append(match)
-        elif token == "\n":
-            for document in documents:
-                end = _find(text, rf"^\t*{document['end']}$", position)
-                if not document["quote"]:
-                    expanded.append(text[position:end].replace("\\$", ""))
-                position = end
-            documents.clear()
-        code.append(_QUOTED if in_double_quotes else token)
-        expanded.append(token)
-    return "".join(code), "".join(expanded)
-
-
-def _find(text: str, pattern: str, start: int) -> int:
-    """Returns where the pattern next matches; the end of the text if nowhere."""
-    match = re.compile(pattern, re.MULTILINE).search(text, start)
-    return match.start() if match else len(text)
+def _expanded_part(line: str) -> str:
+    """Returns a line without its single quotes and escaped characters."""
+    return re.sub(_QUOTED, lambda text: re.sub(r"\\.", "", text[0]) * (text[0][0] == '"'), line, flags=re.DOTALL)

@@ -12,8 +12,6 @@ from msgspec.structs import replace
 from depalma.model.jobs import JOB_SLOT, Columns, JobSpec
 from depalma.model.map_rows import check_row, row_in
 from depalma.model.map_template import Template
-from depalma.model.shell_arguments import must_have_no_arguments
-from depalma.model.shell_lines import shell_for
 
 #: Starts a script that was sent with its job (ctl/spec/script_files.py). The script's name and arguments follow.
 SCRIPT_START = ("/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"')
@@ -23,37 +21,44 @@ ONE_VALUE = Columns(literal_braces=True)
 _PLAIN_WORD = re.compile(r"(?:[\w@%+=:,./-]|\{[\w#%/-]*\.?\})+")
 
 
-def argv_of(spec: JobSpec, argument: str | None = None, index: int = 0, slot: str = "") -> list[str]:
+def argv_of(
+    spec: JobSpec, argument: str | None = None, index: int = 0, slot: str = "", bash: Sequence[str] = ("bash",)
+) -> list[str]:
     """Returns the program and arguments that a task runs. Errors: ValueError.
 
-    The task has this `argument`, if any, and this `index`. `slot` is the value of `{%}`.
+    The task has this `argument`, if any, and this `index`. `slot` is the value of `{%}`. `bash` starts the host's
+    Bash, or the shell that stands in for it.
     """
     starter = SCRIPT_START if spec.script else ()
     check_row(spec.columns or ONE_VALUE, argument or "")
     row, number = row_in(spec.columns or ONE_VALUE, argument or "")
+    shell = [spec.shell] if names_shell(spec) else list(bash)
     if not spec.line:
         words = spec.argv if argument is None else template_of(spec).words(row, number or index + 1, slot)
-        return [*((spec.shell, "-c", '"$@"', spec.shell) if spec.shell else ()), *starter, *words]
-    # Only a line that evaluates its values names no shell, since they decide which one it needs.
-    shell, start = spec.shell or shell_for(" ".join(row)), f"{shlex.join(starter)} " if starter else ""
+        return [*((*shell, "-c", '"$@"', shell[0]) if spec.shell else ()), *starter, *words]
+    start = f"{shlex.join(starter)} " if starter else ""
     if argument is None:
-        return [shell, "-c", _as_run(spec, shell, start + spec.line)]
-    # The values are exported, since a function or a child shell has other arguments than the line.
+        return [*shell, "-c", _as_run(spec, start + spec.line)]
+    # The values become variables, and the line keeps no argument: a file that it sources would take that for its own.
     line, variables = template_of(spec).line(row, number or index + 1)
     exports = " ".join(f'{name}="${{{place}}}"' for place, name in enumerate(variables, 1))
     preamble = f"export {exports}; shift {len(variables)}; " if variables else ""
-    own_arguments = () if must_have_no_arguments(spec.line) else (argument,)
-    return [shell, "-c", _as_run(spec, shell, preamble + start + line), "sh", *variables.values(), *own_arguments]
+    return [*shell, "-c", _as_run(spec, preamble + start + line), "sh", *variables.values()]
 
 
-def _as_run(spec: JobSpec, shell: str, line: str) -> str:
-    """Makes the line of a job with a checkpoint fail with any of its programs, so that no crash is hidden."""
-    if not spec.checkpoint:
+def names_shell(spec: JobSpec) -> bool:
+    """Returns whether a job insists on one shell. Other lines get Bash, or `sh` where there is none."""
+    return spec.shell in ("/bin/sh", "bash")
+
+
+def _as_run(spec: JobSpec, line: str) -> str:
+    """Makes the line of a graph's step, or of a job with a checkpoint, fail with any of its programs."""
+    if not (spec.checkpoint or spec.shell == "strict"):
         return line
     strict = f"set -e -o pipefail; {line}"
-    if shell == "bash":
+    if spec.shell != "/bin/sh":
         return strict
-    # The dash of Debian and Ubuntu lacks this option, and an image with BusyBox lacks Bash.
+    # The dash of Debian and Ubuntu may lack this option.
     return f'(set -o pipefail) 2>/dev/null || exec bash -c {shlex.quote(strict)} "$0" "$@"; {strict}'
 
 

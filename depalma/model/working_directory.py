@@ -51,8 +51,8 @@ class LeftoverFile(Struct, frozen=True, omit_defaults=True):
 class JobDirectories(Struct, frozen=True):
     """Where the tasks of a job run, and what the finished ones have left."""
 
-    cwd: str
-    submit_dir: str
+    cwd: str  #: empty = a scratch directory
+    submit_dir: str  #: only of a job of 0.6 or older, which runs there on the hosts that share it
     not_shared_by: tuple[str, ...]  #: hosts that ran it in a scratch directory instead
     tasks_with_files: int  #: other than caches and empty directories
     first_tasks: dict[str, LeftoverFiles]

@@ -71,46 +71,43 @@ def test_a_line_of_bash_fails_when_its_command_fails(call):
     for line in ("run 'false &> log'", "submit --wait -f graph.yaml", "map --wait 'eval {}' ::: 'false &> log'"):
         call(line, code=1)
     assert call("""map --print "cat <<< $'{}\\t'" ::: "it's" """).stdout == "it's\t\n"
-    assert call("run 'echo $0'").stdout == "/bin/sh\n"
 
 
-def test_a_line_of_bash_does_not_start_on_a_host_without_bash(call):
-    assert "bash: command not found" in call("run --cwd . --env PATH=/nowhere ': &> log'", code=127).stderr
-    assert not Path("log").exists()
+def test_every_line_runs_in_bash(call):
+    line = "echo ${BASH_VERSION:+bash}"
+    Path("graph.yaml").write_text(f"jobs:\n  one:\n    command: {line}")
+    Path("line.sh").write_text(line)
+    for words in (f"'{line}'", f"--env PATH=/nowhere '{line}'", "-f graph.yaml", "line.sh", "--like last"):
+        call(f"submit --wait {words}")
+        assert call("logs last").stdout == "bash\n", words
 
 
 @pytest.mark.parametrize("command", ["run --cwd . '%s'", "map --print --cwd . '%s; : {}' ::: 0.1"])
-def test_a_sourced_file_gets_its_arguments_or_the_command_warns(call, command):
+def test_a_sourced_file_gets_its_own_arguments(call, command):
     Path("activate").write_text('echo "${1:-base}"\n')
-    Path("setup.sh").write_bytes("# für alle\n. ./activate torch\n".encode("latin-1"))
-
-    assert "the command has `. FILE" in call(command % ". ./activate torch").stderr
-    assert "./setup.sh has `. FILE" in call(command % ". ./setup.sh").stderr
-    for line, environment in (("source ./setup.sh", "torch\n"), (". ./activate", "base\n")):
+    for line, environment in ((". ./activate torch", "torch\n"), (". ./activate", "base\n")):
         done = call(command % line)
-        assert done.stdout == environment
-        assert "warning" not in done.stderr
+        assert (done.stdout, "warning" in done.stderr) == (environment, False)
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        """run --cwd . 'cd "my project" && . ./outer.sh'""",
-        "run --cwd . job.sh",
-        "run --cwd 'my project' '(cd ..); . ./outer.sh'",
-        r"run --cwd . 'cd my\ project && . ./outer.sh'",
-        "map --wait --cwd 'my project' 'eval {}' ::: true '. ./outer.sh'",
-        "map --dry-run --project 'my project' '. ./outer.sh; fit {}' ::: 1",
-    ],
-)
-def test_the_warning_of_dropped_arguments_follows_the_command_to_its_files(call, command):
-    Path("my project").mkdir()
-    Path("my project/requirements.txt").touch()
-    Path("my project/outer.sh").write_text("true || . ./outer.sh\n. ./inner.sh\n")
-    Path("my project/inner.sh").write_text(".\t/dev/null torch\n")
-    Path("job.sh").write_text("cd 'my project'\n. ./outer.sh\n")
+@pytest.mark.parametrize("failing", ["false", "false | cat"])
+def test_a_step_of_a_graph_and_its_copy_end_with_their_first_failure(call, failing):
+    Path("graph.yaml").write_text(f"jobs:\n  one:\n    command: |\n      {failing}\n      echo on\n")
+    call("submit --wait -f graph.yaml", code=1)
+    assert call("run --like last", code=1).stdout == ""
+    assert call(f"run '{failing}; echo on'").stdout == "on\n"
 
-    assert "./inner.sh has `. FILE" in call(command).stderr
+
+def test_exported_functions_travel_however_they_are_named(call, monkeypatch):
+    monkeypatch.setenv("BASH_FUNC_greet%%", "() { echo hello; }")
+    Path("hidden.sh").write_text("gre''et\n")
+    for words in ("greet", "'name=gre; ${name}et'", "hidden.sh"):
+        assert call(f"run {words}").stdout == "hello\n"
+
+
+def test_what_a_script_writes_beside_its_copy_is_named(call):
+    Path("beside.sh").write_text('echo 0.97 > "$(dirname "$0")/score"\n')
+    assert "score" in call("run beside.sh").stderr
 
 
 def test_a_line_with_cd_runs_although_the_current_directory_is_gone(call, tmp_path, monkeypatch):
@@ -133,7 +130,7 @@ def test_a_file_does_not_hide_the_program_of_its_name(call):
     Path("of-the-hosts").touch()
     assert call("run echo hello").stdout == "hello\n"
     call("run of-the-hosts", code=127)
-    assert "write ./step" in call("run -- step", code=127).stderr
+    call("run -- step", code=127)
 
 
 def test_directives_that_a_command_cannot_honour_are_refused(call):
@@ -156,8 +153,9 @@ def test_map_succeeds_over_nothing_only_with_no_run_if_empty(call, source, stdin
     call(f"map 'echo {{}}' {source}", "", code=2)
 
 
-def test_slurms_habit_of_output_is_told_of_stdout_before_and_after_the_job(call):
-    assert "--stdout" in call("submit --output out.log plain.sh").stderr
+def test_slurms_habit_of_output_is_told_of_stdout(call):
+    assert "--stdout" in call("submit --output slurm-%j.out plain.sh", code=2).stderr
+    assert "warning" not in call("submit --output out.log plain.sh").stderr
     assert "--stdout" in call("wait last", code=1).stderr
     assert "--stdout" not in call("submit --wait --output out.log 'echo a > out.log'").stderr
 

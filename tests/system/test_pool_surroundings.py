@@ -169,6 +169,45 @@ def test_a_call_never_runs_in_another_directory_of_the_same_path(client, tmp_pat
             future.result(60)
 
 
+@pytest.fixture
+def anns_ctl(ctl, anns_token, tmp_path):
+    """Runs `depalmactl` for Ann in the current directory."""
+    (tmp_path / "token").write_text(anns_token)
+    return lambda *words, **options: ctl(
+        *words, cwd=os.getcwd(), env={"DEPALMA_TOKEN_FILE": str(tmp_path / "token")}, **options
+    )
+
+
+def test_a_script_from_a_laptop_runs_in_scratch_directories_and_says_so(cluster, ann, anns_ctl, monkeypatch):
+    monkeypatch.chdir(cluster.directory / "secrets")
+    statement = f"runs in a scratch directory, since the hosts do not share {os.getcwd()}"
+    done = anns_ctl("sbatch", "--wait", "--output=/dev/stdout", "--wrap", 'cd "$SLURM_SUBMIT_DIR"; pwd')
+    assert statement in done.stderr
+    assert is_scratch(anns_ctl("logs", "last").stdout.strip())
+    assert statement in anns_ctl("submit", "--like", "last").stderr
+    assert statement in anns_ctl("cron", "add", "laptop", "@yearly", "-", stdin="pwd").stderr
+    anns_ctl("cron", "rm", "laptop")
+    assert "which no host shares" in anns_ctl("submit", "--cwd", ".", "--", "true", code=5).stderr
+
+
+def test_commands_run_only_on_the_hosts_that_share_the_directory(anns_ctl, home_on_h1):
+    Path("step").write_text("#!/bin/sh\necho $DEPALMA_HOST $PWD\n")
+    Path("step").chmod(0o755)
+    done = anns_ctl("map", "--print", "./step", ":::", *"abcdefgh")
+    assert set(done.stdout.splitlines()) == {f"h1 {home_on_h1}"}
+    assert f"runs in {home_on_h1}, and only on the hosts that share it: h1" in done.stderr
+    assert "warning" not in done.stderr
+    assert "which no host shares" in anns_ctl("submit", "--like", "last", "--on-host", "h2", code=5).stderr
+    Path("graph.yaml").write_text("jobs: {one: {command: ./step}}")
+    assert "share it: h1" in anns_ctl("submit", "--wait", "-f", "graph.yaml").stderr
+
+
+def test_a_script_without_a_host_at_its_submission_keeps_its_directory(client, anns_ctl, home_on_h1):
+    anns_ctl("submit", "--label", "later=yes", "-", stdin="true")
+    client.set_host("h2", labels={"later": "yes"})
+    assert "which this host does not share" in anns_ctl("wait", "last", code=126).stderr
+
+
 # ---------------------------------------------------------------- variables
 
 SETS_VARIABLES = """

@@ -62,21 +62,33 @@ def test_a_script_runs_where_it_was_submitted(call: Call, tmp_path: Path) -> Non
     assert "left in its scratch directory: model.txt" in call("submit --wait --in-scratch train.sh").stderr
     assert not Path("model.txt").exists()
     said = call("submit --wait train.sh").stderr
-    assert "runs in" not in said, "only the host can tell where it runs"
-    assert "ran in a scratch" not in said
+    assert f"runs in {tmp_path}\n" in said
     assert Path("model.txt").read_text() == "0.97\n"
     assert re.search(f"Directory +{tmp_path}\n", call("show last.0").stdout)
 
 
-def test_another_directory_of_the_same_path_is_left_alone(call: Call, tmp_path: Path) -> None:
-    Path("train.sh").write_text('cd "$DEPALMA_SUBMIT_DIR" && echo 0.97 > model.txt\n')
+def test_a_script_never_runs_in_another_directory_of_the_same_path(call: Call, tmp_path: Path) -> None:
+    Path("train.sh").write_text("echo 0.97 > model.txt\n")
     call("submit --hold train.sh")
     tmp_path.rename(f"{tmp_path}-laptop")
     tmp_path.mkdir()
     call("release last")
-    assert "ran in a scratch directory on h1" in call("wait last").stderr
-    call("result last --output got")
-    assert (files("got"), os.listdir(tmp_path)) == ({"model.txt": b"0.97\n"}, [])
+    assert "which this host does not share" in call("wait last", code=126).stderr
+    assert os.listdir(tmp_path) == []
+
+
+@pytest.mark.parametrize("words", ["write.sh", "--cwd . 'touch out'", "--cwd {} 'touch out'", "-f graph.yaml"])
+@pytest.mark.parametrize(("umask", "mode"), [(0o077, 0o600), (0o002, 0o664)])
+def test_a_task_writes_with_its_callers_umask(call: Call, tmp_path: Path, words: str, umask: int, mode: int) -> None:
+    Path("write.sh").write_text("touch out\n")
+    Path("graph.yaml").write_text("jobs: {one: {command: touch out, cwd: .}}")
+    of_agent, own = call("run 'umask; :'").stdout, os.umask(umask)
+    try:
+        call(f"submit --wait {words.format(tmp_path)}")
+        assert call("run 'umask; :'").stdout == of_agent
+    finally:
+        os.umask(own)
+    assert os.stat("out").st_mode & 0o777 == mode
 
 
 def submitted_from(directory: SubmitDirectory, client: Client, *argv: str) -> JobHandle:
@@ -92,15 +104,9 @@ def test_a_directory_that_may_hang_is_found_by_the_task_itself(call: Call, clien
     assert json.loads(call("-o json show last.0").stdout)["folder"] == here.path
 
 
-def test_a_sandbox_hides_the_directory_and_gives_up_its_files(
-    call: Call, cluster: LocalCluster, client: Client
-) -> None:
-    here = os.getcwd()
-    os.chdir(Path(cluster.token_file).parent)
-    hidden = submit_directory.current()
-    os.chdir(here)
+def test_a_sandbox_gives_up_its_files(call: Call, cluster: LocalCluster, client: Client) -> None:
     with Client(cluster.masters, token=client.add_user("ann").token, ca=cluster.ca) as ann:
-        command = submitted_from(hidden, ann, "sh", "-c", "echo a >mine").wait(60)
+        command = ann.command(["sh", "-c", "echo a >mine"]).wait(60)
         call(f"result {command.id} --output command")
         functions = ann.map(os.system, ["echo b >mine", "echo c >mine; kill -9 $PPID"]).wait(60)
         call(f"result {functions.id} --output functions")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import shutil
 import sys
+from functools import cache
 from pathlib import Path
 
 from depalma.agent.core.events import LocalAttempt
@@ -18,7 +21,7 @@ from depalma.model.in_task import REPORT_DIRECTORY
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER, PARENT, TASK_ID
 from depalma.model.shell_variables import FEW_PROCESSES, MOST_OF_FEW
 from depalma.model.slurm_scripts import SCRIPT_PATH
-from depalma.model.submit_directory import SUBMIT_DIR, SUBMIT_DIR_ID, SUBMIT_UMASK
+from depalma.model.submit_directory import BY_HOST, SUBMIT_DIR, SUBMIT_DIR_ID, SUBMIT_UMASK, may_run_at_caller
 
 #: Names the agent's Python, with which scontrol and scancel run inside a Slurm script.
 AGENT_PYTHON = "DEPALMA_PYTHON"
@@ -27,6 +30,18 @@ AGENT_PYTHON = "DEPALMA_PYTHON"
 def host_variables(root: Path, host: str) -> dict[str, str]:
     """Returns the variables that say to which agent a process belongs."""
     return {OWNER: str(root), "DEPALMA_HOST": host}
+
+
+def bash_of(spec: JobSpec) -> tuple[str, ...]:
+    """Returns the words that start the shell of a job's line. In an image, the launcher looks whether there is Bash."""
+    return ("bash",) if spec.image is not None else _bash_of_host()
+
+
+@cache
+def _bash_of_host() -> tuple[str, ...]:
+    # Without --norc, Bash reads ~/.bashrc if the agent was started over ssh.
+    bash = shutil.which("bash", path=f"{os.defpath}:{os.environ.get('PATH', '/usr/local/bin')}")
+    return (bash, "--norc") if bash else ("/bin/sh",)
 
 
 class Basics(Feature):
@@ -41,7 +56,7 @@ class Basics(Feature):
         variables.set(Source.DEFAULT, {"PYTHONUNBUFFERED": "1"})
         variables.set(Source.DEFAULT, thread_variables(spec.cpus, spec.env))
         variables.set(Source.JOB, own_variables(spec))
-        variables.set(Source.JOB, _of_options(spec))
+        variables.set(Source.JOB, _of_options(spec) | _of_directory(spec, plan.scratch))
         variables.withhold(TASK_ID, FEW_PROCESSES)  # They would be those of the task that has submitted this job.
         facts = {
             **self._of_agent,
@@ -65,14 +80,24 @@ def _of_options(spec: JobSpec) -> dict[str, str]:
     variables = {}
     if (parent := spec.parent) is not None:
         variables[PARENT] = f"{parent.job}.{parent.task}.{parent.attempt}.{parent.fence}"
-    if spec.submit_directory is not None:
-        variables |= {SUBMIT_DIR: spec.submit_directory.path, SUBMIT_DIR_ID: spec.submit_directory.identity}
-        if spec.submit_directory.umask is not None and spec.kind == "function":
-            variables[SUBMIT_UMASK] = f"{spec.submit_directory.uid}:{spec.submit_directory.umask}"
     if spec.host_cwd is not None:
         variables[HOST_CWD] = spec.host_cwd.path + (REQUIRED_CWD if spec.host_cwd.is_required else "")
     if spec.slurm_script is not None:
         variables[SCRIPT_PATH] = spec.slurm_script.path
+    return variables
+
+
+def _of_directory(spec: JobSpec, scratch: str) -> dict[str, str]:
+    """Returns the variables by which the monitor or a worker checks the caller's directory, and adopts the umask."""
+    directory = spec.submit_directory
+    if directory is None:
+        return {}
+    if directory.is_shared is False:  # So `cd $SLURM_SUBMIT_DIR` stays there, whatever the host has at that path.
+        return dict.fromkeys({SUBMIT_DIR, *(spec.env.keys() & {"SLURM_SUBMIT_DIR"})}, scratch)
+    variables = {} if directory.umask is None else {SUBMIT_UMASK: f"{directory.uid}:{directory.umask}"}
+    if spec.kind == "function" or may_run_at_caller(spec):
+        is_by_host = spec.kind == "command" and directory.is_shared is None
+        variables |= {SUBMIT_DIR: directory.path, SUBMIT_DIR_ID: directory.identity + BY_HOST * is_by_host}
     return variables
 
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.job_data import spec_with_data_versions, warnings_of_task_numbers
+from depalma.api.job_directories import with_settled_directories
 from depalma.api.job_images import with_pinned_image
 from depalma.api.permissions import check_job, permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
@@ -40,7 +41,7 @@ from depalma.model.job_names import is_job_name
 from depalma.model.jobs import may_get_gpus
 from depalma.model.policy_views import TrialView
 from depalma.model.quotes import Quotes
-from depalma.model.submit_directory import DirectoryChoice
+from depalma.model.submit_directory import DirectoryChoice, statement_of
 from depalma.model.wire import SESSION_HEADER
 from depalma.scheduler.forecast import start_lines
 from depalma.scheduler.foreign_load import busy_lines
@@ -110,6 +111,9 @@ async def submit_spec(
     never_starts = at_once(never_warnings(api.state, [job_id]))
     warning = "; ".join(filter(None, (*never_starts, *warnings_of_task_numbers(api.state, spec), warning)))
     created = JobCreated(job_id, warning, note, function_jobs(api, [job_id]) if is_copy else [])
+    if (is_copy or spec.submit_directory is not None) and (job := api.state.jobs.get(job_id)):
+        lacks = job.spec.submit_directory is not None and job.spec.submit_directory.is_shared is False
+        created = replace(created, directory=statement_of(job.spec), lacks_directory=lacks)
     return api.reply(request, created, status=201, version=version, headers=headers)
 
 
@@ -119,6 +123,8 @@ async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tupl
     With a `session`, the job is added to that client session's result stream.
     """
     spec = await prepare_spec(await with_pinned_image(api, spec), api.services.blobs)
+    if spec.submit_directory is not None:
+        (spec,) = await with_settled_directories(api, [spec])
     applied = await api.execute(SubmitJob(request_id, spec, now()))
     assert isinstance(applied.value, int)
     if session:
@@ -158,6 +164,7 @@ async def try_spec(
     if not -1 <= spec.code_index <= api.state.code_index:
         raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
     services = api.services
+    (spec,) = await with_settled_directories(api, [spec])
     await services.barrier()
     spec = spec_as_stored(await spec_with_data_versions(api, spec), api.state)
     if wrong := jobs_after_problem(api.state, spec):
@@ -166,6 +173,8 @@ async def try_spec(
     work = trial_in_steps(api.state, services.free_capacity(), services.rates.mean_s, spec, now(), quotes)
     trial = await services.compute(work)
     lines = [*trial.lines, warning] if warning else [*trial.lines]
+    if spec.submit_directory is not None and (statement := statement_of(spec)):
+        lines.append(f"It {statement}.")
     if spec.image is not None and not spec.image.platforms and may_get_gpus(spec):
         lines.append("The image has not been read, so this forecast does not know which GPU driver it needs.")
     return api.reply(request, replace(trial, lines=tuple(lines), command_line=command_line, like_words=like_words))

@@ -33,6 +33,7 @@ _COLUMNS: Sequence[Column[ScheduleViewJson]] = (
     Column("ZONE", lambda one: one["zone"]),
     Column("NEXT", lambda one: _time_in_zone(one, "next_at")),
     Column("LAST JOB", lambda one: one["last_job"], right=True),
+    Column("STATE", lambda one: one["last_state"]),
     Column("RUNS", lambda one: one["runs"], right=True),
     Column("SKIPPED", lambda one: one["skipped"], right=True),
     Column("COMMAND", lambda one: one["command"], cut=True),
@@ -118,6 +119,8 @@ def add(
     if session.structured or session.output == "name":
         show_value(session, view, [], key="name")
     session.narrate(f"schedule {clean(view['name'])}: next at {_time_in_zone(view, 'next_at')}")
+    if statement := view["directory"]:
+        session.narrate(f"each job {clean(statement)}")
 
 
 def _warn_if_no_host(session: CliSession, spec: Mapping[str, Any]) -> None:
@@ -148,6 +151,7 @@ def show(session: CliSession, schedule: str) -> None:
         ("Next", _time_in_zone(view, "next_at")),
         ("Last", last),
         ("Last job", view["last_job"]),
+        ("Last state", view["last_state"]),
         ("Runs", view["runs"]),
         ("Skipped", view["skipped"]),
         ("Catch-up", view["catch_up"]),

@@ -1,4 +1,4 @@
-"""Lets the functions of bash's `export -f` travel with the work that names them. [pure]"""
+"""Lets the functions of Bash's `export -f` travel with a command, as they would reach it at home. [pure]"""
 
 from __future__ import annotations
 
@@ -8,30 +8,25 @@ from typing import Any
 
 #: What the function `module` of Lmod and Environment Modules cannot do without.
 _OF_MODULES = ("LMOD_", "MODULEPATH", "MODULESHOME", "MODULES_CMD")
+#: Marks the functions that Depalma gives a Slurm script, which are of no use to another job.
+_OURS = "$DEPALMA_SCRATCH/.depalma/"
 
 
-def exported_functions(text: str, environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns the `BASH_FUNC_` variables of the exported functions that a text names, directly or through another."""
-    left = {name: body for name, body in environ.items() if name.startswith("BASH_FUNC_")}
-    found, texts = {}, [text]
-    while texts and left:
-        words = set(re.findall(r"[\w:.-]+", texts.pop()))
-        for name in [name for name in left if name.removeprefix("BASH_FUNC_").rstrip("%()") in words]:
-            found[name] = left.pop(name)
-            texts.append(found[name])
-    if "BASH_FUNC_module%%" in found:
-        found |= {name: value for name, value in environ.items() if name.startswith(_OF_MODULES)}
-    return found
+def exported_functions(environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that hold the exported functions."""
+    wanted = ("BASH_FUNC_", *(_OF_MODULES if "BASH_FUNC_module%%" in environ else ()))
+    return {name: value for name, value in environ.items() if name.startswith(wanted) and _OURS not in value}
 
 
 def with_functions(spec: dict[str, Any], environ: Mapping[str, str]) -> dict[str, Any]:
-    """Returns the spec with the exported bash functions that its command names, changed so that bash runs it.
+    """Returns the spec with the exported functions, and with Bash if its program is one of them.
 
-    The spec of a script is returned as it is, since script_files.py passes the functions in the script's start file.
+    An image gets none, since those of a system, such as `which`, are made for that system's programs. A script gets
+    them by its start file (script_files.py).
     """
-    line, argv = spec.get("line", ""), spec.get("argv", ())
-    functions = {} if spec.get("script") else exported_functions(line or " ".join(argv), environ)
+    found = {} if spec.get("script") or spec.get("image") else exported_functions(environ)
+    functions = {name: body for name, body in found.items() if not re.search("[\ud800-\udfff]", body)}  # only UTF-8
     if not functions:
         return spec
-    needs_bash = line or f"BASH_FUNC_{argv[0]}%%" in functions
-    return spec | {"env": functions | spec.get("env", {})} | ({"shell": "bash"} if needs_bash else {})
+    is_function = "argv" in spec and f"BASH_FUNC_{spec['argv'][0]}%%" in functions
+    return spec | {"env": functions | spec.get("env", {})} | ({"shell": "bash"} if is_function else {})

@@ -17,7 +17,6 @@ from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import image_of, project_of
-from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model import saved_text
 from depalma.model.job_names import default_name
 from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, is_several_arguments
@@ -67,11 +66,8 @@ def read_command(ctx: click.Context, words: Sequence[str], *, sends_every_script
             f"'{first}' names no program. Give each argument as a word of its own, without blanks around it."
         )
     if len(words) == 1 and _is_shell_line(first):
-        _warn_if_only_here(ctx, first.split()[0])
-        warn_of_dropped_arguments(ctx, first)
         return Command(words, is_shell_line=True)
     if follows_dashes(ctx):
-        _warn_if_only_here(ctx, first)
         return Command(words)
     if os.path.isfile(first) and not first.startswith(("/dev/stdin", "/dev/fd/")):
         if not os.access(first, os.R_OK):  # it may still be executable
@@ -118,18 +114,12 @@ def job_spec(
         spec = build_spec(session, fields, options, default_name=name, project=project, image=image, data=data)
         if upload:
             stage_files(session, options, spec)
-    _warn_of_slurms_output(session, command, spec.get("outputs", ()))
     return spec
 
 
 def _is_shell_line(word: str) -> bool:
     """Returns whether a command of one word is a line for a shell, and not the path of a program."""
-    if not word.strip() or os.path.exists(word) or not SHELL_CHARACTERS.search(word) or is_argument(word):
-        return False
-    # The path of a program on the hosts may have blanks and brackets too: `/opt/Fiji (old)/run`.
-    program = word.split()[0]
-    may_be_a_path = "/" in program and "=" not in program and not os.path.isfile(program)
-    return not may_be_a_path or bool(re.search(r"""[|;<>$`"*{\n]|&&|&$|^[~(']|\s[-'/]""", word))
+    return bool(word.strip() and SHELL_CHARACTERS.search(word)) and not (os.path.exists(word) or is_argument(word))
 
 
 def _must_be_sent(path: str, head: bytes, options: dict[str, Any]) -> bool:
@@ -157,16 +147,6 @@ def _is_only_here(name: str) -> bool:
         return file.read(8).startswith((b"#!", b"#SBATCH", b"#DEPALMA"))
 
 
-def _warn_if_only_here(ctx: click.Context, program: str) -> None:
-    """Warns if a program's bare name is a file in this directory, which the hosts' search of PATH will not find."""
-    # For an entry point, it is an argument. In a copy, it may name the script that is stored with the job.
-    if _is_only_here(program) and not (ctx.params.get("entrypoint") or ctx.params.get("like")):
-        ctx.obj.warn(
-            f"hosts will look for {program} in their PATH; for the file in this directory, "
-            f"write ./{program}, or name it without -- and quotes"
-        )
-
-
 def _read_script(ctx: click.Context, name: str) -> Script:
     """Reads a job script from a file or stdin (`-`), with its directives. Errors: click.UsageError, OSError."""
     from depalma.ctl.spec.script import Script, ScriptError  # with Slurm's options, which most commands never need
@@ -179,20 +159,3 @@ def _read_script(ctx: click.Context, name: str) -> Script:
         raise click.UsageError(f"{error} (programs go after --)", ctx) from error
     except ScriptError as error:
         raise click.UsageError(f"{name}: {error}", ctx) from error
-
-
-def _warn_of_slurms_output(session: CliSession, command: Command, outputs: Sequence[str]) -> None:
-    """Warns of an `--output` that looks like Slurm's log file, which is `--stdout` here.
-
-    Such a job would run to its end, and then fail because it has not written the file.
-    """
-    text = " ".join(command.words)
-    if command.script and outputs:
-        text += re.sub(r"(?m)^#.*", "", command.script.text)
-    for name in outputs:
-        looks_like_a_log = re.search(r"%[0-9]*[jAax]|^[^*?\[]*\.(log|out)$", name)
-        if looks_like_a_log and name not in text:
-            session.warn(
-                f"--output {name} keeps a file that the job writes itself, and the job fails without it; "
-                "to save what the job prints, use --stdout"
-            )

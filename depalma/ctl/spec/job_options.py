@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -23,18 +24,6 @@ from depalma.ctl.spec.flags import given_values
 from depalma.files import whole_files
 from depalma.model.images import Image
 from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project
-from depalma.model.submit_directory import starts_beside_files
-
-_STARTS_IN_IMAGE = (
-    "despite --in-scratch, a command without files starts in its image's working directory; "
-    "to leave that, begin it with `cd $DEPALMA_SCRATCH`"
-)
-#: For a script that would have run in the directory where it is submitted.
-_RUNS_IN_SCRATCH = (
-    "note: with --checkpoint it runs in a scratch directory. Send the files that it needs with --input, "
-    "or give --cwd . and let it write to $DEPALMA_CHECKPOINT"
-)
-_NOT_BELOW_CWD = "warning: the checkpoint is not below --cwd; the task has to write it to $DEPALMA_CHECKPOINT"
 
 
 def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, Any]:
@@ -101,27 +90,19 @@ def build_spec(
         from depalma.client.named_jobs import with_ids
 
         spec["after"] = session.run(with_ids(spec["after"]))
-    # The checkpoint is left out here, so that the user is told if it alone moves the job to a scratch directory.
-    job = msgspec.structs.replace(JobSpec(**spec), project=project, checkpoint="")
-    needs_scratch = bool(options.get("in_scratch") or options.get("inputs"))
-    runs_here = submit_directory.runs_here(job, needs_scratch=needs_scratch)
-    if "checkpoint" in spec and (runs_here or "cwd" in spec):
-        click.echo(_RUNS_IN_SCRATCH if runs_here else _NOT_BELOW_CWD, err=True)
-    elif runs_here and (here := submit_directory.current()):
+    job = msgspec.structs.replace(JobSpec(**spec), project=project)
+    cwd, was_relative = job.cwd, bool(job.cwd) and options["cwd"][0] != "/"
+    runs_here = submit_directory.runs_here(job, needs_scratch=bool(options.get("in_scratch") or options.get("inputs")))
+    if here := submit_directory.current() if runs_here else submit_directory.of_cwd(cwd, was_relative=was_relative):
         spec["submit_directory"] = here
     if data is not None:
         spec["data"] = data
     if image is not None:
         spec["image"] = image
-        cwd, was_relative = spec.get("cwd", ""), "cwd" in spec and options["cwd"][0] != "/"
         if of_cwd := host_cwd(cwd, was_relative=was_relative):
             spec["host_cwd"] = of_cwd
         if warning := image_cwd_warning(cwd, was_relative=was_relative):
             session.warn(warning)
-        gets_files_later = job.script or data or options.get("inputs") or "checkpoint" in spec  # `job` lacks these.
-        has_files = gets_files_later or starts_beside_files(job)
-        if options.get("in_scratch") and not has_files and any(one.working_directory for one in image.platforms):
-            session.warn(_STARTS_IN_IMAGE)
     if project is not None:
         spec["project"] = project
         spec |= paths_from_top(project.directory, spec.get("outputs", ()), spec.get("checkpoint", ""))
@@ -129,12 +110,15 @@ def build_spec(
 
 
 def checked_output(text: str) -> str:
-    """Returns the value of an --output that names files. Errors: click.BadParameter for a word that names a format."""
+    """Returns the value of an --output that names files. Errors: click.BadParameter for a format or Slurm's log."""
     if text in FORMATS:
         raise click.BadParameter(
             f"here it names files; the format is -o {text} (for a file of that name: [{text[0]}]{text[1:]})",
             param_hint="'--output'",
         )
+    if re.search(r"%[0-9]*[jAax](?![0-9a-fA-F])", text):
+        problem = f"{text} is Slurm's way to name a log, but here it names files that the job writes; use --stdout"
+        raise click.BadParameter(problem, param_hint="'--output'")
     return text
 
 

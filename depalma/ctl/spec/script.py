@@ -18,7 +18,7 @@ from depalma.ctl.slurm.translation import Given, Translation, add_options, at_li
 from depalma.files import whole_files
 from depalma.model import saved_text
 
-_USES_SLURM = re.compile(r"^#SBATCH|^[ \t]*srun\s|\$\{?SLURM_", re.MULTILINE)
+_FOR_SLURM = re.compile("^#SBATCH", re.MULTILINE)
 
 
 class ScriptError(ValueError):
@@ -39,7 +39,7 @@ class Script:
         self.text = text
         self.path = path  #: None if it is no file
         self.name = path.name if path else name
-        self.for_slurm = bool(_USES_SLURM.search(text))
+        self.for_slurm = bool(_FOR_SLURM.search(text))
         self.sbatch: dict[str, Given] = {}
         self.slurm: Translation | None = None  #: set by `directives`
         self.notes: list[tuple[int, str]] = []  #: what is not honoured as written, by line

@@ -14,11 +14,9 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import pairwise
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from depalma.client.project.request import ProjectError, parse_toml, script_metadata
 from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.interpreters import BY_SUFFIX
@@ -26,8 +24,7 @@ from depalma.ctl.spec.script import Script, ScriptError
 from depalma.ctl.spec.script_place import placing_lines
 from depalma.model.images import IMAGE_PYTHON
 from depalma.model.jobs import Project
-from depalma.model.shell_lines import shell_for
-from depalma.model.shell_variables import DEFINE_EXEC, EXEC, FEW_PROCESSES
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 #: A word after `#!` that names Python, and is no assignment for `env`.
 _PYTHON = re.compile(r"^(?!\w+=)(.*/)?(python|pypy)[0-9.]*$")
@@ -36,7 +33,13 @@ _PLAIN_UV = re.compile(r"(.*/)?(uv|pipx)|run|-[qs]+|--(script|quiet|no-project|l
 
 
 def write_files(
-    directory: Path, script: Script, before: Sequence[str] = (), project: Project | None = None, cwd: str = ""
+    directory: Path,
+    script: Script,
+    before: Sequence[str] = (),
+    project: Project | None = None,
+    cwd: str = "",
+    *,
+    in_image: bool = False,
 ) -> None:
     """Writes the script, and the file `start`, which runs the shell lines `before` and then the script.
 
@@ -49,99 +52,47 @@ def write_files(
     (directory / "script").mkdir()
     (directory / "script" / name).write_bytes(text.encode("utf-8", "surrogateescape"))
     (directory / "script" / name).chmod(0o755)
-    python = next(filter(_PYTHON.search, named_interpreter(script)), "")
-    if python and project:
-        python = _python_of(project)
-    placing = placing_lines(script, name, project, cwd, python=python, is_for_uv=is_for_uv(script))
-    lines = [*before, *placing, DEFINE_EXEC, *_running_lines(script, project), ""]
+    placing = placing_lines(script, name, project, cwd, is_python=is_python(script) or is_for_uv(script))
+    lines = [*before, *placing, DEFINE_EXEC, *_running_lines(script, project, in_image=in_image), ""]
     (directory / "start").write_bytes(os.fsencode("\n".join(lines)))
 
 
-def _running_lines(script: Script, project: Project | None) -> Iterator[str]:
-    """Yields the shell lines that replace the shell by the script's interpreter."""
+def _running_lines(script: Script, project: Project | None, *, in_image: bool) -> Iterator[str]:
+    """Yields the shell lines that replace the shell by the script's interpreter. Errors: ScriptError."""
     # Exported functions are passed by `env`, because sh drops variables with names such as `BASH_FUNC_f%%`.
-    functions = [f"{name}={body}" for name, body in exported_functions(script.text, os.environ).items()]
-    interpreter, prefers_bash = named_interpreter(script), False
-    if project and (is_python(script) or is_for_uv(script)):  # The project's Python replaces the one after #!.
-        named = next(filter(_PYTHON.search, interpreter), IMAGE_PYTHON)
-        if project.interpreter == IMAGE_PYTHON and named != IMAGE_PYTHON:
-            yield from _with_room_for_a_process(_warning_of_other_python(named))
-        if project.interpreter:  # Any other Python has been chosen to suit the script.
-            yield from _with_room_for_a_process(_warning_of_required_python(script, project.interpreter))
-        yield from _warning_of_lost_words(interpreter, is_uv=is_for_uv(script))
-        interpreter = [_python_of(project), *_flags_of_python(interpreter)]
-    elif not interpreter:
-        interpreter = ["bash" if functions else shell_for(script.text)]
-        prefers_bash = script.for_slurm and script.path is None and interpreter != ["bash"]
+    exports = script.slurm.values.get("export", "ALL") if script.slurm else "ALL"
+    has_functions = not in_image and "ALL" in exports.upper().split(",")
+    functions = [f"{name}={body}" for name, body in exported_functions(os.environ if has_functions else {}).items()]
     if script.slurm and script.slurm.nodes > 1:
         functions = [*MPIRUN_FUNCTIONS, *functions]
     start = [EXEC, "env", *functions] if functions else [EXEC]
-    if prefers_bash:  # An image may have only sh.
-        yield f'command -v bash >/dev/null && {shlex.join(start)} bash "$_d_script" "$@"'
-    yield f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
+
+    def running(interpreter: Sequence[str]) -> str:
+        return f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
+
+    named = named_interpreter(script)
+    if not named:
+        yield f"command -v bash >/dev/null && {running(['bash'])}"
+        yield running(["/bin/sh"])
+    elif project and is_for_uv(script):
+        yield running(_without_uv(named, project.interpreter or "python3"))
+    elif project and (python := next(filter(_PYTHON.search, named), "")):
+        if project.interpreter == IMAGE_PYTHON != python:  # No Python was chosen, and the image may have this one.
+            yield f"command -v {shlex.quote(python)} >/dev/null && {running(named)}"
+        own = [(project.interpreter or "python3") if word == python else word for word in named]
+        yield running(own[1:] if own[0].endswith("/env") and named[1] == python else own)  # An image may lack `env`.
+    else:
+        yield running(named)
 
 
-def _with_room_for_a_process(lines: Iterable[str]) -> list[str]:
-    """Returns shell lines that leave out a check which might break a task's small limit of processes."""
-    check = list(lines)
-    return [f'if [ -z "${{{FEW_PROCESSES}-}}" ]; then', *check, "fi"] if check else []
-
-
-def _python_of(project: Project) -> str:
-    return project.interpreter or "python3"
-
-
-def _warning_of_other_python(named: str) -> Iterator[str]:
-    """Yields the shell lines that warn unless the Python after `#!` is the image's default one."""
-    yield f"_d_python=$(command -v {IMAGE_PYTHON}) _d_named=$(command -v {shlex.quote(named)})"
-    if named == "python":  # Many images lack that name.
-        yield "_d_named=${_d_named:-$_d_python}"
-    # The directories count too, since a virtual environment has only a link to its Python.
-    is_same = '[ "$_d_named" -ef "$_d_python" ] && [ "${_d_named%/*}" -ef "${_d_python%/*}" ]'
-    warning = f"the script runs with the image's {IMAGE_PYTHON}, not the {named} of its first line; --python chooses"
-    yield f"{is_same} || echo depalma: warning: {shlex.quote(warning)} >&2"
-
-
-def _warning_of_required_python(script: Script, python: str) -> Iterator[str]:
-    """Yields the shell lines that warn unless `python` satisfies the `requires-python` of the script's metadata."""
-    try:
-        metadata = parse_toml(script_metadata(script.text) or "", "its metadata")
-        if not (requires := str(metadata.get("requires-python", ""))):
-            return
-        from depalma.client.project.python_version import fitting_patterns
-
-        patterns = fitting_patterns(requires)
-    except ProjectError as error:
-        warning = f"the script's requires-python is not checked: {error}"
-        yield f"echo depalma: warning: {shlex.quote(warning)} >&2"
-        return
-    asking = shlex.join([python, "-S", "-c", 'import sys; print("%d.%d.%d" % sys.version_info[:3])'])
-    warning = shlex.quote(f"the script requires Python {requires}, but runs with")
-    # A Python that does not start gives no version, and its error follows.
-    yield f"_d_version=$({asking} 2>/dev/null) || _d_version="
-    yield f"case $_d_version in {'|'.join([shlex.quote(''), *patterns])}) ;;"
-    yield f'*) echo depalma: warning: {warning} "$_d_version; --python chooses" >&2 ;; esac'
-
-
-def _warning_of_lost_words(words: Sequence[str], *, is_uv: bool) -> Iterator[str]:
-    """Yields a shell line that warns if the words after `#!` have a wrapper, a variable or a flag that is left out."""
-    if words[0].endswith("/env"):
-        words = words[2:] if words[1] == "-S" else words[1:]
-    kept = _flags_of_python(words)
-    if is_uv:
-        words = [word for word in words if not _PLAIN_UV.fullmatch(word)]
-    if lost := [word for word in words if word not in kept and not _PYTHON.search(word)]:
-        warning = f"the job's Python runs the script, without these words of its first line: {shlex.join(lost)}"
-        yield f"echo depalma: warning: {shlex.quote(warning)} >&2"
-
-
-def _flags_of_python(words: Sequence[str]) -> list[str]:
-    """Returns those flags after `#!` that suit any Python. Others, such as `-I`, would hide the project's modules."""
-    return [
-        word
-        for before, word in pairwise(words)
-        if re.fullmatch("-[bBOu]+|-[bBOu]*[WX].*", word) or re.fullmatch("-[bBOu]*[WX]", before)
-    ]
+def _without_uv(words: Sequence[str], python: str) -> list[str]:
+    """Returns the words after `#!` with the job's Python in place of `uv run`. Errors: ScriptError."""
+    at = next(at for at, word in enumerate(words) if os.path.basename(word) in ("uv", "pipx"))
+    if others := [word for word in words[at:] if not _PLAIN_UV.fullmatch(word)]:
+        remedy = "name packages in the script's metadata or with --with, and the Python with --python"
+        raise ScriptError(f"line 1: the job's Python runs the script, and cannot honour {shlex.join(others)}; {remedy}")
+    is_plain = all(word.endswith("/env") or word == "-S" for word in words[:at])
+    return [python] if is_plain else [*words[:at], python]
 
 
 def interpreter_of(text: str) -> list[str]:
@@ -169,4 +120,4 @@ def is_python(script: Script) -> bool:
 
 def is_for_uv(script: Script) -> bool:
     """Returns whether a script begins like `#!/usr/bin/env -S uv run --script`."""
-    return bool(re.search(r"\b(uv|pipx) (-\S+ )*run\b(?!.* (ba)?sh$)", " ".join(interpreter_of(script.text))))
+    return bool(re.search(r"(^|[ /])(uv|pipx) (-\S+ )*run\b(?!.* (ba)?sh$)", " ".join(interpreter_of(script.text))))

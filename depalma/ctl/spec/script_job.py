@@ -30,8 +30,7 @@ from depalma.ctl.spec.project_options import (
     project_of,
 )
 from depalma.ctl.spec.script import Directive, Script, ScriptError, listed
-from depalma.ctl.spec.script_files import is_for_uv, is_python, named_interpreter, write_files
-from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
+from depalma.ctl.spec.script_files import is_for_uv, is_python, write_files
 from depalma.model.images import Image
 from depalma.model.jobs import Project
 from depalma.model.slurm_arrays import ARRAY_TAG
@@ -48,9 +47,6 @@ def script_spec(
 ) -> dict[str, Any]:
     """Returns the job of a script with the options of `ctx`. Warns of what is not honoured. Errors: ScriptError."""
     session: CliSession = ctx.obj
-    is_wrapped_line = script.for_slurm and script.path is None  # It gets bash wherever there is one.
-    if not named_interpreter(script) and not is_wrapped_line:
-        warn_of_dropped_arguments(ctx, script.text)
     lab = Lab(session)
     options = merged(ctx, script.directives(lab), defaults=defaults)
     if script.slurm and script.slurm.nodes > 1 and not _may_span(lab, options, script.slurm.nodes):
@@ -67,8 +63,8 @@ def script_spec(
     if image is not None:
         image = replace(image, skips_entry_point=_skips_entry_point(script, options, image, is_new_image=is_new_image))
         if _loses_entry_point_unasked(script, options, image):
-            session.warn(
-                f"{script.name} is a Slurm script, so as with Pyxis it runs without the image's entry point; "
+            raise ScriptError(
+                "as with Pyxis, a Slurm script would run without the image's entry point; "
                 "choose with #SBATCH --container-entrypoint or #SBATCH --no-container-entrypoint"
             )
     project = project_of(session, options, python_script, upload=upload, defaults=defaults)
@@ -106,7 +102,7 @@ def script_spec(
         spec |= script.slurm.gang_fields(spec)
     if earlier.inputs and not split_inputs(options["inputs"]).paths:
         lost = f"the job's input files, such as {earlier.inputs[0]}"
-        session.warn(f"a copy that names a script does not inherit {lost}; give --input again")
+        raise ScriptError(f"a copy that names a script does not inherit {lost}; give --input again")
     if script.notes:
         session.warn(f"{script.name}: not as in Slurm:\n  {listed(script.notes)}")
     if upload:
@@ -114,7 +110,9 @@ def script_spec(
             around = project or earlier.project
             if image is not None:  # Its Python replaces the one after #!, as that of a project does.
                 around = replace(around or Project(), interpreter=image.interpreter)
-            write_files(Path(directory), script, lines, around, spec.get("cwd") or earlier.cwd)
+            write_files(
+                Path(directory), script, lines, around, spec.get("cwd") or earlier.cwd, in_image=image is not None
+            )
             if script.slurm:
                 write_bundle(Path(directory) / "slurm")
             inputs = [*options["inputs"], f"{directory}=.depalma"]

@@ -14,7 +14,9 @@ _NAMED = 3
 
 def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
     """Summarises where a job's finished tasks ran, and which files or processes they left. Yields between slices."""
-    submit_dir = job.spec.submit_directory.path if job.spec.submit_directory and not job.spec.cwd else ""
+    offered = None if job.spec.cwd else job.spec.submit_directory
+    cwd = offered.path if offered and offered.is_shared else job.spec.cwd
+    submit_dir = offered.path if offered and offered.is_shared is None else ""
     hosts: set[str] = set()
     first: dict[str, LeftoverFiles] = {}
     first_killed: dict[str, str] = {}
@@ -37,7 +39,7 @@ def directories_of(job: Job) -> Generator[None, None, JobDirectories]:
         yield
     has_checkpoint = job.resumption is not None and any(each.newest for each in job.resumption.checkpoints.values())
     return JobDirectories(
-        job.spec.cwd,
+        cwd,
         submit_dir,
         tuple(sorted(hosts)),
         tasks,

@@ -18,6 +18,9 @@ from depalma.agent.gpus.feature import GpuFeature
 from depalma.agent.hub.feature import HubFeature
 from depalma.agent.hub.prepared_data import confusion_warning
 from depalma.agent.launch.variables import Source, Variables
+from depalma.agent.monitor import submit_directory
+from depalma.agent.monitor.fork_exec import SpawnError
+from depalma.agent.monitor.mounts import Mounts
 from depalma.agent.ports.feature import PortsFeature
 from depalma.agent.scratch.feature import FilesFeature
 from depalma.agent.workers.worker_handle import WorkerHandle
@@ -67,9 +70,25 @@ def test_an_interpreter_starts_with_nothing_that_differs_between_its_jobs():
     assert plan.worker(__file__).variables == {"PYTHONUNBUFFERED": "1", "PYTHONHASHSEED": "3", **threads}
 
 
+def test_only_a_job_of_an_earlier_release_may_run_in_a_scratch_directory_by_host(tmp_path):
+    def start(is_shared):
+        directory = SubmitDirectory(str(tmp_path), 5, 9, is_shared=is_shared)
+        variables = plan_of(JobSpec(kind="command", argv=("true",), submit_directory=directory)).variables.resolve()
+        encoded = {name.encode(): value.encode() for name, value in variables.items()}
+        return submit_directory.choose(encoded, "/scratch", Mounts(), None)[0]
+
+    assert start(None) == "/scratch"
+    with pytest.raises(SpawnError, match="does not share"):
+        start(True)
+
+
 def test_a_task_learns_its_parent_and_its_directory_but_no_other_option():
     plain = plan_of(JobSpec(kind="command", argv=("true",)))
-    options = {"parent": Parent(1, 0, 2, 7), "submit_directory": SubmitDirectory("/work", 5, 9), "mail_type": ("end",)}
+    options = {
+        "parent": Parent(1, 0, 2, 7),
+        "submit_directory": SubmitDirectory("/work", 5, 9, is_shared=True),
+        "mail_type": ("end",),
+    }
     plan = plan_of(replace(plain.spec, **options))
     added = plan.variables.resolve().items() - plain.variables.resolve().items()
     assert dict(added) == {"DEPALMA_PARENT": "1.0.2.7", "DEPALMA_SUBMIT_DIR": "/work", "DEPALMA_SUBMIT_DIR_ID": "5:9"}

@@ -16,8 +16,8 @@ COMMAND = {"kind": "command", "argv": ["make"]}
 async def test_a_graph_is_created_in_one_piece(bench: Bench) -> None:
     jobs = [{**COMMAND, "name": "b", "after": [{"job": -2, "when": "any"}]}, {**COMMAND, "name": "a", "count": 2}]
     headers = {"Idempotency-Key": "k"}
-    assert await bench.post("/v1/graphs", {"jobs": jobs}, 201, headers=headers) == {"ids": [1, 2]}
-    assert await bench.post("/v1/graphs", {"jobs": jobs}, 201, headers=headers) == {"ids": [1, 2]}
+    assert (await bench.post("/v1/graphs", {"jobs": jobs}, 201, headers=headers))["ids"] == [1, 2]
+    assert (await bench.post("/v1/graphs", {"jobs": jobs}, 201, headers=headers))["ids"] == [1, 2]
     job = await bench.get("/v1/jobs/1")
     assert (job["state"], job["reason"]) == ("blocked", "waits for job 2 to end")
     assert [row["id"] for row in (await bench.get("/v1/jobs?state=blocked"))["jobs"]] == [1]

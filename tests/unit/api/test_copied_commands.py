@@ -14,6 +14,7 @@ from depalma.ctl.map.command import _SHELL_OPERATOR
 from depalma.errors import Rejected
 from depalma.model.arrays import indices_of
 from depalma.model.images import IMAGE_COMMAND
+from depalma.model.submit_directory import may_run_at_caller
 from depalma.model.typed_commands import SCRIPT_START, argv_of
 from tests.support.seeds import SEED
 from tests.unit.api.test_copies import Ctl, ctl, lab
@@ -146,7 +147,7 @@ async def test_a_script_that_is_named_again_runs_where_its_job_ran(lab: Lab, ctl
     await write_script()
     await ctl(f"submit {options} t.sh")
     await ctl("submit --like 2 t.sh")
-    assert bool(lab.newest().submit_directory) == (not options)
+    assert may_run_at_caller(lab.newest()) == (not options)
 
 
 async def test_a_copy_with_a_limit_for_scratch_leaves_the_users_directory(lab: Lab, ctl: Ctl) -> None:
@@ -157,11 +158,10 @@ async def test_a_copy_with_a_limit_for_scratch_leaves_the_users_directory(lab: L
     assert lab.newest().submit_directory is None
 
 
-async def test_a_copy_says_when_it_leaves_the_scratch_directory(lab: Lab, ctl: Ctl) -> None:
+async def test_a_copy_of_a_script_stays_in_the_scratch_directory(lab: Lab, ctl: Ctl) -> None:
     await write_script()
     await ctl("submit --in-scratch t.sh")
-    assert "may run in your own" in await ctl("submit --like 2 t.sh")
-    assert "may run in your own" not in await ctl("submit --like 2 --in-scratch t.sh")
+    assert "runs in a scratch directory" in await ctl("submit --like 2 t.sh")
     assert lab.newest().submit_directory is None
 
 
@@ -309,7 +309,7 @@ async def test_values_that_replace_the_braces_of_a_map_get_no_former_ones_append
     await ctl("submit --like 2.1")
     for job, tasks in ((2, 2), (3, 1)):
         answer = await edit(lab, "fit x y", job)
-        assert what_runs(lab) in ([["fit", "x", "y"]] * tasks, [["/bin/sh", "-c", "fit x y"]] * tasks)
+        assert what_runs(lab) in ([["fit", "x", "y"]] * tasks, [["bash", "-c", "fit x y"]] * tasks)
         assert ("run the same" in answer.get("warning", "")) == (tasks > 1)
 
 
@@ -359,14 +359,14 @@ async def test_the_dry_run_of_a_copy_says_what_its_first_task_runs(lab: Lab, ctl
     ("typed", "text", "runs"),
     [
         ("-- fit 1", """fit  "a \\$b" 'c|d' \\\n e\n""", ["fit", "a $b", "c|d", "e"]),
-        ("-- fit 1", "fit 2 > log", ["/bin/sh", "-c", "fit 2 > log"]),
-        ("-- fit 1", "fit\nfit", ["/bin/sh", "-c", "fit\nfit"]),
-        ("-- fit 1", "SEED=2 fit", ["/bin/sh", "-c", "SEED=2 fit"]),
-        ("'fit 1'", "exit 2", ["/bin/sh", "-c", "exit 2"]),
+        ("-- fit 1", "fit 2 > log", ["bash", "-c", "fit 2 > log"]),
+        ("-- fit 1", "fit\nfit", ["bash", "-c", "fit\nfit"]),
+        ("-- fit 1", "SEED=2 fit", ["bash", "-c", "SEED=2 fit"]),
+        ("'fit 1'", "exit 2", ["bash", "-c", "exit 2"]),
         ("'fit 1'", "fit &> log", ["bash", "-c", "fit &> log"]),
         ("'fit &> log'", "fit", ["bash", "-c", "fit"]),
         ("t.sh 1", "t.sh 2", [*SCRIPT_START, "t.sh", "2"]),
-        ("t.sh 1", "t.sh|wc", ["/bin/sh", "-c", f"{shlex.join(SCRIPT_START)} t.sh|wc"]),
+        ("t.sh 1", "t.sh|wc", ["bash", "-c", f"{shlex.join(SCRIPT_START)} t.sh|wc"]),
         ("t.sh 1", "fit t.sh", ["fit", "t.sh"]),
     ],
 )

@@ -63,4 +63,4 @@ async def test_the_previous_client_gives_the_options_of_a_copy_as_variables(benc
     path, headers = f"/v1/jobs/{earlier}/like", {"User-Agent": "depalma"}
     copy = bench.master.state.jobs[(await bench.post(path, {"changes": {"env": env}}, 201, headers=headers))["id"]].spec
     assert (copy.env, copy.mail_type, copy.parent) == ({"A": "b"}, ("end",), Parent(1, 0, 1, 7))
-    assert copy.submit_directory == SubmitDirectory("/a", 5, 9)
+    assert copy.submit_directory == SubmitDirectory("/a", 5, 9, is_shared=True)

@@ -176,33 +176,32 @@ def test_a_script_runs_with_its_arguments(text: str, expected: str, tmp_path: Pa
     assert run(tmp_path, Script(text, name="job.sh")) == expected
 
 
-@pytest.mark.parametrize("path", [os.defpath, "/no/programs"])
-@pytest.mark.parametrize("end", ["", "\n"])
-def test_a_script_finds_its_neighbours_or_says_that_it_does_not(tmp_path, monkeypatch, capfd, path, end) -> None:
+@pytest.mark.parametrize(("path", "shell"), [(os.defpath, "bash"), ("/no/programs", "sh")])
+def test_a_script_that_names_no_interpreter_runs_in_bash_if_there_is_one(tmp_path, path, shell) -> None:
+    script = Script("read -r name </proc/$$/comm; echo $name", name="job.sh")
+    assert run(tmp_path, script, PATH=path) == f"{shell}\n"
+
+
+def test_a_script_runs_as_its_copy_whatever_it_says(tmp_path, monkeypatch, capfd) -> None:
     monkeypatch.chdir(tmp_path)
-    text = '#!/bin/sh\n\n  # \\ü*\necho "${0%/*}"' + end
-    Path("job.sh").write_text(text)
-    script = Script.read("job.sh")
-    assert run(tmp_path / "same", script, PATH=path) == f"{tmp_path}\n"
+    Path("job.sh").write_text('dirname "$0"')
+    assert run(tmp_path / "scratch", Script.read("job.sh")) == f"{tmp_path}/scratch/.depalma/script\n"
     assert capfd.readouterr().err == ""
-    for number, edited in enumerate(["", text[:-1], text + "\n", text + "x", text.replace("  ", " "), None]):
-        Path("job.sh").unlink()
-        if edited is not None:
-            Path("job.sh").write_text(edited)
-        assert run(tmp_path / str(number), script, PATH=path) == f"{tmp_path}/{number}/.depalma/script\n"
-        (warning,) = capfd.readouterr().err.splitlines()
-        assert "finds no files beside itself" in warning
 
 
-def test_a_python_script_prefers_the_modules_beside_it_and_its_children_do_not(tmp_path, monkeypatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    Path("my tools").mkdir()
-    for module in ("config", "shared", "my tools/config"):
-        Path(f"{module}.py").write_text(f"print({module!r}, flush=True)")
-    Path("my tools/fit.py").write_text("import os, shared as s, config\nos.system('python3 other/child.py')")
-    Path("other").mkdir()
-    Path("other/child.py").write_text("import config")
-    assert run(tmp_path / "scratch", Script.read("my tools/fit.py")) == "shared\nmy tools/config\nconfig\n"
+@pytest.mark.parametrize("few_processes", ["", "1"])
+@pytest.mark.parametrize("in_snapshot", ['echo "$0"\n', 'echo "$0"\r\n', "echo older\n", None])
+def test_the_copy_of_a_projects_script_lies_among_its_neighbours(tmp_path, monkeypatch, in_snapshot, few_processes):
+    (tmp_path / "top/tools").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "top/tools")
+    Path("job.sh").write_text('echo "$0"\n')
+    place = tmp_path / "scratch/tools/job.sh"
+    if in_snapshot is not None:
+        place.parent.mkdir(parents=True)
+        place.write_text(in_snapshot)
+    project = Project(source=Payload(inline=b"tree"), name="top", directory="tools")
+    said = run(tmp_path / "scratch", Script.read("job.sh"), project=project, DEPALMA_FEW_PROCESSES=few_processes)
+    assert said == f"{place}\n"
 
 
 @pytest.mark.parametrize("named", ["tools/fit.py", "link.py", "{}/linked/tools/fit.py"])
@@ -223,136 +222,45 @@ def make_modules(*names: str) -> None:
         Path(name).write_text(f"print({name!r}, flush=True)")
 
 
-@pytest.mark.parametrize("is_edited", [False, True])
-@pytest.mark.parametrize("rival", ["", "baked/", "unrelated/"])
-@pytest.mark.parametrize(
-    ("text", "module"),
-    [("import net", "net.py"), ("import nets.big", "nets/big.py"), ("__import__('nets' + '.big')", "nets/big.py")],
-)
-def test_a_script_imports_as_at_home(tmp_path, monkeypatch, capfd, text, module, rival, is_edited) -> None:
+@pytest.mark.parametrize("first_line", ["", "#!/usr/bin/env -S uv run --script", "#SBATCH -n1"])
+@pytest.mark.parametrize(("module", "imported"), [("tools/net.py", "tools/net.py"), ("other.py", "site/net.py")])
+def test_a_script_imports_as_at_home(tmp_path, monkeypatch, capfd, first_line, module, imported) -> None:
     monkeypatch.chdir(tmp_path)
-    make_modules(f"tools/{module}", rival + module)
-    Path("tools/fit.py").write_text(text)
-    script = Script.read("tools/fit.py")
-    if is_edited:
-        Path("tools/fit.py").write_text("")
-    assert run(tmp_path / "scratch", script, PYTHONPATH="baked") == f"tools/{module}\n"
-    assert ("runs from a copy" in capfd.readouterr().err) == is_edited
+    make_modules("net.py", "site/net.py", "tools/fit.py", module)
+    Path("tools/fit.py").write_text(f"{first_line}\n__import__('n' + 'et')")
+    said = run(tmp_path / "scratch", Script.read("tools/fit.py"), project=Project(), PYTHONPATH="site")
+    assert (said, capfd.readouterr().err) == (f"{imported}\n", "")
 
 
-@pytest.mark.parametrize("first_line", ["", "#!/usr/bin/env -S uv run --script"])
-@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
-@pytest.mark.parametrize("text", ["import net", "import loader"])
-@pytest.mark.parametrize("start", ["here", "above", "snapshot"])
-def test_a_neighbour_wins_wherever_the_task_starts(tmp_path, monkeypatch, first_line, line_end, text, start) -> None:
+@pytest.mark.parametrize("path", ["fit.py", "tools/fit.py", "../fit.py"])
+def test_a_script_in_a_scratch_directory_imports_its_inputs(tmp_path, monkeypatch, path) -> None:
+    (tmp_path / "here/tools").mkdir(parents=True)
     monkeypatch.chdir(tmp_path)
-    make_modules("net.py", "tools/net.py")
-    Path("site").mkdir()
-    Path("site/loader.py").write_text("import net")
-    monkeypatch.setenv("PYTHONPATH", "site")
-    Path("tools/fit.py").write_bytes(f"{first_line}{line_end}{text}".encode())
-    monkeypatch.chdir("tools" if start == "above" else ".")
-    script = Script.read(os.path.relpath(tmp_path / "tools/fit.py"))
-    project = Project(source=Payload(inline=b"tree") if start == "snapshot" else None, name=tmp_path.name)
-    assert run(tmp_path / "scratch", script, project=project, cwd=str(tmp_path)) == "tools/net.py\n"
-
-
-@pytest.mark.parametrize("source", [None, Payload(inline=b"tree")])
-@pytest.mark.parametrize(("name", "imported"), [("tools/fit.py", "site/net.py"), ("fit.py", "net.py")])
-def test_a_script_for_uv_imports_from_no_directory_but_its_own(tmp_path, monkeypatch, source, name, imported) -> None:
-    monkeypatch.chdir(tmp_path)
-    make_modules("net.py", "site/net.py", name)
-    Path(name).write_text("#!/usr/bin/env -S uv run --script\nimport os, net; print(os.environ['PYTHONPATH'])")
-    project = Project(source=source, name=tmp_path.name)
-    said = run(tmp_path / "scratch", Script.read(name), project=project, PYTHONPATH="site")
-    assert said.split() == [imported, "site"]
-
-
-@pytest.mark.parametrize("source", [None, Payload(inline=b"tree")])
-@pytest.mark.parametrize(("installed", "warns"), [("site", True), (".", False), ("nowhere", False)])
-def test_a_package_that_the_working_directory_hides_is_named(tmp_path, monkeypatch, capfd, source, installed, warns):
-    monkeypatch.chdir(tmp_path)
-    make_modules("net.py", "site/net.py", "tools/fit.py")
-    Path("tools/fit.py").write_text("import net")
-    project = source and Project(source=source, name=tmp_path.name)
-    assert run(tmp_path / "scratch", Script.read("tools/fit.py"), project=project, PYTHONPATH=installed) == "net.py\n"
-    said = capfd.readouterr().err
-    assert "site/net.py" in said if warns else not said
-
-
-@pytest.mark.parametrize(("text", "warns"), [("import net", True), ("import os", False)])
-def test_a_script_outside_of_its_jobs_directory_says_whose_modules_it_gets(tmp_path, monkeypatch, capfd, text, warns):
-    monkeypatch.chdir(tmp_path)
-    make_modules("net.py", "other/net.py")
-    Path("fit.py").write_text(text)
-    run(tmp_path / "scratch", Script.read("fit.py"), cwd=str(tmp_path / "other"))
-    assert ("not those beside it" in capfd.readouterr().err) == warns
-
-
-@pytest.mark.parametrize(("other", "said"), [("site/net.py", "site/net.py"), ("tools/net.py", "not those beside it")])
-def test_a_slurm_script_names_what_its_working_directory_hides(tmp_path, monkeypatch, capfd, other, said) -> None:
-    monkeypatch.chdir(tmp_path)
-    make_modules("net.py", other, "tools/fit.py")
-    Path("tools/fit.py").write_text("#!/usr/bin/env -S X=/opt/python3 python3\n#SBATCH -n1\nimport net")
-    script = Script.read("tools/fit.py")
-    assert run(tmp_path / "scratch", script, PYTHONPATH="site") == "net.py\n"
-    assert said in capfd.readouterr().err
-
-
-def test_a_neighbour_hides_no_library_from_a_child(tmp_path, monkeypatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    make_modules("tools/net.py", "tools/csv.py")
-    Path("tools/fit.py").write_text("""import os, net\nos.system("python3 -c 'import csv'")""")
-    assert run(tmp_path / "scratch", Script.read("tools/fit.py")) == "tools/net.py\n"
-
-
-def test_a_script_that_imports_no_neighbour_is_safe_from_edits(tmp_path, monkeypatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    make_modules("tools/helper.py", "tools/data/rows.csv", "tools/json/rows.json", "data/__init__.py")
-    Path("tools/fit.py").write_text("import sys, data, json; print(sys.argv[0])")
-    assert "/.depalma/script/" in run(tmp_path / "scratch", Script.read("tools/fit.py"))
+    make_modules("net.py", "scratch/net.py")
+    monkeypatch.chdir("here")
+    Path(path).write_text("import net")
+    assert run(tmp_path / "scratch", Script.read(path), cwd=str(tmp_path / "scratch")) == "scratch/net.py\n"
 
 
 @pytest.mark.parametrize(
-    ("line", "left_out"),
+    ("line", "said"),
     [
-        ("/usr/bin/env -S conda run -n lab python3", "conda run -n lab"),
-        ("/usr/bin/env -S SEED=3 python3 -u", "SEED=3"),
-        ("/usr/bin/python3 -s", "-s"),
-        ("/usr/bin/env -S python3 -W error", ""),
-        ("/usr/bin/env -S uv run --script", ""),
-        ("/usr/bin/env -S SEED=3 uv -q run --with num==2 --script", "SEED=3 --with num==2"),
+        ("/usr/bin/env -S SEED=3 python2 -O", "3 1"),
+        ("/no/such/python3 -O", "None 1"),
+        ("/usr/bin/env python", "None 0"),
+        ("/usr/bin/env -S uv run --script", "None 0"),
+        ("/usr/bin/env -S SEED=3 uv -q run --script", "3 0"),
     ],
 )
-def test_a_script_says_what_a_projects_python_leaves_out_of_its_first_line(tmp_path, line, left_out) -> None:
-    (tmp_path / ".depalma").mkdir()
-    write_files(tmp_path / ".depalma", Script(f"#!{line}\n", name="fit.py"), project=Project())
-    variables = {"PATH": os.environ["PATH"], "DEPALMA_SCRATCH": str(tmp_path)}
-    said = subprocess.run(SCRIPT_START, env=variables, capture_output=True, text=True, check=True).stderr
-    assert said.partition("first line: ")[2].strip() == left_out
+def test_a_projects_python_replaces_only_the_python_of_the_first_line(tmp_path, line, said) -> None:
+    text = f"#!{line}\nimport os, sys; print(sys.executable, os.environ.get('SEED'), sys.flags.optimize)"
+    project = Project(interpreter=sys.executable)
+    assert run(tmp_path, Script(text, name="fit.py"), project=project) == f"{sys.executable} {said}\n"
 
 
-@pytest.mark.parametrize(
-    ("requires", "warning"),
-    [
-        (">=3.8", ""),
-        ("=={0}.{1}.*", ""),
-        ("=={0}.{1}.{2}", ""),
-        (">{0}.{1}.{2}", "the script requires Python >{0}.{1}.{2}, but runs with {0}.{1}.{2}"),
-        (">=3.8, <3.10", "the script requires Python >=3.8, <3.10, but runs with {0}.{1}.{2}"),
-        (">=4", "the script requires Python >=4, but runs with {0}.{1}.{2}"),
-        ("it's new", "the script's requires-python is not checked"),
-    ],
-)
-def test_a_script_says_that_a_given_python_is_not_the_one_it_requires(tmp_path, requires, warning) -> None:
-    requires, warning = (text.format(*sys.version_info) for text in (requires, warning))
-    (tmp_path / ".depalma").mkdir()
-    script = Script(f'# /// script\n# requires-python = "{requires}"\n# ///\nprint(input())\n', name="fit.py")
-    write_files(tmp_path / ".depalma", script, project=Project(interpreter=sys.executable))
-    variables = {"PATH": os.environ["PATH"], "DEPALMA_SCRATCH": str(tmp_path)}
-    done = subprocess.run(SCRIPT_START, env=variables, input="ran", capture_output=True, text=True, check=True)
-    assert done.stdout == "ran\n"
-    assert warning in done.stderr if warning else not done.stderr
+def test_options_of_uv_that_a_projects_python_cannot_honour_are_refused(tmp_path) -> None:
+    with pytest.raises(ScriptError, match="cannot honour --with num==2"):
+        write_files(tmp_path, Script("#!/usr/bin/env -S uv run --with num==2\n"), project=Project())
 
 
 def test_a_slurm_script_finds_slurms_names_and_keeps_its_line_numbers(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from depalma.model.job_names import default_name
 from depalma.model.jobs import Columns, JobSpec
 from depalma.model.map_rows import argument_of
 from depalma.model.map_template import TemplateError
-from depalma.model.shell_lines import is_argument, is_several_arguments
+from depalma.model.shell_lines import is_argument, is_several_arguments, needs_shell, split_words
 from depalma.model.typed_commands import argv_of, line_of_task
 from tests.support.maps import map_job, task_argv
 from tests.support.seeds import SEED
@@ -115,7 +115,6 @@ def test_a_value_is_filled_in_and_after_here_documents_and_what_resembles_them(l
         "echo $'it\\'s' >/dev/null; run() { echo {}; }; run 7",
         "printf 's\\145t -- 7' | { if \\. /dev/stdin; then echo {}; fi; }",
         "printf 's\\145t -- 7' | { .\\\n /dev/stdin; echo {}; }",
-        "set -eu; shift; echo {}",
         'for i in 1 2; do value={}; set -- 7; done; echo "$value"',
         'run() { echo "$1"; }; run {}',
     ],
@@ -151,22 +150,25 @@ def test_a_sourced_file_gets_the_arguments_that_it_gets_in_a_terminal(line: str,
     assert printed == subprocess.check_output(["bash", "-c", line.replace(place, "a")], cwd=tmp_path)
 
 
-@pytest.mark.parametrize(
-    "reader",
-    [
-        "echo $1",
-        'echo "${1%.txt}"',
-        'run() { echo "$1"; }; run "$@"',
-        'set -- "$1" 7; echo "$1"',
-        'for value; do echo "$value"; done',
-        "trap 'echo $1' EXIT",
-        'trap "echo \\$1" EXIT',
-        ": 'a'; shift; echo {}",
-        "echo 'echo $1' | . /dev/stdin {}",
-    ],
-)
-def test_a_line_that_reads_its_own_argument_keeps_it(reader: str) -> None:
-    assert subprocess.check_output(task_argv(f". /dev/null; : {{}}; {reader}", "a")) == b"a\n"
+@pytest.mark.parametrize("line", ["false; echo {}", "false | cat; echo {}"])
+@pytest.mark.parametrize(("shell", "code"), [("", 0), ("strict", 1)])
+def test_only_a_strict_line_ends_with_its_first_failure(line: str, shell, code: int) -> None:
+    argv = argv_of(JobSpec(kind="command", line=line, shell=shell), "a")
+    assert subprocess.run(argv, capture_output=True, check=False).returncode == code
+
+
+def test_a_line_runs_in_sh_where_there_is_no_bash() -> None:
+    argv = argv_of(JobSpec(kind="command", line="echo {} | cat"), "a  b", bash=["/bin/sh"])
+    assert (argv[0], subprocess.check_output(argv)) == ("/bin/sh", b"a  b\n")
+
+
+def test_quoted_text_neither_needs_a_shell_nor_hides_what_follows() -> None:
+    chance = random.Random(1)
+    for _ in range(1000):
+        words = ["".join(chance.choices([*"a=\\\n\"'`$()#|* ", "<<E"], k=4)) for _ in range(3)]
+        line = shlex.join(["ls", *words])
+        assert (needs_shell(line), split_words(line)) == (False, ("ls", *words))
+        assert needs_shell(f"{line} > log")
 
 
 def test_a_value_is_not_appended_to_the_end_of_a_here_document() -> None:

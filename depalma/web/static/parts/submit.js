@@ -114,9 +114,10 @@ function parseHosts(text, array) {
   return { hosts: Number(text), count: Number(text) };
 }
 
-function opened({ id, warning, note }) {
+function opened({ id, warning, note, directory }) {
   navigate(href(`/jobs/${id}`));
-  return { message: `Job ${id} was submitted.`, warnings: [warning, note].filter(Boolean).map(capital) };
+  const message = `Job ${id} was submitted.${directory ? ` It ${directory}.` : ""}`;
+  return { message, warnings: [warning, note].filter(Boolean).map(capital) };
 }
 
 export function submitJob(me) {
@@ -133,7 +134,7 @@ export function submitJob(me) {
       { name: "hosts", label: "Hosts at once", placeholder: "1", short: true },
     ]),
     command({ text = "", file, array, hosts, packages, data = "", ...values }) {
-      const program = isScript(text, file) ? [file || "SCRIPT"] : ["--", "bash", "-c", text.trim() || "COMMAND"];
+      const program = isScript(text, file) ? [file || "SCRIPT"] : [text.trim() || "COMMAND"];
       const others = flags({ with: parsePackages(packages), data: parseList(data), array, hosts });
       return ctl("submit", optionWords(edited(values)), others, program);
     },

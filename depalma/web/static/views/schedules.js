@@ -9,6 +9,7 @@ import { path } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton, removal } from "../parts/actions.js";
 import { Card, jobLink, loaded, Page, when } from "../parts/layout.js";
+import { State } from "../parts/state.js";
 import { PagedTable } from "../parts/table.js";
 
 const add = () => ({
@@ -27,9 +28,9 @@ const add = () => ({
     { name: "line", label: "Shell command", required: true },
   ],
   command: ({ name, cron, zone, line }) =>
-    ctl("cron", "add", name || "NAME", cron, "--zone", zone, "--", "sh", "-c", line || "COMMAND"),
+    ctl("cron", "add", name || "NAME", cron, "--zone", zone, line || "COMMAND"),
   run: ({ line, ...schedule }) =>
-    post("/v1/schedules", { ...schedule, job: { kind: "command", line, shell: "/bin/sh" } }),
+    post("/v1/schedules", { ...schedule, job: { kind: "command", line } }),
 });
 
 const remove = ({ name, spec, by }) => ({
@@ -51,7 +52,12 @@ export default function Schedules({ me }) {
     { title: "Command", class: "fill muted", cell: (one) => html`<code>${one.command}</code>` },
     { title: "User", class: "minor muted", cell: (one) => one.spec.user },
     { title: "Next", class: "named", cell: (one) => when(one.next_at) },
-    { title: "Last job", class: "named", cell: (one) => (one.last_job ? jobLink(one.last_job) : NOTHING) },
+    {
+      title: "Last job",
+      class: "named",
+      cell: ({ last_job, last_state }) =>
+        last_job ? html`${jobLink(last_job)} ${last_state && html`<${State} state=${last_state} />`}` : NOTHING,
+    },
     {
       title: "Runs",
       class: "figure minor",
