@@ -34,6 +34,8 @@ class JobCreated(Struct, frozen=True, omit_defaults=True):
     warning: str = ""  #: why it cannot start in the cluster as it is
     note: str = ""  #: of a copy: that it does not go on from the checkpoint of the earlier job
     function_jobs: list[FunctionJob] = []  #: of a copy: the copy itself, if it calls a function
+    directory: str = ""  #: with a `submit_directory`, and of a copy: where a command runs, as in `runs in /a/b`
+    lacks_directory: bool = False  #: hosts do not share its `submit_directory`, so it runs in a scratch directory
 
 
 class JobList(Struct, frozen=True):

@@ -12,7 +12,7 @@ from typing import IO, Any, Protocol, TypeVar
 
 from msgspec import Struct
 
-from depalma.client import functions, setup_method
+from depalma.client import functions, setup_method, submit_directory
 from depalma.client.api_call import ApiCall
 from depalma.client.functions import Function
 from depalma.client.job_fields import bad_option, listed, new_job_fields, path_text
@@ -232,6 +232,8 @@ def command_job(
     options = rereadable(options)
     values = fields(options, ("arguments", "command"), cwd=cwd, array=indices)
     values.setdefault("name", default_name(words))
+    if values.get("cwd"):
+        values["submit_directory"] = submit_directory.of_cwd(values["cwd"], was_relative=_was_relative(cwd))
     values |= {"line": words[0]} if is_line else {"argv": words}
     items = None if arguments is None else _for_each_host(_encoded("arguments", arguments), values)
     if items is not None:

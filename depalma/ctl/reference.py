@@ -54,22 +54,12 @@ the epoch. With `-o json` an error is `{"error": {"code", "message", "exit_code"
 ## Scripts
 
 `depalmactl submit script.sh` sends the script along, whatever its size; `-` reads it from stdin, and `<(…)` works too.
-It runs with the interpreter of its first line, else with `/bin/sh`. In a project or an image, a Python script gets
-their Python. Functions of bash's `export -f` that it names are sent with it. Directives are read from the comments
-before its first command: `#DEPALMA` takes any option of `submit`, `#SBATCH` [those of Slurm](slurm.md). The command
-line wins over the environment, and that over the script.
+It runs with the interpreter of its first line, else with Bash. In a project or with `--python`, the job's Python takes
+the place of the one in that line; so does an image's, if the image lacks that one. Directives are read from the
+comments before its first command: `#DEPALMA` takes any option of `submit`, `#SBATCH` [those of Slurm](slurm.md). The
+command line wins over the environment, and that over the script.
 
-On the host it is a file (`$0`, `__file__`) below `.depalma` in the scratch directory, so later edits do not reach it.
-A script that looks for files beside itself (`dirname "$0"`, `__file__`) runs from its own place instead, if that is in
-the task's working directory and has the same bytes, and warns otherwise. There, edits can reach it as at home.
-
-Python imports from the working directory. A script in another directory runs from its own place too if it imports a
-module beside it, uses `import_module` or Hydra, or if both directories have a module of one name. So import a
-neighbour that only a pickle needs, or use `--project`. A script with `uv run` after `#!` imports only from its own
-directory. A Slurm script is without its neighbours, as in Slurm, unless the job has a project.
-
-A job warns if the working directory hides an installed package that the script itself imports. A `--cwd` that does not
-contain the script is taken for the hosts' copy of your directory; the job warns if your machine has it too.
+A script [runs as its copy](reference/tasks.md#programs-scripts-and-shell-lines), so later edits do not reach it.
 
 ## Environment
 

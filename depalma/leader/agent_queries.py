@@ -79,7 +79,13 @@ class AgentQueries:
         return {module: host for host, one in answers.items() if isinstance(one, Installed) for module in one.modules}
 
     async def shared_directory(
-        self, names: Iterable[str], directory: SubmitDirectory, user: str, *, enough: Container[str]
+        self,
+        names: Iterable[str],
+        directory: SubmitDirectory,
+        user: str,
+        *,
+        enough: Container[str],
+        within_s: float = ANSWER_S,
     ) -> dict[str, bool]:
         """Returns by host whether a user's tasks find a directory there. Hosts that do not answer in time are left out.
 
@@ -89,7 +95,7 @@ class AgentQueries:
         loop = asyncio.get_running_loop()
 
         async def ask(host: str) -> None:
-            answer = await self._ask_host(host, lambda number: AskDirectory(number, directory, user), ANSWER_S)
+            answer = await self._ask_host(host, lambda number: AskDirectory(number, directory, user), within_s)
             if isinstance(answer, DirectoryAnswer) and answer.is_shared is not None:
                 answers[host] = answer.is_shared
                 if answer.is_shared and host in enough and limit.when() is None:

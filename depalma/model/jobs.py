@@ -184,9 +184,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     cwd: Annotated[str,
         Option("--cwd DIR", "text", "files", label="Directory", form="A new one",
             help="Run in this directory of the host. By default, a script or ./program runs in the current directory "
-            "if the host shares it, and all else in a scratch directory."),
+            "if hosts share it, and all else in a scratch directory."),
         Option("--in-scratch", "switch", "files", keyword="in_scratch",
-            not_in=("notebook",), help="Run a script in a scratch directory, even if the host shares yours.")] = ""
+            not_in=("notebook",), help="Run a script in a scratch directory, even if hosts share yours.")] = ""
     env: Annotated[dict[str, str], Option("--env K=V", "texts", "packages",
         help="Set an environment variable. Without =V, it gets your value.")] = {}
     function: str = ""
@@ -373,15 +373,16 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     keep_state: bool | str = False
     #: a name that only one executor or one map knows; its workers end with it
     private_workers: str = ""
-    #: tasks start there on the hosts that share it; a call whose `cwd` it is fails on the others
+    #: the caller's directory; tasks that are to run there fail on a host that does not share it
     submit_directory: SubmitDirectory | None = None
     host_cwd: HostCwd | None = None
     outside_image: OutsideImage | None = None
     slurm_script: SlurmScript | None = None  #: None = the job runs no script of Slurm
     # With `argv`, these four are the command as it was typed. typed_commands.py makes what runs of them.
     line: str = ""  #: a line for a shell, in place of `argv`
-    #: runs the `line`, for which the leader chooses one if none is named; beside `argv`, it finds exported functions
-    shell: Literal["", "/bin/sh", "bash"] = ""
+    #: empty = Bash, or `sh` where there is none; `strict` = the same under `-e -o pipefail`. Beside `argv`, the shell
+    #: finds exported functions.
+    shell: Literal["", "/bin/sh", "bash", "strict"] = ""
     script: bool = False  #: the command's first word names a script that was sent among the `inputs`
     columns: Columns | None = None  #: None = a task's argument is one value, and only `{}` stands for it
     attachments: Attached | None = None  #: what `function_pickle` refers to; None = not stated

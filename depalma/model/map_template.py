@@ -76,8 +76,6 @@ class Template:
         self._used = {place.match[0]: place.match for places, _ in self._words for place in places}
         #: Whether a task needs the number of its row.
         self.is_numbered = "{#}" in self._used
-        #: Whether the values are shell lines themselves, as with `eval {}`.
-        self.evaluates_values = is_line and bool(re.search(r"\beval\s+[\"']?\{", words[0]))
 
     def _parsed(self, word: str, columns: Columns) -> tuple[list[_Place], str]:
         """Returns the places in a word, and the text after the last. Errors: TemplateError."""

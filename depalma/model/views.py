@@ -329,6 +329,8 @@ class ScheduleView(Struct, frozen=True, kw_only=True):
     command: str  #: for humans
     spec: JobSpec
     entrypoint: str | None = None  #: that of the job
+    last_state: str = ""  #: that of its `last_job`; empty once that is archived
+    directory: str = ""  #: as in the answer to a submission
 
 
 class EventView(Struct, frozen=True, kw_only=True):

@@ -81,7 +81,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
     Dependency: _seen_by(everybody="job when each checkpoint checkpoint_task task", readers="files", nobody="job_name"),
     Parent: _seen_by(nobody="job task attempt fence"),
-    SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid"),
+    SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid is_shared"),
     HostCwd: _seen_by(nobody="path is_required"),
     OutsideImage: _seen_by(nobody="directories submit_directory"),
     SlurmScript: _seen_by(nobody="path submit_dir"),
@@ -99,8 +99,8 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     Layer: _seen_by(owner="digest size_bytes blob"),
     # Jobs and schedules
     ScheduleView: _seen_by(
-        everybody="name cron zone next_at last_at last_job runs skipped catch_up overlap created_at by spec",
-        readers="command entrypoint",
+        everybody="name cron zone next_at last_at last_job runs skipped catch_up overlap created_at by spec last_state",
+        readers="command entrypoint directory",
     ),
     JobView: _seen_by(
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "

@@ -33,6 +33,10 @@ _PROGRAM = re.compile(rf"""exec (?:[\w@%+=:,./ -]|'[^']*'|"'"|"{_VARIABLE}"|{_VA
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:[^"\\]|\\.)*["]""", re.DOTALL)
 #: Where `$1` may be something else than the task's value, or where quotes are hard to follow.
 _UNCLEAR = re.compile(r"\(\s*\)|\b(?:function|shift)\b|\bset (?![-+][a-z])|[#`]|<<|\$'", re.ASCII)
+#: What may read the shell's arguments, of which the line of a map has none today. In dash, a sourced file does.
+_READS_ARGUMENTS = re.compile(
+    r"\$\{?[#!]?[1@*#]|\b(?:shift|getopts)\b|\bfor \w+[\s;]+do\b|(?<![^\s;&|(\\])\.\s", re.ASCII
+)
 
 
 def upgraded_command(spec: JobSpec) -> JobSpec:
@@ -64,6 +68,8 @@ def _of_map(spec: JobSpec) -> JobSpec:
     """Turns the variables in the line of a map back into replacement strings."""
     preamble = _PREAMBLE.match(spec.argv[2])
     code = spec.argv[2][preamble.end() :] if preamble else _with_variable(spec.argv[2])
+    if not (preamble and preamble[0].endswith("set --; ")) and _may_read_arguments(code):
+        return spec
     in_rows = bool(preamble and preamble[1])
     references = _REFERENCE.findall(code)
     count = max([1, *_numbers(re.findall(r"\{_(?:last)?([0-9]+)", "".join(references)))])
@@ -84,6 +90,13 @@ def _of_map(spec: JobSpec) -> JobSpec:
     counts = [one for one in _numbers(re.findall(r"(?:[])]|\\[dws])\{([1-9][0-9]{0,5})\}", text)) if one > count]
     has_same_places = len(_REPLACEMENT.findall(text)) == len(references) + len(counts)
     return typed if references and has_same_places and not _may_be_refused(code) else spec
+
+
+def _may_read_arguments(code: str) -> bool:
+    """Returns whether a line may need the shell's arguments. Those in single quotes are mostly awk's."""
+    if not (_UNCLEAR.search(code) or re.search(r"\b(?:eval|trap)\b", code)):
+        code = _QUOTED.sub(lambda found: "''" if found[0].startswith("'") else found[0], code)
+    return bool(_READS_ARGUMENTS.search(code))
 
 
 def _numbers(texts: list[str]) -> list[int]:

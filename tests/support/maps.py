@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from depalma.model.jobs import Columns, JobSpec
 from depalma.model.map_rows import Row, argument_of
-from depalma.model.shell_lines import shell_for
 from depalma.model.typed_commands import argv_of
 
 
@@ -14,8 +13,7 @@ def map_job(command: str | Sequence[str], width: int = 1, headings: Sequence[str
     """Returns a map of a shell line or of words, for rows of this width."""
     columns = Columns(count=width, names=tuple(headings), in_rows=width > 1)
     if isinstance(command, str):
-        needs_bash = shell_for(command) == "bash"
-        return JobSpec(kind="command", line=command, shell="bash" if needs_bash else "/bin/sh", columns=columns)
+        return JobSpec(kind="command", line=command, columns=columns)
     return JobSpec(kind="command", argv=tuple(command), columns=columns)
 
 

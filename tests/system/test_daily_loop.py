@@ -62,7 +62,9 @@ def test_the_help_alone_leads_through_a_day_on_a_small_terminal(terminal: Termin
         return name
 
     submit = command_for("script in the background", "--timeout")
-    train = found(r"\Asubmitted job (\d+).*\Z", terminal.run(f"{submit} --cpus 2 --timeout 10m train.sh"))
+    train = found(
+        r"\Ajob \d+ runs in /\S+\nsubmitted job (\d+).*\Z", terminal.run(f"{submit} --cpus 2 --timeout 10m train.sh")
+    )
     terminal.start(f"{command_for('follow', 'logs -f')} -f {train}")
     terminal.see("epoch 1")
     terminal.see("loss is high")

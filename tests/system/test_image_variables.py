@@ -65,6 +65,11 @@ def test_a_line_for_a_shell_that_drops_names_is_warned(client, image):
     assert "such as a.b" in job.wait(100).logs(stream="stderr")
 
 
+@pytest.mark.parametrize(("shells", "said"), [(["sh"], "sh"), (["sh", "bash"], "bash")])
+def test_a_line_runs_in_bash_if_the_image_has_one(ctl, image, shells, said):
+    assert ctl("run", "--image", image(shells), "echo ${BASH_VERSION:+ba}sh").stdout == f"{said}\n"
+
+
 def test_any_name_reaches_a_slurm_script_without_an_image(ctl, tmp_path):
     (tmp_path / "job.py").write_text("#!/usr/bin/env python3\nimport os; print(os.environ.get('a.b'))\n")
     value = "it's * $HOME\n  größe="
@@ -145,12 +150,7 @@ def test_a_small_limit_of_processes_is_said_to_cost_variables(ctl, image, tmp_pa
     assert "such as a.b" in ctl("run", "--image", image(["bash"], "env=a.b=c"), "--max-processes=4", "job.sh").stderr
 
 
-@pytest.mark.parametrize(("newer", "runs_in_project"), [("", True), ("# newer\n", False)])
-def test_a_script_is_compared_with_its_original_without_a_process(client, ctl, tmp_path, newer, runs_in_project):
-    (tmp_path / "job.sh").write_text('#!/bin/bash\necho "${0%/*}"\n')
-    job = ctl("submit", "-q", "--hold", "--cwd=.", "--max-processes=1", "job.sh").stdout.strip()
-    with open(tmp_path / "job.sh", "a") as script:
-        script.write(newer)
-    ctl("release", job)
-    done = client.job(int(job)).wait(100)
-    assert (done.state, done.logs() == f"{tmp_path}\n") == ("succeeded", runs_in_project)
+def test_a_script_takes_its_place_in_the_project_without_a_process(ctl, tmp_path):
+    (tmp_path / "job.sh").write_text('#!/bin/bash\necho "${0#"$PWD"}"\n')
+    done = ctl("run", "--project=.", f"--python={sys.executable}", "--max-processes=1", "job.sh")
+    assert done.stdout == "/job.sh\n"

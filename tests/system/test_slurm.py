@@ -207,7 +207,7 @@ def test_a_second_run_truncates_unless_it_is_to_append(call):
 
 
 def test_the_script_is_none_of_its_outputs(call):
-    job = call("submit --wait --output=* -", "srun touch made").stdout.strip()
+    job = call("submit --wait --output=* -", "#SBATCH -n1\nsrun touch made").stdout.strip()
     call(f"result {job} --output fetched")
     assert [path.name for path in Path("fetched").rglob("*") if path.is_file()] == ["made"]
 

@@ -372,7 +372,6 @@ def test_a_copy_finds_its_script_in_the_snapshot_from_any_directory(root, monkey
     write(root, {"tools/fit.py": script + "  # edited"})
     edited = call("run --like last fit.py")
     assert edited.stdout == "tools error utf8\n"
-    assert "runs from a copy" in edited.stderr
     monkeypatch.chdir(root.parent.parent)
     assert run(f"--project {root} {root}/tools/fit.py") == "tools error utf8"
 
@@ -386,10 +385,10 @@ def test_the_advice_for_edits_names_the_directory_of_the_script_and_its_inputs(r
     assert " .../fit.py -n 1" in call(f"submit --hold --like {job}").stderr
 
 
-def test_a_copy_says_that_its_new_script_replaces_its_inputs(root):
+def test_a_copy_is_refused_if_its_new_script_would_replace_its_inputs(root):
     write(root, {"app.py": "", "own.py": "#DEPALMA --input rate.txt\n"})
     job = int(call("submit --hold --input rate.txt app.py").stdout)
-    assert "such as rate.txt" in call(f"submit --hold --like {job} app.py").stderr
+    assert "such as rate.txt" in call(f"submit --hold --like {job} app.py", code=2).stderr
     for words in ("", "--input rate.txt app.py", "own.py"):
         assert "rate.txt" not in call(f"submit --hold --like {job} {words}").stderr
 

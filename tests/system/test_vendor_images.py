@@ -238,17 +238,13 @@ def test_a_command_says_that_the_python_on_its_path_is_not_the_chosen_one(ctl, t
 
 
 @pytest.mark.parametrize(
-    ("first_line", "is_other"),
-    [
-        ("/usr/bin/python2", True),
-        ("/env/bin/python3 -u", True),
-        ("/usr/bin/python3", False),
-        ("/bin/env python", False),
-    ],
+    ("first_line", "is_missing"), [("/usr/bin/python2", True), ("/usr/bin/python3", False), ("/bin/env python", True)]
 )
-def test_a_script_says_that_the_images_python_replaces_its_own(ctl, image, tmp_path, first_line, is_other):
-    (tmp_path / "fit.py").write_text(f"#!{first_line}\n")
-    assert ("of its first line" in ctl("run", "--image", image, "fit.py").stderr) == is_other
+def test_a_script_runs_with_the_images_python_if_its_own_is_missing(ctl, image, tmp_path, first_line, is_missing):
+    (tmp_path / "fit.py").write_text(f"#!{first_line}\nimport sys; print(sys.executable)\n")
+    done = ctl("run", "--image", image, "fit.py")
+    assert done.stdout.endswith("/python3\n") if is_missing else done.stdout == f"{first_line}\n"
+    assert "warning" not in done.stderr
 
 
 def test_a_package_that_pip_has_installed_in_the_image_is_replaced_whole(client, image):

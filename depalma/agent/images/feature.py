@@ -27,6 +27,7 @@ from depalma.model.job_paths import OutsideImage
 from depalma.model.jobs import JobSpec, may_get_gpus
 from depalma.model.nesting import JOB_IMAGE
 from depalma.model.submit_directory import starts_beside_files
+from depalma.model.typed_commands import names_shell
 
 
 class ImageFeature(Feature):
@@ -90,6 +91,7 @@ class ImageFeature(Feature):
             outside_directories=[(outside_prefix(path) + path, path) for path in mounted],
             submit_directory=submit_directory.path if submit_directory else "",
             submit_directory_id=submit_directory.identity if submit_directory else "",
+            prefers_bash=process.role is Role.COMMAND and bool(spec.line) and not names_shell(spec),
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
             chosen_python="" if image.interpreter == IMAGE_PYTHON else image.interpreter,

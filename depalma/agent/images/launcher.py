@@ -100,6 +100,7 @@ class Launch(NamedTuple):
     project_snapshot: str = ""  #: the directory with the host's copy of it
     project_directory: str = ""  #: where in the snapshot its tasks start
     chosen_python: str = ""  #: that of `--python`, if the job has chosen one
+    prefers_bash: bool = False  #: the command's `bash` becomes `/bin/sh` if the image has none
 
     def command(self, *words: str) -> list[str]:
         """Returns the command line that runs a program inside. It needs `environment`."""
@@ -481,6 +482,8 @@ def main(command: list[str]) -> NoReturn:
         else:
             _create(launch)
             variables = _variables(launch)
+            if launch.prefers_bash and not any(os.path.isfile(f"{at}/bash") for at in os.get_exec_path(variables)):
+                command[0] = "/bin/sh"
             _enter_directory(cwd)
             if chosen and _is_in_image("."):
                 _note(launch, KEPT_NOTE, os.getcwd())

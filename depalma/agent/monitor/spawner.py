@@ -467,7 +467,8 @@ class Spawner:
             if request.limits:
                 limited = partial(self._under_limits, process, TaskLimits(*request.limits))
             program = ProgramRequest(request.argv, environment, cwd or scratch, bool(cwd), streams, "", limited)
-            self._begin(process, program, opened, pipes=not request.has_descriptor)
+            with submit_directory.callers_umask(environment):
+                self._begin(process, program, opened, pipes=not request.has_descriptor)
             if len(process.pipes) == 2 and all(process.output_paths):  # Both streams go to the slot's spools.
                 process.pipes[1].stderr_of = f"{self.slots.spool}/{slot}"
 
@@ -485,7 +486,8 @@ class Spawner:
         opened: list[int] = []
         with told(), closed(opened):
             program = ProgramRequest(argv, environment, cwd, True, tuple(fds), terminal, under_limits)
-            self._begin(process, program, opened, pipes=False)
+            with submit_directory.callers_umask(environment):
+                self._begin(process, program, opened, pipes=False)
 
     def _environment(self, request: SpawnRequest | ExecRequest) -> dict[bytes, bytes]:
         """Returns the variables of a new process, with the marker by which the monitor recognizes its orphans."""

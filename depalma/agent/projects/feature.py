@@ -80,8 +80,8 @@ class ProjectFeature(Feature):
         """Makes a task start in its copy of the project snapshot, and import the project's modules from there."""
         variables, workers_copy = plan.variables, plan.scratch + COPY_SUFFIX
         variables.set(Source.TASK, {SOURCE_TREE: f"{self._root}/trees/{plan.user or '-'}/{digest}"})
-        variables.withhold(SUBMIT_DIR_ID)  # The snapshot is used even where the original is shared.
         if not plan.cwd:
+            variables.withhold(SUBMIT_DIR_ID)  # The snapshot is used even where the original is shared.
             own_copy = plan.scratch if plan.has_staged_files else workers_copy
             plan.cwd = os.path.normpath(f"{own_copy}/{project.directory}")
 

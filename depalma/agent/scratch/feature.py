@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from depalma.agent.core.needs import BlobNeed
+from depalma.agent.launch.basics import bash_of
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.scratch.needs import StagedFilesNeed
@@ -33,7 +34,7 @@ class FilesFeature(Feature):
         argument = self._argument_of(process.attempt.argument)
         text = None if argument is None else argument.decode("utf-8", "surrogateescape")
         index = spec.indices[task] if spec.indices else task
-        return process._replace(argv=argv_of(spec, text, index, process.variables.get(JOB_SLOT, "")))
+        return process._replace(argv=argv_of(spec, text, index, process.variables.get(JOB_SLOT, ""), bash_of(spec)))
 
     def _argument_of(self, assignment: Assignment) -> bytes | None:
         """Returns a task's argument, from its assignment or the cached blob that this names; None if it has none."""

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from aiohttp import web
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.api.context import Api, now
+from depalma.api.job_directories import with_settled_directories
 from depalma.api.job_images import with_pinned_image
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
@@ -13,6 +15,7 @@ from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import prepare_spec
 from depalma.event_loop import Slices, in_slices
 from depalma.model import MAX_TASKS, JobSpec
+from depalma.model.submit_directory import statement_of
 from depalma.model.wire import SESSION_HEADER
 from depalma.state.commands import Applied, SubmitGraph
 from depalma.state.handlers.graphs import check_acyclic, graph_problem, job_label, size_problem
@@ -29,6 +32,7 @@ class GraphToSubmit(Struct, frozen=True, forbid_unknown_fields=True):
 class GraphCreated(Struct, frozen=True, omit_defaults=True):
     ids: list[int]  #: in the order of the jobs
     warnings: list[str] = []  #: about the first jobs that cannot start
+    directories: list[str] = []  #: sentences that say where the commands run
 
 
 _GRAPH = BodyDecoder(GraphToSubmit, many_jobs=True)
@@ -52,7 +56,21 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     streamed = session and all(api.streams.attach(session, job) for job in applied.value)
     headers = {"Depalma-Streamed": "true"} if streamed else None
     created = GraphCreated(list(applied.value), await in_slices(never_warnings(api.state, applied.value)))
+    created = replace(created, directories=_statements(api, created.ids))
     return api.reply(request, created, status=201, version=applied.version, headers=headers)
+
+
+def _statements(api: Api, ids: list[int]) -> list[str]:
+    """Says where the jobs run, with one sentence for each place."""
+    names: dict[str, list[str]] = {}
+    for job in filter(None, map(api.state.jobs.get, ids)):
+        if statement := statement_of(job.spec):
+            names.setdefault(statement, []).append(job.spec.name or str(job.id))
+    return [f"{'each of ' * (len(some) > 1)}{_listed(some)} {text}" for text, some in names.items()]
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(names[:5]) + (f" and {len(names) - 5} more" if names[5:] else "")
 
 
 async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
@@ -62,7 +80,8 @@ async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
     specs, slices = [], Slices()
     for place, spec in enumerate(wanted.jobs):
         try:
-            specs.append(await prepare_spec(await with_pinned_image(api, spec), api.services.blobs))
+            step = replace(spec, shell="strict") if spec.line and not spec.shell else spec
+            specs.append(await prepare_spec(await with_pinned_image(api, step), api.services.blobs))
         except Problem as problem:
             detail = f"{job_label(wanted.jobs, place)}: {problem.detail}"
             raise Problem(problem.code, detail, status=problem.status) from None
@@ -74,7 +93,7 @@ async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
     tasks = sum(spec.count for spec in specs)
     if tasks > MAX_GRAPH_TASKS:
         raise bad_field("jobs", f"{tasks} tasks", f"up to {MAX_GRAPH_TASKS} in one graph")
-    return tuple(specs)
+    return await with_settled_directories(api, specs)
 
 
 ROUTES = (

@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
+from depalma.api.job_directories import with_settled_directories
 from depalma.api.job_images import with_pinned_image
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
@@ -18,6 +19,7 @@ from depalma.api.submission import prepare_spec
 from depalma.leader.timers import zone_of
 from depalma.model import JobSpec, ScheduleView
 from depalma.model.cron import BadCron, parse, portable
+from depalma.model.submit_directory import statement_of
 from depalma.state.commands import AddSchedule, RemoveSchedule
 from depalma.state.handlers.schedules import schedule_problem
 from depalma.state.queries.views import command_of
@@ -65,12 +67,13 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
             "zone", wanted.zone, "UTC, or a time zone such as Europe/Berlin that this master knows"
         ) from None
     spec = await prepare_spec(await with_pinned_image(api, wanted.job), api.services.blobs)
+    (spec,) = await with_settled_directories(api, [spec])
     command = AddSchedule(
         command.request, wanted.name, spec, wanted.cron, wanted.zone, first_at, at, wanted.catch_up, wanted.overlap,
         wanted.by,
     )  # fmt: skip
     applied = await api.execute(command)
-    return api.reply(request, _view(request, _find(api, wanted.name)), status=201, version=applied.version)
+    return api.reply(request, _view(api, request, _find(api, wanted.name)), status=201, version=applied.version)
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
@@ -78,12 +81,12 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     schedules = sorted(api.state.schedules.values(), key=lambda one: one.name)
     version = api.state.version
     return api.reply(
-        request, ScheduleList(await api.rows(request, (_view(request, one) for one in schedules))), version=version
+        request, ScheduleList(await api.rows(request, (_view(api, request, one) for one in schedules))), version=version
     )
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    return api.reply(request, _view(request, _find(api, request.match_info["schedule"])))
+    return api.reply(request, _view(api, request, _find(api, request.match_info["schedule"])))
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
@@ -99,7 +102,8 @@ def _find(api: Api, name: str) -> Schedule:
     return schedule
 
 
-def _view(request: web.Request, schedule: Schedule) -> ScheduleView:
+def _view(api: Api, request: web.Request, schedule: Schedule) -> ScheduleView:
+    last = api.state.jobs.get(schedule.last_job)
     return ScheduleView(
         name=schedule.name,
         cron=schedule.cron,
@@ -116,6 +120,8 @@ def _view(request: web.Request, schedule: Schedule) -> ScheduleView:
         command=command_of(schedule.spec),
         spec=replace(spec_for_client(request.headers, schedule.spec), entrypoint=None),
         entrypoint=schedule.spec.entrypoint,
+        last_state=last.state() if last else "",
+        directory=statement_of(schedule.spec),
     )
 
 

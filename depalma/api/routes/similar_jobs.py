@@ -158,7 +158,6 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         of_image,
         *software_warnings(earlier, spec, changes),
         of_partners,
-        _warning_of_directory(job, spec),
         warning_of_newer_code(api.state, job, spec),
         warning_of_newer_inputs(api, spec),
     )
@@ -269,7 +268,8 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     and dependencies. Dependencies that bring files or a checkpoint stay.
     """
     # Hosts prefer the directory of the submission to any other, so a copy that needs another one has to forget it.
-    moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data", "scratch_bytes")))
+    has_files = any(map(changes.get, ("inputs", "outputs", "data", "scratch_bytes")))
+    moves = "cwd" in changes or (has_files and not earlier.cwd)
     spec = replace(earlier, **_NOT_COPIED)
     if moves:
         spec = replace(spec, submit_directory=None)
@@ -283,19 +283,11 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     spec = changed_spec(spec, changes | {"env": earlier.env | changes.get("env", {})})
     # A client offers its directory with each script, since it does not see what the copy inherits. The inputs do
     # not count here, because the script itself is one of them.
-    if changes.get("submit_directory") and needs_other_directory(replace(spec, inputs=None)):
-        return replace(spec, submit_directory=None)
+    stays_in_scratch = earlier.script and earlier.submit_directory is None
+    is_offered = changes.get("submit_directory") and not changes.get("cwd")
+    if is_offered and (stays_in_scratch or needs_other_directory(replace(spec, inputs=None))):
+        return replace(spec, submit_directory=earlier.submit_directory if spec.cwd else None)
     return spec
-
-
-def _warning_of_directory(job: Job, copy: JobSpec) -> str:
-    """Returns a warning if the earlier job ran in a scratch directory, but the copy may run in the user's own.
-
-    A stored job does not say whether `--in-scratch` or its former inputs kept it out of the user's directory.
-    """
-    if copy.submit_directory is None or job.spec.submit_directory is not None:
-        return ""
-    return f"job {job.id} ran in a scratch directory, but this copy may run in your own; --in-scratch prevents that"
 
 
 def _dependencies(earlier: JobSpec, changes: dict[str, Any]) -> tuple[Dependency, ...]:

@@ -13,7 +13,6 @@ from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.request import ProjectError
 
 _MINOR_VERSIONS = range(8, 30)
-_PATCHES = range(40)
 
 
 def choose_python(
@@ -53,16 +52,6 @@ def choose_python(
             return f"3.{used[1]}"
     # The caller's own version is preferred, since functions cannot be sent to another version.
     return f"3.{min(fitting, key=lambda minor: abs(minor - sys.version_info.minor))}"
-
-
-def fitting_patterns(requires: str) -> list[str]:
-    """Returns shell patterns, such as `3.11.4` and `3.12.*`, for the versions that fit. Errors: ProjectError."""
-    allowed, patterns = _alternatives(requires), []
-    for series in ("2.7", *(f"3.{minor}" for minor in range(_MINOR_VERSIONS.stop))):
-        versions = [f"{series}.{patch}" for patch in _PATCHES]
-        fitting = [version for version in versions if any(version in one for one in allowed)]
-        patterns += [f"{series}.*"] if fitting == versions else fitting
-    return patterns
 
 
 def _alternatives(requires: object) -> list[SpecifierSet]:

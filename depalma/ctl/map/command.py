@@ -32,11 +32,10 @@ from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, re
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
-from depalma.ctl.spec.sourced_files import warn_of_dropped_arguments
 from depalma.model.jobs import Columns
 from depalma.model.map_rows import Row, argument_of
 from depalma.model.map_template import REPLACEMENT, Template, TemplateError, filled, with_positions
-from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument, shell_for
+from depalma.model.shell_lines import SHELL_CHARACTERS, is_argument
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson
@@ -182,7 +181,10 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     given = given._replace(is_shell_line=not given.script and _is_shell_line(words))
     tasks = _tasks(given, headings, rows, options)
     spec = job_spec(
-        ctx, given, fields=_fields(ctx, given, tasks), upload=bool(tasks.numbers) and not options["dry_run"]
+        ctx,
+        given,
+        fields=given.fields() | {"columns": tasks.columns},
+        upload=bool(tasks.numbers) and not options["dry_run"],
     )
     if not tasks.numbers:
         session.narrate(f"nothing is left to run by {options['log']}")
@@ -250,18 +252,6 @@ def _is_shell_line(words: Sequence[str]) -> bool:
     with_place = words[0] if REPLACEMENT.search(words[0]) else words[0] + " {}"
     is_word = os.path.exists(words[0]) or is_argument(with_place)
     return len(words) == 1 and bool(SHELL_CHARACTERS.search(words[0])) and not is_word
-
-
-def _fields(ctx: click.Context, given: Command, tasks: _Tasks) -> Options:
-    """Returns the fields of the job that hold its command."""
-    fields = given.fields() | {"columns": tasks.columns}
-    if tasks.template.evaluates_values:
-        lines = [" ".join(row) for row in tasks.rows]
-        if any(shell_for(line) == "bash" for line in lines):
-            return fields | {"shell": "bash"}
-        if shell_for(given.words[0]) != "bash":
-            warn_of_dropped_arguments(ctx, "\n".join(lines))
-    return fields
 
 
 def _tasks(given: Command, headings: Row, rows: list[Row], options: Options) -> _Tasks:

@@ -41,6 +41,8 @@ def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple
     for warning in answer.get("warnings", ()):
         session.warn(clean(warning))
 
+    for line in answer.get("directories", ()):
+        session.narrate(clean(line))
     if not session.structured:
         show_ids(session, ids)
         listed = ", ".join(f"{name} {job}" for name, job in zip(specs, ids, strict=True))
@@ -76,7 +78,7 @@ def _specs(ctx: click.Context, session: CliSession, path: Path) -> dict[str, dic
             default_files = {field: file for field, file in files.items() if field not in document["jobs"][name]}
             needs_scratch = options["in_scratch"] or "inputs" in default_files
             runs_here = submit_directory.runs_here(spec, needs_scratch=needs_scratch)
-            here = submit_directory.current() if runs_here else None
+            here = submit_directory.current() if runs_here else spec.submit_directory
             specs[name] = msgspec.to_builtins(replace(spec, submit_directory=here)) | default_files
     return specs
 

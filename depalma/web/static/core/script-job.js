@@ -43,11 +43,11 @@ export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.te
  */
 export async function programOf(text, file, packages) {
   const install = packages.length ? `pip install -q ${packages.map(quote).join(" ")} || exit; ` : "";
-  if (!isScript(text, file)) return { line: install + text.trim(), shell: "bash" };
+  if (!isScript(text, file)) return { line: install + text.trim() };
   // No program has this name, so an edited command that misses the script fails. `script` would be one.
   const name = (file || "pasted-script").replace(/[^\w.-]/g, "_").slice(-80);
   const suffix = Object.keys(BY_SUFFIX).find((ending) => name.toLowerCase().endsWith(`.${ending}`));
-  const interpreter = /^\s*#! *(\S.*)/.exec(text)?.[1] ?? BY_SUFFIX[suffix] ?? "bash";
+  const interpreter = /^\s*#! *(\S.*)/.exec(text)?.[1] ?? BY_SUFFIX[suffix] ?? '"$(command -v bash || echo /bin/sh)"';
   const inputs = await archiveOf({
     ".depalma/start": `${install}exec ${interpreter} "$DEPALMA_SCRATCH/.depalma/script/${name}" "$@"\n`,
     [`.depalma/script/${name}`]: text,
