@@ -421,6 +421,7 @@ class GpuViewJson(TypedDict, total=False):
 class GraphCreatedJson(TypedDict, total=False):
     ids: list[int]
     warnings: list[str]
+    directories: list[str]
 
 
 class GraphEdgeJson(TypedDict, total=False):
@@ -722,6 +723,8 @@ class JobCreatedJson(TypedDict, total=False):
     warning: str
     note: str
     function_jobs: list[FunctionJobJson]
+    directory: str
+    lacks_directory: bool
 
 
 class JobCurvesJson(TypedDict, total=False):
@@ -1407,6 +1410,8 @@ class ScheduleViewJson(TypedDict, total=False):
     command: str
     spec: JobSpecJson
     entrypoint: str | None
+    last_state: str
+    directory: str
 
 
 class ShareViewJson(TypedDict, total=False):
@@ -1473,6 +1478,7 @@ class SubmitDirectoryJson(TypedDict, total=False):
     hosts: list[str]
     umask: int | None
     uid: int
+    is_shared: bool | None
 
 
 class SummaryJson(TypedDict, total=False):
