@@ -271,7 +271,8 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     and dependencies. Dependencies that bring files or a checkpoint stay.
     """
     # Hosts prefer the directory of the submission to any other, so a copy that needs another one has to forget it.
-    moves = "cwd" in changes or any(map(changes.get, ("inputs", "outputs", "data", "scratch_bytes")))
+    has_files = any(map(changes.get, ("inputs", "outputs", "data", "scratch_bytes")))
+    moves = "cwd" in changes or (has_files and not earlier.cwd)
     spec = replace(earlier, **_NOT_COPIED)
     if moves:
         spec = replace(spec, submit_directory=None)
@@ -285,8 +286,10 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
     spec = changed_spec(spec, changes | {"env": earlier.env | changes.get("env", {})})
     # A client offers its directory with each script, since it does not see what the copy inherits. The inputs do
     # not count here, because the script itself is one of them.
-    if changes.get("submit_directory") and needs_other_directory(replace(spec, inputs=None)):
-        return replace(spec, submit_directory=None)
+    stays_in_scratch = earlier.script and earlier.submit_directory is None
+    is_offered = changes.get("submit_directory") and not changes.get("cwd")
+    if is_offered and (stays_in_scratch or needs_other_directory(replace(spec, inputs=None))):
+        return replace(spec, submit_directory=earlier.submit_directory if spec.cwd else None)
     return spec
 
 

@@ -423,6 +423,7 @@ class GpuViewJson(TypedDict, total=False):
 class GraphCreatedJson(TypedDict, total=False):
     ids: list[int]
     warnings: list[str]
+    directories: list[str]
 
 
 class GraphEdgeJson(TypedDict, total=False):
@@ -723,6 +724,8 @@ class JobCreatedJson(TypedDict, total=False):
     warning: str
     note: str
     function_jobs: list[FunctionJobJson]
+    directory: str
+    lacks_directory: bool
 
 
 class JobCurvesJson(TypedDict, total=False):
@@ -1411,6 +1414,8 @@ class ScheduleViewJson(TypedDict, total=False):
     command: str
     spec: JobSpecJson
     entrypoint: str | None
+    last_state: str
+    directory: str
 
 
 class ShareViewJson(TypedDict, total=False):
@@ -1478,6 +1483,7 @@ class SubmitDirectoryJson(TypedDict, total=False):
     hosts: list[str]
     umask: int | None
     uid: int
+    is_shared: bool | None
 
 
 class SummaryJson(TypedDict, total=False):
