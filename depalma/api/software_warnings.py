@@ -12,17 +12,16 @@ from depalma.model.images import ANY_PYTHON, IMAGE_PYTHON, Image, packages_witho
 from depalma.model.typed_commands import first_word
 
 _NAME_IT_AGAIN = "name the script again, with any files of --input"
-_SHELL_SUFFIXES = (".sh", ".bash", ".sbatch", ".slurm")
 
 
 def software_warnings(earlier: JobSpec, copy: JobSpec, changes: Mapping[str, Any]) -> Iterator[str]:
-    """Yields the warnings. Errors: Problem if it is certain that the copy would ignore its `--python`."""
+    """Yields the warnings. Errors: Problem if the stored script or function needs the earlier Python."""
     if lost := " ".join(_lost_options(earlier, copy)):
         yield f"with another image or project, the copy does not inherit {lost}"
     if copy.script and "inputs" not in changes:
         yield from _of_stored_script(earlier, copy)
     if copy.kind == earlier.kind == "function":
-        yield from _of_stored_function(earlier, copy)
+        _check_stored_function(earlier, copy)
 
 
 def _lost_options(earlier: JobSpec, copy: JobSpec) -> Iterator[str]:
@@ -50,27 +49,23 @@ def _has_added_packages(spec: JobSpec) -> bool:
 
 def _of_stored_script(earlier: JobSpec, copy: JobSpec) -> Iterator[str]:
     """A script is stored apart from the project, together with its interpreter. Errors: Problem."""
-    name = first_word(copy)  # Only the client has read the script's first line.
-    has_other_python = _interpreter(copy) != _interpreter(earlier)
-    names_python_of_image = earlier.image and copy.image and copy.image.interpreter != IMAGE_PYTHON
-    if has_other_python and names_python_of_image and name.endswith(".py"):
-        raise Problem("bad_field", f"the script was stored with its Python; for another --python, {_NAME_IT_AGAIN}")
+    if _interpreter(copy) != _interpreter(earlier) and first_word(copy).endswith(".py"):
+        raise Problem("bad_field", f"the script was stored with its Python; for another one, {_NAME_IT_AGAIN}")
     source = copy.project and copy.project.source
     if source and source != (earlier.project and earlier.project.source):
         yield f"the copy runs its script as it was stored, without your edits to it; for these, {_NAME_IT_AGAIN}"
-    elif has_other_python and not name.endswith(_SHELL_SUFFIXES):
-        yield f"a script in Python still starts with its stored interpreter, unless you {_NAME_IT_AGAIN}"
 
 
-def _of_stored_function(earlier: JobSpec, copy: JobSpec) -> Iterator[str]:
-    """Bytecode needs its own version of Python. Only the client knew whether the job has any, so this is no refusal."""
+def _check_stored_function(earlier: JobSpec, copy: JobSpec) -> None:
+    """Bytecode crashes or computes wrongly on another version of Python. Errors: Problem."""
     needed = earlier.image.python if earlier.image else _version(earlier) or earlier.python
     if needed in ("", ANY_PYTHON) or needed == (copy.image.python if copy.image else _version(copy)):
         return
     if _interpreter(copy) != _interpreter(earlier) or copy.image or earlier.image or _version(copy):
-        yield (
-            f"the function was sent from Python {needed}; if it is a script's own and the copy has another version, "
-            "it may crash or compute wrongly, so run your program again instead"
+        raise Problem(
+            "bad_field",
+            f"the function was sent from Python {needed}, and the copy may get another version, which cannot run its "
+            "code; run your program again instead",
         )
 
 

@@ -32,7 +32,7 @@ def with_more_packages(image: Image, request: ProjectRequest) -> Image:
     that a script's `numpy>=1` does not undo a pin. Errors: ConfigError.
     """
     added = packages_of(request)
-    kept = packages_without(image, [one for one in added if _is_exact(one) and one not in image.packages])
+    kept = packages_without(image, [one for one in added if is_exact(one) and one not in image.packages])
     return replace(image, packages=tuple(dict.fromkeys((*kept, *added))), interpreter=request.interpreter)
 
 
@@ -42,11 +42,12 @@ def with_new_packages(image: Image, request: ProjectRequest) -> Image:
     Only a script's range leaves an exact version alone, which the user may have chosen for it. Errors: ConfigError.
     """
     new = [one for one in packages_of(request) if one in request.packages or one not in image.packages]
-    pins = filter(_is_exact, packages_without(image, request.packages))
+    pins = filter(is_exact, packages_without(image, request.packages))
     kept = {*packages_without(image, new), *pins}
     return with_more_packages(replace(image, packages=tuple(one for one in image.packages if one in kept)), request)
 
 
-def _is_exact(requirement: str) -> bool:
+def is_exact(requirement: str) -> bool:
+    """Returns whether a requirement names one version, or an address."""
     without_markers = requirement.partition(";")[0]
-    return "==" in without_markers or "@" in without_markers
+    return any(sign in without_markers for sign in ("==", "@", "://"))

@@ -1,4 +1,4 @@
-"""Names the user's settings that choose packages at home, but not in an image, where a host resolves them."""
+"""Refuses packages for an image that a project's or a script's settings would choose, since hosts do not read these."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from depalma.client.image_packages import packages_of
+from depalma.client.image_packages import is_exact, packages_of
 from depalma.client.project.cache import WatchedFiles
-from depalma.client.project.pip_index import names_index, pip_setting
-from depalma.client.project.request import ProjectRequest, inherited_image, parse_toml, table_at
+from depalma.client.project.pip_index import names_index
+from depalma.client.project.request import ProjectRequest, parse_toml, table_at
 from depalma.client.project.uv_files import read_settings
 from depalma.errors import ConfigError
 from depalma.model.images import package_name
@@ -27,33 +27,19 @@ _CHOOSING_KEYS = (
     "constraint-dependencies",
     "override-dependencies",
 )
-_CHOOSING_VARIABLES = (
-    "UV_DEFAULT_INDEX",
-    "UV_INDEX",
-    "UV_INDEX_URL",
-    "UV_EXTRA_INDEX_URL",
-    "UV_FIND_LINKS",
-    "UV_TORCH_BACKEND",
-    "UV_EXCLUDE_NEWER",
-    "UV_CONSTRAINT",
-    "UV_OVERRIDE",
-)
-_CHOOSING_FOR_PIP = ("index-url", "extra-index-url", "find-links", "constraint")
 
 
-def unused_settings_warning(request: ProjectRequest, script: Path | None = None) -> str:
-    """Returns the warning for a request with an image; empty if there is none. It quotes no address or login.
+def refuse_unused_settings(request: ProjectRequest, script: Path | None = None) -> None:
+    """Raises ConfigError if a request with an image leaves a choice to such settings. It quotes no address or login.
 
-    `script` is the file that has the request's inline metadata. Errors: ConfigError.
+    `script` is the file that has the request's inline metadata.
     """
-    names = set(map(package_name, packages_of(request)))
-    unused = list(_unused_settings(request, script, names)) if names else []
-    if not unused:
-        return ""
-    return (
-        f"packages for an image come from the hosts' index, without {' or '.join(unused)}, so the job may get other "
-        "ones than you do; name exact versions, or addresses as in 'NAME @ URL'"
-    )
+    names = {package_name(package) for package in packages_of(request) if not is_exact(package)}
+    if names and (unused := list(_unused_settings(request, script, names))):
+        raise ConfigError(
+            f"packages for an image are chosen without {' or '.join(unused)}, so the job may get other ones than you "
+            f"do; name exact versions or addresses, as in '{min(names)}==VERSION' or '{min(names)} @ URL'"
+        )
 
 
 def _unused_settings(request: ProjectRequest, script: Path | None, names: Collection[str]) -> Iterator[str]:
@@ -74,23 +60,6 @@ def _unused_settings(request: ProjectRequest, script: Path | None, names: Collec
         pyproject = watched.toml(directories[0] / "pyproject.toml")
         if any(table_at(pyproject, "tool", tool).get("source") for tool in ("poetry", "pdm")):
             yield "the sources of pyproject.toml"
-    if inherited_image():  # The other settings are then those of an image.
-        return
-    yield from (f"your {name}" for name in _CHOOSING_VARIABLES if os.environ.get(name))
-    for file in _files_of_this_machine():
-        with suppress(ConfigError):
-            if _chooses(watched.toml(file), names):
-                yield str(file)
-    with suppress(ConfigError):
-        yield from (f"pip's {name}" for name in _CHOOSING_FOR_PIP if pip_setting(name, watched))
-
-
-def _files_of_this_machine() -> list[Path]:
-    """Returns the files with the settings of the user and of the system."""
-    if named := os.environ.get("UV_CONFIG_FILE"):
-        return [Path(named)]
-    of_user = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    return [Path(directory, "uv/uv.toml") for directory in (of_user, "/etc")]
 
 
 def _indexes_of(settings: dict[str, Any]) -> list[dict[str, Any]]:

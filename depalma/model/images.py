@@ -142,8 +142,8 @@ def layer_name(layer: Layer, user: str) -> str:
 
 
 def packages_layer_name(image: Image, user: str) -> str:
-    """Returns the name of the layer that holds the added packages."""
-    return fingerprint(image.platforms, image.packages, image.interpreter, user)
+    """Returns the name of the layer that holds the added packages. The number is that of the layer's form."""
+    return fingerprint(image.platforms, image.packages, image.interpreter, user, 2)
 
 
 def python_problem(image: Image, found: str) -> str:

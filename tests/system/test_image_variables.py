@@ -60,11 +60,6 @@ def test_srun_passes_on_any_name(ctl, image, shells):
     assert {"a.b=c", "my-option=1"} <= set(done.stdout.splitlines())
 
 
-def test_a_line_for_a_shell_that_drops_names_is_warned(client, image):
-    job = client.command(["/bin/sh", "-c", "true"], image=image([], "env=a.b=c"))
-    assert "such as a.b" in job.wait(100).logs(stream="stderr")
-
-
 def test_any_name_reaches_a_slurm_script_without_an_image(ctl, tmp_path):
     (tmp_path / "job.py").write_text("#!/usr/bin/env python3\nimport os; print(os.environ.get('a.b'))\n")
     value = "it's * $HOME\n  größe="
@@ -138,11 +133,6 @@ def test_a_script_that_is_copied_into_an_image_gets_its_variables(ctl, client, i
     first = ctl("submit", "-q", "job.sh").stdout.strip()
     copy = ctl("submit", "-q", "--like", first, "--image", image(["sh", "bash"], "env=a.b=c")).stdout
     assert "a.b=c" in client.job(int(copy)).wait(100).logs().splitlines()
-
-
-def test_a_small_limit_of_processes_is_said_to_cost_variables(ctl, image, tmp_path):
-    (tmp_path / "job.sh").write_text("#!/bin/bash\ntrue\n")
-    assert "such as a.b" in ctl("run", "--image", image(["bash"], "env=a.b=c"), "--max-processes=4", "job.sh").stderr
 
 
 @pytest.mark.parametrize(("newer", "runs_in_project"), [("", True), ("# newer\n", False)])

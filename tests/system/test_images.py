@@ -214,97 +214,51 @@ def test_files_and_variables_equal_those_under_umoci_and_crun(ann, layout, app, 
     assert {each.removesuffix(":/.depalma/tools/bin") for each in ours} == set(variables.split("\0")) - {"TERM=xterm"}
 
 
-def test_the_root_is_writable_counted_and_thrown_away(ann, app, cluster):
-    line = "cat /app/data; echo more >>/app/data; rm -r /app/old; mkdir /new; echo $COLOUR; yes | head -0"
+def test_writes_to_the_image_are_counted_and_reach_no_later_task(ann, app, cluster):
+    line = "cat /app/data; echo more >>/app/data; rm -r /app/old; mkdir ~/new; echo $COLOUR; yes | head -0"
     for _ in range(2):
         job = ann.command(shell(line), image=app, on_host="h1", env={"COLOUR": "blue"})
         assert (output_of(job), job.logs(stream="stderr")) == ("datablue", "")
     assert not list(directory_of(cluster, "h1").glob("people/ann/work/scratch/[0-9]*.root"))
-    job = ann.command(shell("head -c 9M /dev/zero >/large; sleep 99"), image=app, scratch="1M")
+    job = ann.command(shell("head -c 9M /dev/zero >/tmp/large; sleep 99"), image=app, scratch="1M")
     assert job.wait(60).tasks()[0].error_code == "scratch_limit"
 
 
-@pytest.mark.parametrize(
-    ("line", "age"),
-    [
-        ("export PYTHONPATH=/code:$PYTHONPATH", "old"),
-        ("cd /code; export PYTHONPATH=$(pwd):$PYTHONPATH; cd $OLDPWD", "old"),
-        ('export PYTHONPATH="$(dirname "$0")/code:$PYTHONPATH"', "old"),
-        ('export PYTHONPATH="${PYTHONPATH}:/code"', "new"),
-    ],
-)
-def test_a_copy_that_the_entry_point_puts_first_is_named(ctl, layout, registry, tmp_path, line, age):
-    start = member("start", f'#!/bin/sh\n{line}\nexec "$@"'.encode(), mode=0o755)
-    layer = tar_of(start, member("code/lab.py", b"print('old')"))
-    layout.add(tmp_path.name, layer, base="debian", config=("entrypoint=/start",))
-    (tmp_path / "src").mkdir()
-    (tmp_path / "src/lab.py").write_text("print('new')")
-    image = registry.push(layout, tmp_path.name)
-    done = ctl("run", "--image", image, "--project", ".", "--", "python3", "-c", "import lab")
-    assert (done.stdout, "/code/lab.py for src/lab.py" in done.stderr) == (f"{age}\n", age == "old")
-
-
-def test_an_assignment_that_the_entry_point_skips_does_not_end_that_warning(ctl, layout, registry, tmp_path):
-    start = member("start", b'#!/bin/sh\n[ -n "$PYTHONPATH" ] || export PYTHONPATH=/opt\nexec "$@"', mode=0o755)
-    layer = tar_of(start, member("code/lab.py", b"print('old')"))
-    layout.add("default-path", layer, base="debian", config=("entrypoint=/start", "env=PYTHONPATH=/code"))
-    (tmp_path / "src").mkdir()
-    (tmp_path / "src/lab.py").write_text("print('new')")
-    image = registry.push(layout, "default-path")
-    done = ctl("run", "--image", image, "--project", ".", "--", "python3", "-c", "import lab")
-    assert (done.stdout, "/code/lab.py for src/lab.py" in done.stderr) == ("old\n", True)
-
-
-def test_a_script_fails_at_once_behind_an_entry_point_that_clears_the_variables(ctl, ann, layout, registry, tmp_path):
-    start = member("start", b'#!/bin/sh\nexec env -i PATH=/usr/bin "$@"', mode=0o755)
-    layout.add("clears", tar_of(start), base="debian", config=("entrypoint=/start",))
-    (tmp_path / "job.sh").write_text("#!/bin/sh\necho ran")
-    number = ctl("submit", "-q", "--timeout", "30s", "--image", registry.push(layout, "clears"), "job.sh").stdout
-    job = ann.job(int(number)).wait(120)
-    (task,) = job.tasks()
-    assert (task.exit_code, len(task.attempts)) == (126, 1)
-    assert "the entry point has cleared the task's variables" in job.logs(stream="stderr")
-
-
-def test_a_silent_entry_point_that_skips_the_line_is_not_run_again(ann, layout, registry):
-    layout.add("silent", base="debian", config=("entrypoint=true",))
-    job = ann.command(["sh", "-c", "true"], image=registry.push(layout, "silent"), restartable=False)
-    (task,) = job.wait(120).tasks()
-    assert (task.exit_code, job.logs(stream="stderr"), len(task.attempts)) == (126, "", 1)
-
-
-def test_an_older_copy_of_the_project_in_the_image_is_named(ctl, ann, layout, registry, tmp_path, caplog):
+@pytest.mark.parametrize("line", ["true", "export PYTHONPATH=/code/src:$PYTHONPATH", "export PYTHONPATH=/code"])
+def test_the_project_comes_before_its_older_copy_in_the_image(ctl, ann, layout, registry, tmp_path, line):
     modules = "model.py", "src/lab.py"
-    older = tar_of(*(member(f"code/{path}", b"def age(*_): return 'old'") for path in modules))
-    installed = "usr/local/lib/python3.11/dist-packages/tool.py"
-    layout.add("copy", older, tar_of(member(installed)), base="debian", config=("env=PYTHONPATH=/code:/code/src",))
-    image = registry.push(layout, "copy")
-    for directory in ("src", "scripts"):
+    older = [member(f"code/{path}", b"def age(*_): return 'old'") for path in modules]
+    start = member("start", f'#!/bin/sh\n{line}\nexec "$@"'.encode(), mode=0o755)
+    layer = tar_of(start, member("usr/lib/python3/dist-packages/"), *older)
+    layout.add(tmp_path.name, layer, base="debian", config=("env=PYTHONPATH=/code:/code/src", "entrypoint=/start"))
+    image = registry.push(layout, tmp_path.name)
+    for directory in ("src", "scripts", "variant"):
         (tmp_path / directory).mkdir()
     for path in modules:
         (tmp_path / path).write_text("def age(*_): return 'new'")
-    (tmp_path / "scripts/tool.py").touch()
-    (tmp_path / "scripts/train.py").write_text("import lab, model; print(lab.age(), model.age())")
+    (tmp_path / "variant/model.py").write_text("def age(): return 'variant'")
+    program = "import lab, model; print(lab.age(), model.age())"
+    (tmp_path / "scripts/train.py").write_text(program)
 
-    def train(*options):
-        return ctl("run", "--image", image, "--project", ".", *options, "--", "python3", "scripts/train.py")
+    def train(*words):
+        done = ctl("run", "-q", "--image", image, "--project", ".", *words)
+        return done.stdout + done.stderr
 
-    rivals = "/code/src/lab.py for src/lab.py"
-    done = train("--input", "model.py=given")
-    assert (done.stdout, rivals in done.stderr, "/code/model.py" in done.stderr) == ("old old\n", True, True)
-    done = train("--env", "PYTHONPATH=.:src:scripts:/code")
-    assert (done.stdout, "in place of" in done.stderr) == ("new new\n", False)
-    for env, age in [({}, "old"), ({"PYTHONPATH": ".:src:/code"}, "new")]:
-        caplog.clear()
-        assert list(ann.map("lab:age", [None], image=image, project=str(tmp_path), env=env).results(120)) == [age]
-        assert (rivals in caplog.text) is (age == "old")
-        assert ("still imports from the image's PYTHONPATH" in caplog.text) is bool(env)
-    assert installed in caplog.text
+    assert train("--", "python3", "-c", program) == "new new\n"
+    assert train("--entrypoint", "", "--", "python3", "scripts/train.py") == "new new\n"
+    assert train('cd "$DEPALMA_SCRATCH"; PYTHONPATH=variant python3 scripts/train.py') == "new variant\n"
+    for function, env in (("lab:age", {}), ("model:age", {"PYTHONPATH": "/code"})):
+        job = ann.map(function, [None], image=image, project=str(tmp_path), env=env)
+        assert (list(job.results(120)), job.view().warnings) == (["new"], ())
 
-    caplog.clear()
-    job = ann.map("model:age", [None], image=image, project=str(tmp_path), env={"PYTHONPATH": ":/code:/code/src"})
-    assert list(job.results(120)) == ["new"]
-    assert "for model.py" not in caplog.text
+
+def test_a_silent_entry_point_that_skips_the_line_is_not_run_again(ctl, ann, layout, registry):
+    layout.add("silent", base="debian", config=("entrypoint=true",))
+    job = ann.job(
+        int(ctl("submit", "-q", "--not-restartable", "--image", registry.push(layout, "silent"), ": ; :").stdout)
+    )
+    (task,) = job.wait(120).tasks()
+    assert (task.exit_code, job.logs(stream="stderr"), len(task.attempts)) == (126, "", 1)
 
 
 def test_the_command_line_has_project_data_files_and_progress(ctl, value, ann, app, registry, tmp_path):
@@ -317,12 +271,13 @@ def test_the_command_line_has_project_data_files_and_progress(ctl, value, ann, a
         "import depalma, os, shutil\ndepalma.report(loss=0.5)\nshutil.copy('numbers/a', 'out')\n"
         "print(os.environ['STARTED'], open('out').read(), os.path.exists('given'))"
     )
-    done = ctl("run", "--data", "numbers", "--input", "set/a=given", "--output", "out", "--", "python3", "train.py")
+    files = "--data", "numbers", "--input", "set/a=given", "--output", "out"
+    done = ctl("run", *files, 'cd "$DEPALMA_SCRATCH"; python3 train.py')
     assert done.stdout == "yes of the data set True\n"
     assert value("show", "last")["progress"]["values"] == {"loss": 0.5}
     assert registry.inspect(app)["Digest"] in ctl("show", "last").stdout
     assert ctl("run", "--no-project", "--image", app).stdout == "/app\n"
-    assert ctl("run", "--cwd", "/app/old", "--", "ls").stdout == "b\n"
+    assert ctl("run", "--cwd", "/app/old", "--entrypoint", "/app/start.sh", "--", "ls").stdout == "b\n"
     assert "gcc: not found" in ctl("run", "--", "gcc", code=127).stderr
     assert ctl("run", "--", "depalmactl", "run", "--", "cat", "/app/data").stdout == "data", "a child has the image"
 
@@ -335,17 +290,6 @@ def test_the_packages_of_apt_come_before_the_lent_ones_except_for_cloudpickle(an
     layout.add("apt", layer, base="debian")
     job = ann.command(["python3", "-c", "import urllib3, cloudpickle"], image=registry.push(layout, "apt"))
     assert job.wait(120).logs() == "of apt\n"
-
-
-def test_a_directory_of_the_host_that_covers_the_images_programs_is_warned_of(ann, layout, registry, top):
-    home = top / "home"
-    home.mkdir()
-    layer = tar_of(member(f"{home}/bin/"[1:]), member(f"{home}/bin/tool"[1:]))
-    layout.add("covered", layer, base="debian", config=[f"env=PATH={home}/bin:/usr/bin:/bin", f"env=HOME={home}"])
-    image = registry.push(layout, "covered")
-    job = ann.command(["true"], image=image, cwd=os.path.relpath(home)).wait(120)
-    assert f"the host's {home} covers the image's, to which its HOME, PATH" in job.logs(stream="stderr")
-    assert ann.command(["true"], image=image).wait(120).logs(stream="stderr") == ""
 
 
 def test_a_copy_keeps_the_digest_and_plain_http_is_pinned(ann, ctl, cluster, registry, layout, tokens, tmp_path):
@@ -372,7 +316,7 @@ def post_job(client: Client, spec: object) -> JobHandle:
 def test_an_archive_without_shell_or_python_commits_a_checkpoint(ann, layout, tmp_path, kind):
     zstd = ["--dest-compress-format=zstd"] if kind == "oci" else []
     layout.copy("bare", f"{kind}:{tmp_path}/saved", *zstd)
-    job = ann.command(["depalmactl", "checkpoint"], image=tmp_path / "saved", checkpoint="ckpt")
+    job = ann.command(["/only", "depalmactl", "checkpoint"], image=tmp_path / "saved", entrypoint="", checkpoint="ckpt")
     output_of(job)
     assert job.tasks()[0].checkpoint.version >= 1
 
@@ -438,15 +382,10 @@ def test_a_worker_runs_on_the_oldest_python(ann, app, tmp_path, options):
 def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):
     assert list(ann.map("os:getenv", ["COLOUR", "CLOUD_KEY"], image=app).results(100)) == ["red", None]
     assert list(ann.map("os:listdir", ["."], image=app, memory="1G", cwd="/app/old").results(100)) == [["b"]]
-    writing = ann.map("os:system", ["echo 1 >score"], image=app, cwd="/app/old")
-    assert list(writing.results(100)) == [0]
-    assert "are not kept: /app/old/score" in writing.logs(stream="stderr")
-    elsewhere = ann.map("os:system", ["mkdir /nfs; echo 1 >/nfs/model"], image=app)
-    assert "/nfs/model; write results to" in elsewhere.wait(100).logs(stream="stderr")
-    assert "/nfs/model" in elsewhere.tasks()[0].warnings[0]
-    ann.map("os:system", ["mkdir /many; cd /many; seq 2100 | xargs touch"], image=app).wait(100)
-    temporary = ann.map("os:system", ["mkdir /tmp/work; echo 1 >/tmp/work/part"], image=app)
-    assert "not kept" not in temporary.wait(100).logs(stream="stderr")
+    lines = ["echo 1 >score", "mkdir /nfs", 'touch /tmp/part ~/.history "$DEPALMA_SCRATCH/score"']
+    writing = ann.map("os:system", lines, image=app, cwd="/app/old")
+    assert [status == 0 for status in writing.results(100)] == [False, False, True]
+    assert "Read-only file system" in writing.logs(stream="stderr")
     large = ann.map("builtins:bytes", [4 * 10**6], image=app)
     assert list(large.results(100)) == [bytes(4 * 10**6)]
     with pytest.raises(JobFailed, match="has no working python3, which functions need"):
@@ -456,25 +395,17 @@ def test_functions_run_with_the_python_of_the_image(ann, app, registry, layout):
         ann.map(abs, [1], image=registry.push(layout, "old"))
 
 
-@pytest.mark.parametrize(
-    ("login", "version", "cause"), [("", "1.0", "replaces"), ("lab:sesame@", "9.9", "has a login")]
-)
-def test_a_job_is_told_which_index_was_left_out(start_cluster, top, registry, layout, login, version, cause):
-    with serving() as lab, serving() as public, cluster_without_root(start_cluster, top / version, hosts=1) as own:
-        for server, offered in ((lab, "1.0"), (public, "9.9")):
-            server.wheel("extra", offered)
-            server.files["extra/"] = f'<a href="/extra-{offered}-py3-none-any.whl">x</a>'.encode()
-        layout.add(f"indexed-{version}", base="debian", config=(f"env=UV_DEFAULT_INDEX={public.url}",))
-        image = registry.push(layout, f"indexed-{version}")
+@pytest.mark.parametrize("login", ["", "lab:sesame@"], ids=["open", "login"])
+def test_packages_come_from_the_agents_index_or_from_none(start_cluster, top, app, tmp_path, login):
+    with serving() as lab, cluster_without_root(start_cluster, top / tmp_path.name, hosts=1) as own:
+        lab.wheel("extra")
+        lab.files["extra/"] = b'<a href="/extra-1.0-py3-none-any.whl">x</a>'
         restart_without_root(own, "h1", variables=[f"UV_DEFAULT_INDEX={lab.url.replace('//', f'//{login}')}"])
-        command = ["python3", "-c", "import extra; print(extra.VERSION)"]
         with own.client() as client:
-            job = client.command(command, image=image, packages=["extra"])
-            assert output_of(job) == version
-            assert f"the agent's UV_DEFAULT_INDEX {cause}" in job.view().warnings[0]
-            (failed,) = client.command(command, image=image, packages=["missing"]).wait(100).tasks()
-        assert ("the agent's UV_DEFAULT_INDEX cannot be used" in failed.error) == bool(login)
-        assert "sesame" not in failed.error
+            (task,) = client.command(["python3", "-c", "import extra"], image=app, packages=["extra"]).wait(100).tasks()
+        assert task.state == ("failed" if login else "succeeded")
+        assert ("the agent's UV_DEFAULT_INDEX cannot be used" in task.error) == bool(login)
+        assert "sesame" not in task.error
 
 
 def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until):
@@ -492,7 +423,7 @@ def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until
         assert job.tasks()[0].attempt == 0
         server.is_open.set()
         assert output_of(job) == "1.0"
-        assert "among the added packages" not in "".join(job.view().warnings)
+        assert job.view().warnings == ()
     assert output_of(ann.command(command, image=app, packages=packages, on_host="h2")) == "1.0"
 
 
@@ -500,13 +431,12 @@ def test_added_packages_are_installed_once_and_hold_nothing(ann, app, wait_until
     "submission",
     [
         "depalmactl run -q --cwd . -- true",
-        "depalmactl run -q --cwd $PWD -- true",
         'python3 -c \'import depalma; depalma.Client().command(["true"], cwd=".").wait(60)\'',
     ],
 )
-def test_a_task_is_told_that_its_jobs_do_not_share_a_directory_of_its_image(ann, app_with_client, submission):
+def test_a_task_cannot_share_a_directory_of_its_image(ann, app_with_client, submission):
     job = ann.command(shell(f"cd /etc; {submission}"), image=app_with_client, env=LENT)
-    output_of(job)
+    assert job.wait(100).state == "failed"
     assert "/etc is a directory of this task's image" in job.logs(stream="stderr")
 
 
@@ -543,7 +473,8 @@ def test_a_job_of_a_task_keeps_the_image_whatever_it_adds(ann, app_with_client, 
             f"    print(client.command(['python3', '-c', {show!r}], **of_job).wait(60).logs())\n"
         )
         variables = {"MORE": more, "SHOW": show}
-        job = ann.command(shell(submission), image=app_with_client, packages=[extra], project=tmp_path, env=variables)
+        line = shell(f'cd "$DEPALMA_SCRATCH"; {submission}')
+        job = ann.command(line, image=app_with_client, packages=[extra], project=tmp_path, env=variables)
         assert output_of(job) == found
 
 
@@ -590,7 +521,7 @@ def test_slurms_steps_run_in_the_image_on_two_hosts(ctl, app):
 
 
 def test_a_warned_task_saves_and_goes_on_on_another_host(ann, client, app, wait_until):
-    line = "cat ckpt/host && exit; trap 'echo $DEPALMA_HOST >$DEPALMA_CHECKPOINT/host; exit 0' USR1"
+    line = "cat $DEPALMA_CHECKPOINT/host && exit; trap 'echo $DEPALMA_HOST >$DEPALMA_CHECKPOINT/host; exit 0' USR1"
     line += "; echo ready; sleep 99 & wait"
     job = ann.command(shell(line), image=app, checkpoint="ckpt", signal="USR1")
     wait_until(job.logs)

@@ -22,7 +22,6 @@ from typing import Any, NamedTuple
 import pytest
 
 from depalma import JobHandle
-from depalma.agent.images.user_warnings import REPLACED_PACKAGES
 from depalma.errors import Rejected
 from depalma.model.images import IMAGE_COMMAND
 from tests.support.images import Layout, member, missing_programs, run, run_with_crun
@@ -52,10 +51,8 @@ SCRIPTS = {
     "bin/words.sh": 'printf "[%s]" "$@"',
     "bin/solver": "echo system",
     "env/bin/solver": "echo environment",
-    "env/.profile": "set -- intel64",
-    "env/job.sh": 'eval "$1"',
     "app/start.sh": "exec sh main.sh",
-    "app/main.sh": "cat model table >results/sum",
+    "app/main.sh": "cat model $DEPALMA_SCRATCH/table >results/sum",
 }
 FILES = (
     *(member(name, mode=0o777) for name in ("./", "app/", "app/results/", "data/", "mnt/")),
@@ -64,6 +61,8 @@ FILES = (
     member("app/sample.csv", b"sample\n"),
     member("app/saved/state"),
     member("data/README"),
+    member("var/log/"),
+    member("var/cache/"),
     member("etc/passwd", b"root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/srv/app:/bin/sh\n"),
     member("etc/group", b"root:x:0:\napp:x:1000:\n"),
 )
@@ -137,8 +136,7 @@ class Case(NamedTuple):
 #: Whatever the seed, these show the differences that are rare.
 FIXED_CASES = (
     Case(RELATIVE, user="app", options={"outputs": ["made/*"]}),
-    Case(TAKES_TEXT, command=WORDS),
-    Case(["probe"], command=LINE),
+    Case([], command=WORDS, options={"outputs": ["made/*"]}),
     Case([], options={"cwd": "/missing"}),
 )
 
@@ -157,7 +155,7 @@ def random_cases(rng: random.Random) -> Iterator[Case]:
         )
         for command in ([], WORDS, LINE):
             options: dict[str, Any] = {"env": dict(rng.sample(sorted(JOB_VARIABLES.items()), 2))}
-            options |= rng.choice([{}, {}, {"cwd": "/data"}, {"outputs": ["made/*"]}])
+            options |= rng.choice([{}, {}, {"cwd": "/app" if is_relative else "/data"}, {"outputs": ["made/*"]}])
             if rng.random() < 0.25:
                 options["entrypoint"] = rng.choice(["probe", "", "activate"] if command else ["probe"])
             yield of_image._replace(command=command, options=options)
@@ -201,24 +199,11 @@ def documented_differences() -> dict[str, list[str]]:
 def differences(case: Case, ours: dict[str, Any], judge: Callable[[Case], dict[str, Any]]) -> Iterator[str]:
     """Yields the row of the table that explains each difference, or else the difference itself."""
     theirs, table = judge(case), documented_differences()
-    is_moved = case.options.keys() & {"cwd", "outputs"}
     if case.options.get("cwd") == "/missing" and (ours["exit code"], theirs["exit code"]) == (126, 0):
         yield "missing directory"
         return
-    if case.command == LINE and "probe" in "".join(case.first_words):
-        yield "skipped line" if ours["exit code"] else "a skipped line has succeeded"
-        return
-    if case.first_words == TAKES_TEXT and case.command and ours.get("arguments") != theirs.get("arguments"):
-        yield "whole command"
-        theirs = judge(case._replace(command=[shlex.join(case.command)]))
-    if is_moved and "probe.sh" in "".join(case.first_words) and ours.get("program") != theirs.get("program"):
-        yield "absolute paths"
-        theirs = judge(
-            case._replace(
-                entry_point=[*case.entry_point[:-1], "/app/probe.sh"], command=case.command or case.image_command
-            )
-        )
-    starts_in_scratch = "cwd" not in case.options and ("outputs" in case.options or not case.working_directory)
+    is_plain = case.command and not case.first_words and "cwd" not in case.options
+    starts_in_scratch = is_plain and ("outputs" in case.options or not case.working_directory)
     for name in ours.keys() | theirs.keys():
         our, their = ours.get(name), theirs.get(name)
         if our == their:
@@ -227,8 +212,12 @@ def differences(case: Case, ours: dict[str, Any], judge: Callable[[Case], dict[s
             yield "own variables"
         elif name == "$PATH" and our == ":".join([str(their), *table["longer PATH"]]):
             yield "longer PATH"
-        elif (name == "uid" and our == str(os.getuid())) or (name == "$HOME" and (our, their) == ("/", None)):
+        elif (name == "uid" and our == str(os.getuid())) or (
+            name == "$HOME" and our == "/tmp" and their in ("/", None)
+        ):
             yield "account"
+        elif name == "program" and their == f"{case.working_directory}/{our}":
+            continue  # Linux tells a script its path as it was given, and crun gives an absolute one.
         elif name == "directory" and starts_in_scratch and our == ours.get("$DEPALMA_SCRATCH"):
             yield "scratch directory"
         else:
@@ -267,39 +256,10 @@ def shell(line: str) -> list[str]:
 
 def test_a_script_runs_or_the_job_says_why_not(ctl, image, tmp_path):
     (tmp_path / "job.sh").write_text('echo computed "$1"\n')
-    for entry_point in (TAKES_TEXT, ["sh"], ["busybox"]):
+    for entry_point in (TAKES_TEXT, ["sh"], ["sh", "-lc"], ["evaluate"], ["env", "-i"]):
         assert ctl("run", "--image", image(entrypoint=entry_point), "job.sh", "a b").stdout == "computed a b\n"
     assert "--entrypoint ''" in ctl("run", "--image", image(entrypoint=["true"]), "job.sh", code=126).stderr
     assert ctl("run", "--like", "last", "--entrypoint", "").stdout == "computed \n"
-
-
-@pytest.mark.parametrize("words", ["ash -c", "/bin/sh -ec", "sh -o errexit -lCc", "sh -e /env/job.sh"])
-def test_no_spelling_of_a_shell_line_is_swallowed(client, image, words):
-    command = [*words.split(), "echo computed; false; echo went on"]
-    alone, skipped, *wrapped = (
-        client.command(command, image=image(entrypoint=entry_point))
-        for entry_point in ([], ["true"], TAKES_TEXT, ["activate"])
-    )
-    assert skipped.wait(100).tasks()[0].exit_code == 126
-    assert alone.wait(100).logs().startswith("computed\n")
-    assert [job.wait(100).logs() for job in wrapped] == [alone.logs()] * 2
-
-
-@pytest.mark.parametrize(
-    ("wrapper", "command"),
-    [
-        ('exec "$@" --data /x', ["sh", "/bin/words.sh", "a b"]),
-        ('exec "$@" --data /x', [*shell('words.sh "$@"'), "sh", "a b"]),
-        ('case "$*" in *--gpu*) echo found;; esac; exec "$@"', [*shell('words.sh "$@"'), "sh", "a b", "--gpu", "ö"]),
-        ('exec "$1" "$2" --first "$3"', ["sh", "/bin/words.sh", "a b"]),
-        ('eval "$@"', ["sh", "-e", "/bin/words.sh", "-c", "$HOME", "&&", "echo", "second"]),
-    ],
-)
-def test_an_entry_point_reads_and_extends_the_arguments_of_a_script(client, image, wrapper, command):
-    entry_point = [*shell(wrapper), "wrapper"]
-    as_in_docker = client.command([*entry_point, *command], image=image())
-    job = client.command(command, image=image(entrypoint=entry_point))
-    assert job.wait(100).logs() == as_in_docker.wait(100).logs() != ""
 
 
 def test_the_words_of_a_map_are_the_arguments_of_the_entry_point(ctl, image):
@@ -322,33 +282,6 @@ def test_several_arguments_in_one_word_are_refused(ctl, image, word):
     assert "as a word of its own" in refused.stderr
 
 
-@pytest.mark.parametrize("shell_words", ["sh -c --", "sh -c -e", "sh -o errexit -c", "sh -o errexit"])
-def test_a_shell_with_any_options_runs_the_whole_command(client, image, shell_words):
-    commands = [shell("words.sh 'a b'"), *([["words.sh", "a b"]] if "-c" in shell_words else [])]
-    jobs = [client.command(command, image=image(entrypoint=shell_words.split())) for command in commands]
-    assert {job.wait(100).logs() for job in jobs} == {"[a b]"}
-
-
-@pytest.mark.parametrize(
-    "command",
-    [["-c", "words.sh 'a b'"], ["-e", "-o", "nounset", 'words.sh "$0"', "a b"], ["-e", "words.sh", "a b"]],
-)
-def test_a_command_gives_further_options_to_the_shell_of_an_entry_point(client, image, command):
-    job = client.command(command, image=image(entrypoint=TAKES_TEXT))
-    assert job.wait(100).logs() == "[a b]"
-
-
-@pytest.mark.parametrize(("text", "printed"), [("words.sh a", "[a]"), ('words.sh a "$0"', "[a][b]")])
-def test_words_that_the_shell_of_an_entry_point_drops_are_named(client, image, text, printed):
-    job = client.command([text, "b"], image=image(entrypoint=TAKES_TEXT)).wait(100)
-    assert (job.logs(), "ignores the words after it" in job.logs(stream="stderr")) == (printed, printed == "[a]")
-
-
-def test_the_parameters_of_a_login_shell_are_not_those_of_a_script(client, image):
-    job = client.command(["sh", "/bin/words.sh", "a"], image=image(entrypoint=["sh", "-lc"]), env={"HOME": "/env"})
-    assert job.wait(100).logs() == "[a]"
-
-
 def test_the_entry_point_goes_with_the_image_of_the_settings(ctl, cluster, image, tmp_path, monkeypatch):
     (tmp_path / "pyproject.toml").write_text(f'[tool.depalma]\nimage = "{image(cmd=["x"])}"\nentrypoint = "echo"')
     assert ctl("run", "--entrypoint", "solver").stdout == "system\n"
@@ -367,22 +300,117 @@ def test_the_entry_point_goes_with_the_image_of_the_settings(ctl, cluster, image
 @pytest.mark.parametrize("entry_point", [["sh", "main.sh"], shell("sh main.sh"), ["./start.sh"]])
 def test_a_relative_entry_point_finds_its_files_and_the_jobs(client, image, tmp_path, entry_point):
     (tmp_path / "table").write_text("table\n")
-    (tmp_path / "main.sh").write_text("echo the input has run")
-    inputs = [tmp_path / "table", *([tmp_path / "main.sh"] if len(entry_point) > 1 else [])]
+    inputs = [tmp_path / "table"]
     app = image("workingdir=/app", entrypoint=entry_point)
     job = client.command([IMAGE_COMMAND], image=app, inputs=inputs, outputs=["results/sum"])
     assert files_of(job, tmp_path) == {"results/sum": "model\ntable\n"}
-    assert job.tasks()[0].left_files is None
+    assert (job.tasks()[0].left_files, job.logs(stream="stderr"), job.view().warnings) == (None, "", ())
 
 
-def test_written_files_are_kept_or_named(client, image, tmp_path):
-    app = image("workingdir=/app")
-    line = "rm main.sh; echo 1 >>model; echo 2 >both; echo 3 >$DEPALMA_SCRATCH/both; mkdir /lab; touch /lab/a /tmp/b"
-    job = client.command(shell(line), image=app)
-    assert files_of(job, tmp_path) == {"model": "model\n1\n", "both": "3\n", "image-files/both": "2\n"}
-    assert "are not kept: /lab/a;" in job.logs(stream="stderr")
-    many = client.command(shell("seq 2100 | xargs touch"), image=app)
-    assert many.wait(100).tasks()[0].left_files.count == 2100
+@pytest.mark.parametrize("directory", ["/app", "/"])
+@pytest.mark.parametrize("path", ["/etc/new", "/var/log/new", "/.depalma/outside/new"])
+def test_a_write_that_would_be_lost_fails(client, image, directory, path):
+    job = client.command(["touch", path], image=image(f"workingdir={directory}")).wait(100)
+    assert (job.state, "Read-only file system" in job.logs(stream="stderr")) == ("failed", True)
+
+
+@pytest.mark.parametrize("options", [{}, {"outputs": ["*.csv"]}, {"env": {"HOME": "/"}}])
+def test_only_the_place_of_the_start_takes_results(client, image, options):
+    job = client.command(
+        shell("! mkdir /nfs && ! touch /data/a && touch own.csv"), image=image("workingdir=/app"), **options
+    )
+    assert job.wait(100).state == "succeeded", job.logs(stream="stderr")
+
+
+@pytest.mark.parametrize(("directory", "home"), [("/app", "/srv/ann"), ("/app", "/app/home"), ("/", "/srv/ann")])
+def test_temporary_places_are_writable_and_hold_no_results(client, image, tmp_path, directory, home):
+    line = "set -e; touch /tmp/a /var/cache/a /dev/shm/a ~/a $TMPDIR/a; mkdir __pycache__"
+    line += "; touch __pycache__/a; echo 1 >score"
+    variables = {"HOME": home, "TMPDIR": "/data/temporary"}
+    job = client.command(shell(line), image=image(f"workingdir={directory}"), env=variables).wait(100)
+    job.outputs(tmp_path / "got", everything=True)
+    assert (os.listdir(tmp_path / "got"), job.logs(stream="stderr"), job.view().warnings) == (["score"], "", ())
+
+
+def test_written_files_join_those_of_the_job(client, image, tmp_path):
+    (tmp_path / "results").mkdir()
+    (tmp_path / "results/rows").write_text("given\n")
+    line = "rm main.sh; echo 1 >>model; cp -r $DEPALMA_SCRATCH/results .; echo 2 | tee results/a >$DEPALMA_SCRATCH/b"
+    app = image("workingdir=/app", cmd=shell(f"{line}; cp $DEPALMA_SCRATCH/b ."))
+    job = client.command([IMAGE_COMMAND], image=app, inputs=[tmp_path / "results"]).wait(100)
+    assert job.state == "succeeded", job.tasks()[0].error
+    assert files_of(job, tmp_path) == {"model": "model\n1\n", "results/a": "2\n", "b": "2\n"}
+
+
+def test_two_written_files_of_one_path_fail_the_task_and_are_both_kept(client, image, tmp_path):
+    job = client.command(shell("echo 2 >both; echo 3 >$DEPALMA_SCRATCH/both"), image=image("workingdir=/app"))
+    assert "has written both in the image's /app" in job.wait(100).tasks()[0].error
+    with pytest.warns(UserWarning, match="has not succeeded"):
+        assert files_of(job, tmp_path) == {"both": "3\n", "image-files/both": "2\n"}
+
+
+def test_the_images_directory_stands_for_the_callers_in_a_project(ctl, client, image, tmp_path):
+    (tmp_path / "project/exp").mkdir(parents=True)
+    (tmp_path / "project/exp/settings").touch()
+    words = ["--image", image("workingdir=/app", entrypoint=["./write.sh"]), "--project", "..", "--output", "score"]
+    job = ctl("submit", "-q", "--wait", *words, "--", "score", cwd=tmp_path / "project/exp").stdout.strip()
+    assert files_of(client.job(int(job)), tmp_path) == {"exp/score": "new\n"}
+
+
+def test_an_older_file_of_the_image_does_not_pass_for_the_jobs(ctl, image, tmp_path):
+    words = "run", "-q", "--image", image("workingdir=/app", entrypoint=["prepare"]), "--project", "."
+    (tmp_path / "model").write_text("model\n")
+    assert ctl(*words, "--", "cat", "model").stdout == "model\n"
+    (tmp_path / "model").write_text("newer\n")
+    assert "has another model than the job's files" in ctl(*words, "--", "cat", "model", code=126).stderr
+    assert ctl(*words, "--entrypoint", "", "--", "cat", "model").stdout == "newer\n"
+    assert ctl(*words, "--cwd", "/app", "cat model $DEPALMA_SCRATCH/model").stdout == "model\nnewer\n"
+
+
+def test_an_older_module_where_the_task_starts_does_not_pass_for_that_of_src(ctl, image, tmp_path):
+    (tmp_path / "src/saved").mkdir(parents=True)
+    (tmp_path / "src/saved/state").write_text("newer")
+    refused = ctl("run", "--image", image("workingdir=/app", cmd=["true"]), "--project", ".", code=126)
+    assert "has another saved/state" in refused.stderr
+
+
+def test_a_script_behind_an_entry_point_starts_in_the_image_and_its_files_are_kept(ctl, client, image, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/sh\necho $ACTIVE $PWD >score\n")
+    done = ctl("submit", "-q", "--wait", "--image", image("workingdir=/app", entrypoint=["prepare"]), "job.sh")
+    assert files_of(client.job(int(done.stdout)), tmp_path) == {"score": "yes /app\n"}
+
+
+def test_a_task_that_fails_away_from_its_files_is_told_where_they_are(ctl, image, tmp_path):
+    (tmp_path / "table").write_text("table\n")
+    words = "run", "-q", "--image", image("workingdir=/app", entrypoint=["prepare"]), "--input", "table"
+    assert "the job's files are in $DEPALMA_SCRATCH" in ctl(*words, "--", "cat", "table", code=1).stderr
+    done = ctl(*words, "echo $ACTIVE $PWD; cat $DEPALMA_SCRATCH/table")
+    assert (done.stdout, done.stderr) == ("yes /app\ntable\n", "")
+
+
+@pytest.mark.parametrize("entry_point", [TAKES_TEXT, ["evaluate"], ["activate"], SHELL_FORM, ["true"]])
+def test_a_line_runs_whole_through_an_entry_point_or_fails(ctl, image, entry_point):
+    runs = entry_point not in (SHELL_FORM, ["true"])
+    done = ctl("run", "--image", image(entrypoint=entry_point), "echo 'a  b'; true", code=0 if runs else 126)
+    assert (done.stdout == "a  b\n", "--entrypoint ''" in done.stderr) == (runs, not runs)
+
+
+def test_a_directory_that_the_host_lacks_is_not_replaced_by_the_images(client, tmp_path):
+    layout = Layout(tmp_path / "layout")
+    # `tmp_path` may be in /dev/shm, which a task gets anew.
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as workspace, contextlib.chdir(workspace):
+        layout.add_busybox("only", member(f"{workspace}/of-image".lstrip("/")))
+        jobs = [client.command(["ls"], image=layout.path, cwd=cwd, hold=True) for cwd in (workspace, ".")]
+    for job in jobs:
+        job.release()
+        assert job.wait(100).tasks()[0].exit_code == 126
+
+
+def test_a_submission_is_refused_if_its_lock_does_not_reach_the_image(ctl, image, tmp_path):
+    (tmp_path / "fit.py").write_text('# /// script\n# dependencies = ["tool"]\n# ///\n')
+    (tmp_path / "fit.py.lock").touch()
+    refused = ctl("submit", "--hold", "--image", image(), "fit.py", code=None)
+    assert (refused.returncode != 0, "without fit.py.lock" in refused.stderr) == (True, True)
 
 
 def test_a_file_of_the_image_is_no_result_after_a_mere_chmod(client, image, tmp_path):
@@ -391,60 +419,24 @@ def test_a_file_of_the_image_is_no_result_after_a_mere_chmod(client, image, tmp_
     assert files_of(job, tmp_path) == {"model": "other\n", "sample.csv": "sample\n"}
 
 
-def test_an_application_is_told_that_its_parent_directory_is_not_the_images(client, image):
-    app = image("workingdir=/app", cmd=shell("cat ../data/README; echo 1 | tee score >../score"))
-    job = client.command([IMAGE_COMMAND], image=app, outputs=["score"]).wait(100)
-    stderr = job.logs(stream="stderr")
-    assert "paths that begin with .. miss the image's files, since the task does not start in its /app\n" in stderr
-    assert "has written above its scratch directory: ../score;" in stderr
-
-
 def test_a_filter_that_is_the_last_to_leave_an_image_does_not_count_as_killed(client, image):
     line = "exec > >(tee log); seq 100000"
     job = client.command(shell(line), image=image("workingdir=/app"), array=20).wait(100)
     assert [task.error for task in job.tasks() if task.error] == []
 
 
-def test_written_directories_join_those_of_the_job(client, image, tmp_path):
-    (tmp_path / "results/plots").mkdir(parents=True)
-    (tmp_path / "results/plots/rows").write_text("old\n")
-    line = "cd /app/results; mkdir plots; echo new | tee -a model plots/loss plots/rows; ln -s $PWD/plots last"
-    app = image("workingdir=/app", cmd=shell(line))
-    job = client.command([IMAGE_COMMAND], image=app, inputs=[tmp_path / "results"], outputs=["results"]).wait(100)
-    job.outputs(tmp_path / "out")
-    kept = {"results/model": "new\n", "results/plots/loss": "new\n"}
-    assert files_below(tmp_path / "out") == kept
-    assert os.readlink(tmp_path / "out/results/last") == "plots"
-    assert files_of(job, tmp_path) == kept | {"image-files/results/plots/rows": "new\n"}
-    assert "these are in image-files/" in job.logs(stream="stderr")
-    assert job.logs(stream="stderr").endswith(": results/plots/rows\n")
-
-
-@pytest.mark.parametrize("options", [[], ["--cwd", "/app"]])
-@pytest.mark.parametrize(
-    ("start", "written"), [("exp", "score"), ("saved", "saved/score")], ids=["as its start", "as its top"]
-)
-def test_the_images_directory_stands_for_a_part_of_the_project(ctl, client, image, tmp_path, options, start, written):
-    (tmp_path / "project" / start).mkdir(parents=True)
-    (tmp_path / "project" / start / "settings").touch()
-    app = image("workingdir=/app", entrypoint=["sh", "-c", f"cd /app; echo new >/app/{written}"])
-    words = ["--image", app, "--project", "..", "--output", "score", *options]
-    job = ctl("submit", "-q", "--wait", *words, cwd=tmp_path / "project" / start).stdout.strip()
-    assert files_of(client.job(int(job)), tmp_path) == {f"{start}/score": "new\n"}
-
-
 @pytest.mark.parametrize("line", ["mkdir ckpt", "ln -s $DEPALMA_CHECKPOINT .; echo 1 >ckpt/state"])
-def test_an_empty_directory_or_a_link_in_the_place_of_the_checkpoint_gives_no_warning(client, image, line):
+def test_an_empty_directory_or_a_link_in_the_place_of_the_checkpoint_is_no_failure(client, image, line):
     app = image("workingdir=/app", cmd=shell(f"cd /app; {line}"))
     job = client.command([IMAGE_COMMAND], image=app, checkpoint="ckpt").wait(100)
-    assert not re.search("image-files|not kept", job.logs(stream="stderr"))
+    assert job.state == "succeeded", job.tasks()[0].error
 
 
 def test_a_save_that_has_missed_the_checkpoint_directory_fails_the_task(client, image, tmp_path):
     line = "echo old >$DEPALMA_CHECKPOINT/a; cd /app; echo new >saved/b"
     job = client.command([IMAGE_COMMAND], image=image("workingdir=/app", cmd=shell(line)), checkpoint="saved")
     assert job.wait(100).tasks()[0].state == "failed"
-    assert job.logs(stream="stderr").endswith("keeps what was there: saved\n")
+    assert "has written saved/b in the image's /app" in job.tasks()[0].error
     with pytest.warns(UserWarning, match="has not succeeded"):
         assert files_of(job, tmp_path) == {"saved/a": "old\n", "image-files/saved/b": "new\n"}
 
@@ -476,98 +468,9 @@ def test_a_resumed_task_that_begins_an_output_anew_in_the_image_fails(client, im
     assert "$DEPALMA_SCRATCH" in task.error
 
 
-@pytest.mark.parametrize("directory", ["/tmp", "/var/lib/app"])
-def test_files_are_named_where_the_entry_point_has_taken_the_command(client, image, directory):
-    entry = ["sh", "-c", f'mkdir -p {directory}; cd {directory}; exec "$@"', "entry"]
-    job = client.command(shell("echo 1 >score"), image=image("workingdir=/app", entrypoint=entry))
-    assert f"are not kept: {directory}/score;" in job.wait(100).logs(stream="stderr")
-
-
-def test_in_scratch_says_if_a_command_starts_in_the_image_all_the_same(ctl, image):
-    app = image("workingdir=/app")
-    done = ctl("run", "--image", app, "--in-scratch", "pwd")
-    assert done.stdout == "/app\n"
-    assert "despite --in-scratch" in done.stderr
-    assert "despite" not in ctl("run", "--image", app, "--in-scratch", "--output", "*.csv", "pwd").stderr
-
-
-def test_a_line_survives_an_entry_point_that_splits_its_arguments(client, image):
-    assert client.command(shell("echo 'a  b'"), image=image(entrypoint=["evaluate"])).wait(100).logs() == "a  b\n"
-
-
-def test_the_jobs_own_program_sees_only_the_files_that_the_entry_point_names(client, image):
-    app = image("workingdir=/app", entrypoint=["prepare"])
-    for command in (["ls"], shell("ls")):
-        assert client.command(command, image=app, outputs=["*.csv"]).wait(100).logs() == "settings.sh\n"
-
-
 def test_what_an_application_writes_by_a_relative_path_is_kept(client, image, tmp_path):
     job = client.command(["data/out"], image=image(entrypoint=["sh", "app/write.sh"]), outputs=["data/out"])
     assert files_of(job, tmp_path) == {"data/out": "new\n"}
-
-
-def test_an_output_goes_to_the_callers_directory_although_the_image_has_one(client, image, tmp_path):
-    app = image("workingdir=/app", cmd=shell("sh write.sh ./model"))
-    job = client.command([IMAGE_COMMAND], image=app, cwd=tmp_path).wait(100)
-    assert files_below(tmp_path) == {"model": "new\n"}
-    assert "do not lead to the image's model," in job.logs(stream="stderr")
-
-
-def test_a_checkpoint_is_saved_although_the_image_has_its_file(client, image, tmp_path):
-    app = image("workingdir=/app", cmd=["/app/write.sh", "saved/state"])
-    job = client.command([IMAGE_COMMAND], image=app, checkpoint="saved").wait(100)
-    assert job.tasks()[0].checkpoint is not None
-
-
-def test_an_image_may_start_a_program_that_only_the_job_has(client, image, tmp_path):
-    (tmp_path / "mine.sh").write_text("#!/bin/sh\necho mine\n")
-    (tmp_path / "mine.sh").chmod(0o755)
-    app = image("workingdir=/app", cmd=["./mine.sh"])
-    assert client.command([IMAGE_COMMAND], image=app, inputs=[tmp_path / "mine.sh"]).wait(100).logs() == "mine\n"
-
-
-def test_the_images_samples_do_not_join_the_jobs_inputs_in_silence(client, image, tmp_path):
-    (tmp_path / "mine.csv").write_text("mine\n")
-
-    def run_after(line: str) -> JobHandle:
-        app = image("workingdir=/app", cmd=shell(f"{line}; cat *.csv"))
-        return client.command([IMAGE_COMMAND], image=app, inputs=[tmp_path / "mine.csv"]).wait(100)
-
-    assert run_after("true").logs() == "mine\n"
-    assert "the task sees the image's sample.csv\n" in run_after("true sample.csv").logs(stream="stderr")
-
-
-def test_a_declared_output_does_not_begin_with_the_images_file(client, image, tmp_path):
-    app = image("workingdir=/app", cmd=shell('cat "model" >>sample.csv'))
-    job = client.command([IMAGE_COMMAND], image=app, outputs=["sample.csv"])
-    assert files_of(job, tmp_path) == {"sample.csv": "model\n"}
-
-
-def test_a_linked_directory_can_be_replaced_in_the_image(client, image, tmp_path):
-    app = image("workingdir=/app", cmd=shell("rm -r /app/saved && mkdir /app/saved && echo 1 >saved/a"))
-    assert files_of(client.command([IMAGE_COMMAND], image=app, outputs=["*.csv"]), tmp_path) == {"saved/a": "1\n"}
-
-
-def test_a_job_with_files_that_starts_in_the_image_is_warned(client, image):
-    job = client.command(["true"], image=image(), cwd="/app", checkpoint="ckpt").wait(100)
-    assert "its checkpoint is in $DEPALMA_CHECKPOINT" in job.logs(stream="stderr")
-
-
-@pytest.mark.parametrize("entrypoint", [None, "env", "/bin/env"])
-@pytest.mark.parametrize(("directory", "first_entry"), [("/app", "main.sh"), ("/", "app")])
-def test_every_command_is_told_of_the_files_among_which_docker_starts(
-    client, image, entrypoint, directory, first_entry
-):
-    app = image(f"workingdir={directory}")
-    job = client.command(["solver"], image=app, entrypoint=entrypoint, checkpoint="ckpt").wait(100)
-    assert re.search(f"relative paths do not lead to (its|the image's) {first_entry}, ", job.logs(stream="stderr"))
-
-
-def test_an_image_without_an_application_gives_no_warning(client, tmp_path):
-    layout = Layout(tmp_path / "layout")
-    names = ("boot/", "media/", "mnt/", "opt/", "srv/", ".dockerenv", REPLACED_PACKAGES)
-    layout.add_busybox("only", *map(member, names))
-    assert client.command(["true"], image=layout.path, checkpoint="ckpt").wait(100).logs(stream="stderr") == ""
 
 
 def test_an_entry_point_that_the_job_names_by_its_absolute_path_finds_its_files(client, image, tmp_path):
@@ -577,24 +480,16 @@ def test_an_entry_point_that_the_job_names_by_its_absolute_path_finds_its_files(
     assert files_of(job, tmp_path) == {"results/sum": "model\ntable\n"}
 
 
-def test_files_in_a_workdir_within_the_systems_directories_are_named(client, image, tmp_path):
-    (tmp_path / "table").touch()
-    line = "mkdir -p /var/lib/app; touch /var/lib/app/result /var/lib/state"
-    job = client.command(shell(line), image=image("workingdir=/var/lib/app"), inputs=[tmp_path / "table"])
-    assert "are not kept: /var/lib/app/result;" in job.wait(100).logs(stream="stderr")
-
-
 def test_logins_in_the_home_directory_are_not_kept(client, image, tmp_path):
     job = client.command(shell("echo password >~/.netrc; echo 1 >score"), image=image("workingdir=/root"))
     assert files_of(job, tmp_path) == {"score": "1\n"}
-    assert re.search(r"are not kept: \S+/\.netrc;", job.logs(stream="stderr"))
 
 
 def test_no_file_is_kept_through_a_link(client, image, tmp_path):
-    line = f"touch both $DEPALMA_SCRATCH/both; ln -s {tmp_path} $DEPALMA_SCRATCH/image-files"
+    line = f"echo 1 >both; touch $DEPALMA_SCRATCH/both; ln -s {tmp_path} $DEPALMA_SCRATCH/image-files"
     job = client.command(shell(line), image=image("workingdir=/app")).wait(100)
     assert not (tmp_path / "both").exists()
-    assert "are not kept: /app/both;" in job.logs(stream="stderr")
+    assert "has written both in the image's /app" in job.tasks()[0].error
 
 
 def test_the_callers_directory_wins_over_the_images(ctl, client, cluster, image, tmp_path, monkeypatch):
@@ -602,24 +497,11 @@ def test_the_callers_directory_wins_over_the_images(ctl, client, cluster, image,
     (tmp_path / "here/mine").touch()
     layout = Layout(tmp_path / "layout")
     layout.add_busybox("only", member(f"{tmp_path}/here/list.sh".lstrip("/"), b"ls"))
-    layout.add("only", base="only", config=(f"workingdir={tmp_path}/here", "cmd=sh", "cmd=list.sh"))
+    layout.add("only", base="only", config=(f"workingdir={tmp_path}/here", "cmd=ls"))
     assert ctl("run", "--image", "./layout", "--cwd", "here").stdout == "mine\n"
     monkeypatch.chdir(layout.path)
     assert client.command(["ls"], image=layout.path, cwd="../here").wait(100).logs() == "mine\n"
     assert "has no such" in client.command(["ls"], image=layout.path, cwd="gone").wait(100).logs(stream="stderr")
-
-
-def test_an_absolute_directory_that_the_host_lacks_is_the_images(client, tmp_path):
-    layout = Layout(tmp_path / "layout")
-    # Only the caller has it, as in a development container. `tmp_path` may be in /dev/shm, which a task gets anew.
-    with tempfile.TemporaryDirectory(dir="/var/tmp") as workspace, contextlib.chdir(workspace):
-        layout.add_busybox("only", member(f"{workspace}/of-image".lstrip("/")))
-        absolute, relative = (client.command(["ls"], image=layout.path, cwd=cwd, hold=True) for cwd in (workspace, "."))
-    absolute.release()
-    relative.release()
-    assert absolute.wait(100).logs() == "of-image\n"
-    assert "starts in the image's" in absolute.logs(stream="stderr")
-    assert relative.wait(100).tasks()[0].exit_code == 126
 
 
 def test_a_directory_above_the_agents_is_the_hosts(client, cluster, image):
@@ -668,13 +550,12 @@ def test_slurms_commands_need_no_bash_and_the_images_variables_win(ctl, image, t
         "-o logs/%x.out",
     ],
 )
-def test_a_slurm_log_is_on_the_host_and_has_the_images_warnings(ctl, client, image, tmp_path, options):
+def test_a_slurm_log_is_on_the_host(ctl, image, tmp_path, options):
     (tmp_path / "code").mkdir()
     words = options.replace("-o TOP", f"--chdir=code -o {tmp_path}").split()
     app = "--container-image=" + image("workingdir=/app")
-    job = ctl("sbatch", "--parsable", "--wait", app, "-Jown", *words, "--wrap", "echo done; touch /data/model").stdout
-    assert re.fullmatch("depalma: the task starts .*\ndone\n", (tmp_path / "logs/own.out").read_text())
-    assert "are not kept: /data/model;" in client.job(int(job)).tasks()[0].warnings[0]
+    ctl("sbatch", "--wait", app, "-Jown", *words, "--wrap", "echo done")
+    assert (tmp_path / "logs/own.out").read_text() == "done\n"
 
 
 def test_a_slurm_job_that_starts_in_the_image_finds_its_submit_directory(ctl, image, tmp_path):
@@ -686,22 +567,21 @@ def test_a_slurm_job_that_starts_in_the_image_finds_its_submit_directory(ctl, im
 
 @pytest.fixture
 def submit_directory() -> Iterator[Path]:
-    """`tmp_path` may lie in /dev/shm, which is no part of an image."""
-    with tempfile.TemporaryDirectory(dir="/tmp") as top:
+    """`tmp_path` may lie in /dev/shm, which is no part of an image, or in /tmp, which is writable there."""
+    with tempfile.TemporaryDirectory(dir="/var/lib") as top:
         Path(top, "jobs").mkdir()
         yield Path(top, "jobs")
 
 
 @pytest.mark.parametrize("has_own_files_there", [False, True])
 @pytest.mark.usefixtures("image")  # for its cache
-def test_files_beside_the_submit_directory_are_named(ctl, client, tmp_path, submit_directory, has_own_files_there):
+def test_a_write_beside_the_submit_directory_fails(ctl, tmp_path, submit_directory, has_own_files_there):
     layout = Layout(tmp_path / "image")
     layout.add_busybox("only", *FILES, member(f"{submit_directory}/own"[1:] if has_own_files_there else "own"))
-    line = "cd $SLURM_SUBMIT_DIR; pwd; touch ../result"
+    line = "cd $SLURM_SUBMIT_DIR; pwd; ! touch ../result"
     options = f"--container-image={layout.path}", "--container-workdir=/app", "--output=out", "--error=none"
-    job = ctl("sbatch", "--parsable", "--wait", *options, "--wrap", line, cwd=submit_directory).stdout
+    ctl("sbatch", "--wait", *options, "--wrap", line, cwd=submit_directory)
     assert ((submit_directory / "out").read_text() == f"{submit_directory}\n") != has_own_files_there
-    assert re.search("are not kept: .*/result;", client.job(int(job)).tasks()[0].warnings[0])
 
 
 def test_another_directory_at_its_path_does_not_pass_for_the_submit_directory(ctl, client, image, tmp_path):
@@ -747,19 +627,6 @@ def test_a_slurm_job_knows_its_user(ctl, image):
     assert ctl("srun", f"--container-image={image(env=['USER=app'])}", *line, env=ann).stdout == "app app\n"
 
 
-def test_an_entry_point_that_reads_slurms_variables_too_early_is_named(ctl, image):
-    entry = ["sh", "-c", 'echo "$SLURM_JOB_NAME $((SLURM_PROCID + 7)) $USER"; LOGNAME=app exec "$@"', "entry"]
-    done = ctl("srun", "-Jfit", f"--container-image={image(entrypoint=entry)}", "--container-entrypoint", "true")
-    assert done.stdout == "fit 7 \n"
-    assert "the entry point does not get SLURM_PROCID, USER, since" in done.stderr
-
-
-def test_a_comparison_counts_as_reading_a_variable_of_slurm(ctl, image):
-    entry = ["sh", "-c", ': $((SLURM_PROCID==0)); exec "$@"', "entry"]
-    done = ctl("srun", f"--container-image={image(entrypoint=entry)}", "--container-entrypoint", "true")
-    assert "the entry point does not get SLURM_PROCID, since" in done.stderr
-
-
 @pytest.mark.parametrize(
     ("line", "options", "is_told"),
     [
@@ -785,10 +652,8 @@ def test_a_host_may_have_its_scratch_directories_behind_a_link(fresh_cluster, im
     scratch.symlink_to(shutil.move(scratch, tmp_path / "moved"))
     own.restart("h1")
     with own.client() as client:
-        covered = image("workingdir=/app", env=[f"HOME={tmp_path}/moved/home"])
-        job = client.command(shell("echo done >$DEPALMA_SCRATCH/out"), image=covered)
+        job = client.command(shell("echo done >$DEPALMA_SCRATCH/out"), image=image("workingdir=/app"))
         assert files_of(job, tmp_path) == {"out": "done\n"}
-        assert f"the host's {tmp_path}/moved covers the image's" in job.logs(stream="stderr")
 
 
 def test_sbatch_in_an_image_says_that_its_job_runs_outside(ctl, image):
@@ -804,12 +669,6 @@ def test_a_slurm_log_follows_a_link_or_falls_back_to_the_scratch_directory(ctl, 
     job = ctl("sbatch", "--parsable", "--wait", *options, "--wrap", "echo one; echo two >&2").stdout
     assert (tmp_path / "disk/err").read_text().endswith("two\n")
     assert files_of(client.job(int(job)), tmp_path) == {"out": "one\n"}
-
-
-def test_the_last_attempt_names_the_files_that_an_earlier_one_has_left_in_the_image(client, image):
-    line = "[ -e ckpt/step ] || { touch ckpt/step /data/best; exit 85; }"
-    job = client.command(shell(line), image=image(), checkpoint="ckpt", checkpoint_exit_code=85).wait(100)
-    assert "in an earlier attempt: files in the image are not kept: /data/best" in job.tasks()[0].warnings[0]
 
 
 def test_the_copy_of_a_slurm_job_treats_a_new_image_as_sbatch_would(ctl, image, tmp_path):
@@ -862,7 +721,8 @@ def test_a_copy_does_not_keep_the_python_of_its_stored_script_in_silence(ctl, im
     archive = image()
     (tmp_path / "train.py").write_text("#!/usr/bin/python3\n")
     ctl("submit", "--hold", "train.py")
-    assert "its stored interpreter" in ctl("submit", "--hold", "--like", "last", "--image", archive).stderr
+    assert "name the script again" in ctl("submit", "--like", "last", "--image", archive, code=5).stderr
+    ctl("submit", "--hold", "--like", "last", "--image", archive, "train.py")
     assert "name the script again" in ctl("submit", "--like", "last", "--python", "/bin/solver", code=5).stderr
     done = ctl("run", "--like", "last", "--python", "/bin/solver", "train.py")
     assert (done.stdout, "interpreter" in done.stderr) == ("system\n", False)
@@ -933,25 +793,6 @@ def test_a_copy_with_edits_keeps_an_image_whose_archive_is_gone(ctl, value, imag
     assert value("show", "last")["asked"]["image"]["packages"] == ["two", "One==2"]
 
 
-def test_a_submission_says_that_the_users_sources_do_not_reach_an_image(
-    ctl, client, image, tmp_path, monkeypatch, caplog
-):
-    (tmp_path / "fit.py").write_text('# /// script\n# dependencies = ["tool"]\n# ///\n')
-    (tmp_path / "fit.py.lock").touch()
-    archive = image()
-    for options in (["--image", archive], ["--like", "last"]):
-        assert "without fit.py.lock" in ctl("submit", "--hold", *options, "fit.py").stderr
-    monkeypatch.setenv("UV_FIND_LINKS", str(tmp_path))
-    client.command(["true"], image=archive, packages=["tool"], hold=True)
-    assert "your UV_FIND_LINKS" in caplog.text
-
-
-def test_many_temporary_files_do_not_hide_a_dropped_result(client, image):
-    line = "cd /tmp; touch $(seq 7000000 7002100); mkdir -p /nfs/run; echo 1 >/nfs/run/model"
-    job = client.command(shell(line), image=image()).wait(100)
-    assert "are not kept: /nfs/run/model;" in "".join(job.tasks()[0].warnings)
-
-
 @pytest.mark.parametrize("cwd", ["/app", "/"])
 def test_thousands_of_written_files_are_outputs_beside_an_input(client, image, tmp_path, cwd):
     (tmp_path / "table").write_text("table\n")
@@ -970,37 +811,8 @@ def test_empty_directories_caches_and_absolute_links_are_kept_but_no_mount_point
     assert (tmp_path / "got/best").read_text() == "9\n"
 
 
-@pytest.mark.parametrize("settings", [(), ("workingdir=/app",)])
-def test_a_script_that_only_the_host_has_is_not_swallowed_in_silence(client, image, settings):
-    for entry_point, is_warned in (("words.sh", True), ("activate", False)):
-        job = client.command(["../lib/job.sh"], image=image(*settings, entrypoint=[entry_point])).wait(100)
-        assert ("may not run its argument ../lib/job.sh" in job.logs(stream="stderr")) == is_warned
-
-
-def test_links_to_what_only_the_host_has_are_named(client, image, tmp_path):
-    for name in ("work/inner", "elsewhere"):
-        (tmp_path / name).mkdir(parents=True)
-    links = {"near": "../elsewhere", "covered": "/data", "own": "inner", "latest": "missing", "null": "/dev/null"}
-    for name, target in (links | {"fast": "/dev/shm/data set"}).items():
-        (tmp_path / "work" / name).symlink_to(target)
-    job = client.command(["true"], image=image(), cwd=os.path.relpath(tmp_path / "work")).wait(100)
-    assert "do not lead to the host's files in an image: covered, fast, near;" in job.logs(stream="stderr")
-
-
-def test_a_task_says_that_the_hosts_directory_stands_for_an_empty_one_of_the_image(client, image):
-    job = client.command(["true"], image=image("workingdir=/app"), cwd="/mnt").wait(100)
-    assert "the image's /mnt is empty, so the task starts in the host's" in job.logs(stream="stderr")
-
-
-def test_an_entry_point_that_is_an_interpreter_is_not_given_the_shell_of_a_script(ctl, image, tmp_path):
-    (tmp_path / "fit.py").touch()
-    for options in ([image(), "--entrypoint", "python3"], [image(entrypoint=["/env/bin/python3.11", "-u"])]):
-        refused = ctl("run", "--image", *options, "fit.py", "a", code=126)
-        assert re.search("python3.* cannot start a shell line or a script.*--entrypoint ''", refused.stderr)
-
-
 def test_an_argument_of_the_given_entry_point_is_not_taken_for_a_missing_program(ctl, image, tmp_path):
     (tmp_path / "fit.sh").write_text("echo fitted")
-    done = ctl("run", "--image", image(), "--entrypoint", "sh", "--input", "fit.sh", "--", "fit.sh")
+    done = ctl("run", "--image", image(), "--entrypoint", "sh", "--cwd", ".", "--", "fit.sh")
     assert done.stdout == "fitted\n"
     assert "PATH" not in done.stderr

@@ -116,7 +116,10 @@ def test_all_processes_see_the_same(in_sandbox, in_image, cluster, top, image, c
     assert "OLDPWD" not in command
     # Python puts the directory of a script on its path. For a function, the worker's copy of the project stands for it.
     for name in ("PATH", "PYTHONPATH", "DEPALMA_PIP_SHARED"):
-        if name in function:
+        if in_image and name == "PYTHONPATH":  # There, a command has its project on the path too.
+            for first in (name, "DEPALMA_PROJECT_PATH"):
+                function[first] = function[first].replace("SLOT.project", "SLOT")
+        elif name in function:
             function[name] = ":".join(entry for entry in function[name].split(":") if "SLOT.project" not in entry)
     assert command == function
 

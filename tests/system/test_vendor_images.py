@@ -177,66 +177,6 @@ def test_a_dependency_does_not_replace_the_vendors_torch(client, image):
     assert "The image keeps torch==2.6.0a0+nv25" in job.tasks()[0].error
 
 
-def test_every_job_says_what_was_replaced(client, image, wait_until):
-    command = ["python3", "-c", "import torch; print(torch.VERSION)"]
-    options = {"image": image, "packages": ["trainer", "torch==2.7"]}
-    warning = "among the added packages, torch 2.7 replaces the image's 2.6.0a0+nv25"
-    for host in DRIVERS:
-        job = client.command(command, on_host=host, **options)
-        assert (output_of(job), job.view().warnings) == ("2.7", (warning,))
-    running = client.command(["python3", "-c", "import signal; signal.pause()"], **options)
-    wait_until(lambda: running.logs(stream="stderr"), lambda text: warning in text)
-    running.cancel()
-
-
-def test_a_job_says_which_other_python_of_its_image_lacks_the_added_packages(client, tmp_path):
-    files = [member("plain-2-py3-none-any.whl", wheel("plain", "2")), *python_and_loaders()]
-    for prefix in ("opt/conda/envs/lab", "opt/pipx/venvs/black"):
-        files += [symlink(f"{prefix}/bin/python3", "/usr/bin/python3"), member(f"{prefix}/lib/python3/site-packages/")]
-    layout = Layout(tmp_path / "layout")
-    layout.add("two", tar_of(member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]'), *files))
-    options = {"image": layout.path, "packages": ["plain"]}
-    (warning,) = client.command(["python3", "-V"], **options).wait(100).view().warnings
-    assert "all go to /usr/bin/python3, and none to /opt/conda/envs/lab/bin/python3 (" in warning
-    chosen = client.command(["python3", "-c", "import plain"], python="/usr/bin/python3", **options)
-    assert (output_of(chosen), chosen.view().warnings) == ("", ())
-
-
-def test_a_command_says_that_the_python_on_its_path_is_not_the_chosen_one(ctl, tmp_path):
-    files = [
-        *python_and_loaders(),
-        symlink("opt/env/bin/python3", "/usr/bin/python3"),
-        symlink("opt/env/bin/python3.11", "/usr/bin/python3"),
-        symlink("usr/bin/python3.11", "python3"),
-        member("opt/env/bin/python", b"a copy, as of `venv --copies`", mode=0o755),
-        member("opt/env/pyvenv.cfg", b"home = /usr/bin"),
-        member("opt/start", b'#!/bin/sh\nexec "$@"', mode=0o755),
-        member("opt/plain-2-py3-none-any.whl", wheel("plain", "2")),
-        member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/opt"]'),
-    ]
-    layout = Layout(tmp_path / "layout")
-    layout.add("two", tar_of(*files))
-    (tmp_path / "fit.py").write_text("")
-
-    def said(python, *words):
-        return ctl("run", "-q", "--image", str(layout.path), "--python", python, *words).stderr
-
-    chosen = "/opt/env/bin/python3"
-    for words in (
-        ["python3 -V"],
-        [f"{chosen} -V; python3 -V"],
-        [str(tmp_path / "fit.py")],
-        ["--entrypoint", "/opt/start", "--with", "plain", "--", "python3", "-V"],
-    ):
-        assert f"`python3` on the task's PATH is /usr/bin/python3, not the {chosen}" in said(chosen, *words)
-    hidden = said("python3.11", "--env", "PATH=/opt/env/bin:/usr/bin", "python3 -V")
-    assert "is /opt/env/bin/python, not the /usr/bin/python3.11 of --python" in hidden
-    assert "does not find the python3.1 of --python" in said("3.1", "--", "python3", "-V")
-    assert said("/usr/bin/python3", "--", "python3", "-V") == ""
-    assert said(chosen, "--env", "PATH=/opt/env/bin", "python3 -V") == ""
-    assert said("env/bin/python3", "--cwd", "/opt", "--env", "PATH=/opt/env/bin", "python3 -V") == ""
-
-
 @pytest.mark.parametrize(
     ("first_line", "is_other"),
     [
@@ -256,76 +196,70 @@ def test_a_package_that_pip_has_installed_in_the_image_is_replaced_whole(client,
     for host in DRIVERS:
         job = client.command(["python3", "-c", program], image=image, packages=["plain==2"], on_host=host)
         assert output_of(job) == "2 None"
-        assert job.view().warnings == ("among the added packages, plain 2 replaces the image's 1",)
+        assert job.view().warnings == ()
 
 
-@pytest.mark.parametrize(("package", "module"), [("plain==2", "plain"), ("trainer", "trainer")])
-def test_a_job_says_that_its_entry_point_may_hide_the_added_packages(client, tmp_path, package, module):
-    of_image = zipfile.ZipFile(io.BytesIO(wheel("plain", "1")))
+def test_a_named_version_replaces_the_vendors_build_without_a_warning(client, image):
+    command = ["python3", "-c", "import torch; print(torch.VERSION)"]
+    job = client.command(command, image=image, packages=["trainer", "torch==2.7"])
+    assert (output_of(job), job.logs(stream="stderr"), job.view().warnings) == ("2.7", "", ())
+
+
+@pytest.fixture(scope="module")
+def hiding(tmp_path_factory) -> dict[str, object]:
+    """The options of a job that adds `plain` 2 to an image with version 1 in /opt/p, and in a second environment."""
+    site = run("/usr/bin/python3", "-c", "import sysconfig; print(sysconfig.get_path('purelib', 'venv', {'base': ''}))")
     layer = tar_of(
         *python_and_loaders(),
-        *(member(f"usr/lib/python3/dist-packages/{name}", of_image.read(name)) for name in of_image.namelist()),
-        *(member(f"{name}-2-py3-none-any.whl", wheel(name, "2")) for name in ("plain", "trainer")),
+        *(member(str(path)[1:], path.read_bytes()) for path in Path("/usr/lib").glob("python3*/lib-dynload/*.so")),
+        member("plain-2-py3-none-any.whl", wheel("plain", "2")),
         member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]'),
-        member("opt/ros/setup", b'#!/bin/sh\nexport PYTHONPATH=/opt/ros; exec "$@"', mode=0o755),
-        member(f"opt/ros/{module}.py", b"VERSION = 'ros'"),
+        member("opt/p/plain.py", b"VERSION = 1"),
+        member("opt/p/main.py", b"import plain"),
+        member("opt/setup", b'#!/bin/sh\nexport PYTHONPATH=/opt/p; exec "$@"', mode=0o755),
+        member("opt/activate", b'#!/bin/sh\nexport PATH=/opt/env/bin:$PATH; exec "$@"', mode=0o755),
+        symlink("opt/env/bin/python3", "/usr/bin/python3"),
+        member("opt/env/pyvenv.cfg", b"home = /usr/bin"),
+        member(f"opt/env{site.strip()}/plain.py", b"VERSION = 1"),
     )
-    layout = Layout(tmp_path / "layout")
-    layout.add("ros", layer, config=("entrypoint=/opt/ros/setup",))
-    command = ["python3", "-c", f"import {module}; print({module}.VERSION)"]
-
-    hidden = client.command(command, image=layout.path, packages=[package])
-    assert output_of(hidden) == "ros"
-    (warning,) = hidden.view().warnings
-    assert "if the entry point changes PYTHONPATH or activates another Python" in warning
-    assert ("plain 2 replaces the image's 1" in warning) == (module == "plain")
-
-    direct = client.command(command, image=layout.path, packages=[package], entrypoint="")
-    assert output_of(direct) == "2"
-    assert "entry point" not in "".join(direct.view().warnings)
+    layout = Layout(tmp_path_factory.mktemp("hiding") / "layout")
+    layout.add("hiding", layer, config=("workingdir=/opt/p", "cmd=python3", "cmd=main.py"))
+    return {"image": layout.path, "packages": ["plain"]}
 
 
-def test_a_job_says_which_files_and_programs_of_its_image_are_covered(client, tmp_path):
-    site = run("/usr/bin/python3", "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip("/\n")
-    old = zipfile.ZipFile(io.BytesIO(wheel("plain", "1", module="shared")))
-    other = zipfile.ZipFile(io.BytesIO(wheel("other", "1", module="shared")))
-    files = {f"{site}/{name}": each.read(name) for each in (old, other) for name in each.namelist()}
-    files |= dict.fromkeys(("usr/local/bin/solve", "usr/local/bin/same", "usr/bin/tool"), b"old")
-    scripts = {"scripts/solve": "new", "scripts/same": "old", "scripts/tool": "new", "scripts/added": "new"}
-    layer = tar_of(
-        *python_and_loaders(),
-        *(member(path, data, mode=0o755) for path, data in files.items()),
-        member("plain-2-py3-none-any.whl", wheel("plain", "2", data=scripts)),
-        member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]'),
-    )
-    layout = Layout(tmp_path / "layout")
-    layout.add("programs", layer)
-    (warning,) = client.command(["python3", "-V"], image=layout.path, packages=["plain==2"]).wait(100).view().warnings
-    assert warning.split("; ") == [
-        "among the added packages, plain 2 replaces the image's 1",
-        "plain 2 hides the image's /usr/bin/tool on PATH",
-        "plain 2 overwrites the image's /usr/local/bin/solve",
-        f"the installation removes the image's /{site}/shared.py",
-    ]
+SHOW_PLAIN = ["python3", "-c", "import plain; print(plain.VERSION)"]
 
 
-def test_a_job_says_which_modules_its_own_path_puts_before_the_added_packages(client, tmp_path):
-    files = [member("plain-2-py3-none-any.whl", wheel("plain", "2")), member("opt/p/plain.py", b"VERSION = 1")]
-    files.append(member("opt/p/main.py", b"import plain; print(plain.VERSION)"))
-    settings = member("etc/uv/uv.toml", b'no-index = true\nfind-links = ["/"]')
-    layout = Layout(tmp_path / "layout")
-    layout.add("hiding", tar_of(settings, *files, *python_and_loaders()))
-    command = ["python3", "-c", "import plain; print(plain.VERSION)"]
-    options = {"image": layout.path, "packages": ["plain"]}
-    healthy = client.command(command, env={"PYTHONPATH": ".:src", "HOME": "/tmp"}, **options)
-    assert (output_of(healthy), healthy.view().warnings) == ("2", ())
-    for choice in ({"env": {"PYTHONPATH": "/opt/p"}}, {"cwd": "/opt/p"}):
-        job = client.command(command, **options, **choice)
-        assert output_of(job) == "1"
-        assert "the image's /opt/p/plain.py in place of" in " ".join(job.view().warnings)
+@pytest.mark.parametrize(
+    ("command", "options"),
+    [
+        (SHOW_PLAIN, {"cwd": "/opt", "env": {"PYTHONPATH": "/opt/p"}}),
+        (SHOW_PLAIN, {"cwd": "/opt", "entrypoint": "/opt/setup"}),
+        (SHOW_PLAIN, {"cwd": "/opt", "entrypoint": "/opt/activate"}),
+        (["python3", "/opt/p/main.py"], {"cwd": "/opt"}),
+        ([IMAGE_COMMAND], {}),
+    ],
+)
+def test_an_added_module_that_the_image_hides_fails_the_task(client, hiding, command, options):
+    job = client.command(command, **hiding, **options).wait(100)
+    assert (job.state, job.logs()) == ("failed", "")
+    assert re.search(r"the image's /opt/\S+/plain.py hides the module plain", job.logs(stream="stderr"))
 
-    layout = Layout(tmp_path / "application")
-    layer = tar_of(settings, *files, *python_and_loaders())
-    layout.add("application", layer, config=("workingdir=/opt/p", "cmd=python3", "cmd=-m", "cmd=main"))
-    job = client.command([IMAGE_COMMAND], image=layout.path, packages=["plain"], outputs=["*.txt"])
-    assert "the image's /opt/p/plain.py in place of" in " ".join(job.wait(60).view().warnings)
+
+def test_a_function_gets_an_added_module_or_fails(client, hiding):
+    question = ["__import__('plain').VERSION"]
+    assert list(client.map("builtins:eval", question, **hiding).results(100)) == ["2"]
+    (task,) = client.map("builtins:eval", question, env={"PYTHONPATH": "/opt/p"}, **hiding).wait(100).tasks()
+    assert "hides the module plain" in task.error
+
+
+def test_a_job_that_gets_the_modules_it_means_is_left_alone(client, hiding, tmp_path):
+    (tmp_path / "plain.py").write_text("VERSION = 'own'")
+    for command, options, version in (
+        (SHOW_PLAIN, {"cwd": "/opt"}, "2"),
+        (SHOW_PLAIN, {"cwd": "/opt", "entrypoint": "/opt/activate", "python": "/opt/env/bin/python3"}, "2"),
+        (SHOW_PLAIN, {"inputs": [tmp_path / "plain.py"]}, "own"),
+        (["/opt/env/bin/python3", *SHOW_PLAIN[1:]], {"cwd": "/opt"}, "1"),  # as a tool of the image would
+    ):
+        job = client.command(command, **hiding, **options)
+        assert (output_of(job), job.logs(stream="stderr"), job.view().warnings) == (version, "", ())

@@ -8,12 +8,12 @@ from __future__ import annotations
 import os
 import time
 
-from depalma.agent.images.entry_point import SHELLS
 from depalma.agent.monitor.image_roots import STARTED, STARTER
 from depalma.agent.monitor.process_tree import children, read
 
+_SHELLS = ("sh", "bash", "dash", "ash", "ksh", "zsh")
 #: Programs that stay as the parent of what they start.
-_WRAPPERS = (*SHELLS, "tini", "dumb-init", "catatonit", "micromamba", "pixi", "uv")
+_WRAPPERS = (*_SHELLS, "tini", "dumb-init", "catatonit", "micromamba", "pixi", "uv")
 #: Variables that describe one process. So do those of Depalma.
 _OF_A_PROCESS = ("PWD", "OLDPWD", "SHLVL", "_", "TERM")
 _PAUSE_S = 0.02
@@ -76,7 +76,7 @@ def _runs(pid: int, command: list[str]) -> bool:
 def _interprets(words: list[str], script: str) -> bool:
     """Returns whether words are a lone shell, or end as the script's first line does. Others wrap the script."""
     last = os.path.basename(words[-1])
-    if len(words) == 1 and last in SHELLS:
+    if len(words) == 1 and last in _SHELLS:
         return True
     if not (os.path.isfile(script) and os.access(script, os.R_OK)):
         return False

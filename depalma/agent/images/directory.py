@@ -6,6 +6,7 @@ images/roots/USER/KEY/   the file system of an image, as hard links into its lay
 images/ready/KEY         the image is complete; the file lists its layers, and its time is the last use
 images/documents/        the manifests and configurations of public images (look_ups.py)
 images/work/, locks/     for installations that are under way
+images/form-2            the roots were made in the present way; a new number has them made anew from their layers
 images/unsynced          the boot during which files were written that may not be on the disk yet
 ```
 """
@@ -36,6 +37,7 @@ class ImageDirectory:
         self.ready = self._top / "ready"
         self._work = self._top / "work"
         self._unsynced = self._top / "unsynced"
+        self._form = self._top / "form-2"
 
     def roots_of(self, user: str) -> Path:
         """Returns the directory of a user's images."""
@@ -55,6 +57,8 @@ class ImageDirectory:
         if self._unsynced.exists() and self._unsynced.read_text().strip() != boot_id():
             for path in (self.ready, self.layers, self._unsynced):  # After a power cut, any file may be empty.
                 self.discard(path)
+        if not self._form.exists():
+            self.discard(self.ready)
         self.discard(self._work)
         images = {record.name: record.read_text().split() for record in self.ready.glob("*")}
         for root in list(self._top.glob("roots/*/*")):
@@ -69,6 +73,7 @@ class ImageDirectory:
     def begin_installation(self, user: str) -> Path:
         """Returns a new work directory. From now until `sync`, files are not safe from a power cut (blocks)."""
         self.create(user)
+        self._form.touch()
         if not self._unsynced.exists():
             replace_file(self._unsynced, f"{boot_id()}\n".encode())
         work = self._work / secrets.token_hex(8)

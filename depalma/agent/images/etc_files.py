@@ -60,7 +60,10 @@ def _add_account(name: str, home: str) -> None:
 
 
 def home_of(image_user: str) -> str:
-    """Returns the home directory of the image's user, such as `app` or `1000:1000`. Errors: OSError."""
+    """Returns the home directory of the image's user, such as `app` or `1000:1000`. Errors: OSError.
+
+    Docker gives `/` to a user that the image does not list, but that is read-only here.
+    """
     user = image_user.partition(":")[0] or "0"
     accounts = [row for row in _rows("/etc/passwd") if len(row) == 7]
-    return next((home for name, _, uid, _, _, home, _ in accounts if user in (name, uid)), "/")
+    return next((home for name, _, uid, _, _, home, _ in accounts if user in (name, uid)), "/tmp")

@@ -16,16 +16,11 @@ from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.agent.workers.project_copy import SOURCE_TREE
-from depalma.model.images import (
-    IMAGE_COMMAND,
-    IMAGE_PYTHON,
-    Image,
-    outside_prefix,
-)
+from depalma.model.images import IMAGE_COMMAND, Image, outside_prefix
 from depalma.model.job_paths import OutsideImage
-from depalma.model.jobs import JobSpec, may_get_gpus
+from depalma.model.jobs import JobSpec, has_staged_files, may_get_gpus
 from depalma.model.nesting import JOB_IMAGE
+from depalma.model.ports import NOTEBOOK_TAG
 from depalma.model.submit_directory import starts_beside_files
 
 
@@ -66,7 +61,6 @@ class ImageFeature(Feature):
         only_inside = {name: value for name, value in process.variables.items() if name.startswith(("LD_", "LC_"))}
         variables = {name: value for name, value in process.variables.items() if name not in only_inside}
         passed_on = [*variables, *(["TERM"] if spec.terminal else [])]
-        has_files = starts_beside_files(spec)
         working_directory = for_this_host(image).working_directory
         lacks_command = process.role is Role.COMMAND and list(process.argv) == [IMAGE_COMMAND]
         outside = spec.outside_image or OutsideImage()
@@ -75,24 +69,20 @@ class ImageFeature(Feature):
         launch = self._runtime.launch(image, plan.user, plan.scratch, passed_on)._replace(
             variables=variables_of(image) | only_inside,
             cwd=spec.cwd,
-            prefers_host_cwd=host_cwd is not None,
-            requires_host_cwd=host_cwd is not None and host_cwd.is_required,
-            working_directory=os.path.join("/", working_directory),
-            starts_in_image=bool(working_directory) and not has_files,
+            requires_host_cwd=host_cwd is not None,
+            working_directory=os.path.normpath(os.path.join("/", working_directory)),
+            starts_in_image=_starts_in_image(spec, image),
             is_command=process.role is Role.COMMAND,
-            has_files=has_files,
+            has_files=has_staged_files(spec),
+            may_exit_to_resume=bool(spec.checkpoint_exit_code),
             entry_point=entry_point_of(spec, image),
-            has_own_entry_point=bool(spec.entrypoint),
-            has_image_command=lacks_command and not spec.entrypoint,
-            project_snapshot=variables.get(SOURCE_TREE, ""),
+            is_line=bool(spec.line or spec.script or spec.shell),
             project_directory=spec.project.directory if spec.project else "",
-            outputs=spec.outputs,
             outside_directories=[(outside_prefix(path) + path, path) for path in mounted],
             submit_directory=submit_directory.path if submit_directory else "",
             submit_directory_id=submit_directory.identity if submit_directory else "",
             has_gpus=may_get_gpus(spec),
             joins=process.role is Role.SESSION,
-            chosen_python="" if image.interpreter == IMAGE_PYTHON else image.interpreter,
         )
         argv = _image_command(spec, image) if lacks_command else process.argv
         return process._replace(
@@ -100,6 +90,17 @@ class ImageFeature(Feature):
             variables=variables | launch.environment(),
             cwd="" if spec.cwd else process.cwd,  # It may exist only in the image, so the launcher enters it.
         )
+
+
+def _starts_in_image(spec: JobSpec, image: Image) -> bool:
+    """Returns whether the tasks of a job start in the working directory of its image. Errors: OSError."""
+    if spec.cwd:
+        return False
+    # Slurm's options choose the directory of a script, and a notebook shows the files of its job.
+    has_own_directory = spec.outside_image is not None or NOTEBOOK_TAG in spec.tags
+    if not has_own_directory and (entry_point_of(spec, image) or spec.argv == (IMAGE_COMMAND,)):
+        return True
+    return bool(for_this_host(image).working_directory) and not starts_beside_files(spec)
 
 
 def _image_command(spec: JobSpec, image: Image) -> Sequence[str]:

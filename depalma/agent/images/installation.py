@@ -20,9 +20,8 @@ from depalma.agent.images import tools
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.launcher import CANNOT_ENTER, HOST
 from depalma.agent.images.orders import ORDER, PROGRESS, ROOT, UnpackOrder
-from depalma.agent.images.runtime import ImageRuntime, variables_of
-from depalma.agent.images.user_warnings import REPLACED_PACKAGES
-from depalma.agent.images.uv_settings import DEFAULT_INDEX, OTHER_PACKAGE
+from depalma.agent.images.package_settings import DEFAULT_INDEX, NO_INDEX
+from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX, UPPER
 from depalma.agent.projects.directory import EXIT_CODES
 from depalma.agent.projects.network_variables import network_variables, withheld_variables
@@ -80,7 +79,7 @@ class ImageInstallation:
         self._work = work
         self._own = own
         self._stem = f"{own}/image-{work.name}"  #: of its files in `own`
-        self._network = network_variables()
+        self._network = {name: value for name, value in network_variables().items() if name != DEFAULT_INDEX}
         self._percent = 0
         self.layers: list[tuple[str, Layer]] = []
 
@@ -173,10 +172,8 @@ class ImageInstallation:
     async def _install_packages(self, archive: Path) -> None:
         """Installs the job's packages inside the image, and writes the changed files to `archive` as a layer."""
         image = self._image
-        # The agent's directory has the same path inside, so the installer can compare the image with its changes.
-        lower, upper = str(self._directory.root_of(self._order.key)), f"{self._stem}{ROOT_SUFFIX}/{UPPER}"
-        clause = self._unused_index()
-        arguments = [tools.UV, image.interpreter, f"/{REPLACED_PACKAGES}", clause, lower, upper, *image.packages]
+        index = NO_INDEX if DEFAULT_INDEX in withheld_variables() else os.environ.get(DEFAULT_INDEX, "")
+        arguments = [tools.UV, image.interpreter, index, *image.packages]
         command = [tools.PYTHON, "-I", "-m", "depalma.agent.images.package_installer", *arguments]
         done = await self._run_inside(command, _INSTALL_FOR_S)
         if done.exit_code:
@@ -186,26 +183,16 @@ class ImageInstallation:
                 summary += f"; the agent's {', '.join(withheld)} cannot be used, since an image gets no login"
             raise NotInstalled("host" if os.strerror(errno.ENOSPC) in done.output else kind, done.output + summary)
         packed = f"{self._stem}.tar"
-        command = [sys.executable, "-I", "-S", _PACKER, upper, packed]
+        command = [sys.executable, "-I", "-S", _PACKER, f"{self._stem}{ROOT_SUFFIX}/{UPPER}", packed]
         done = await self._run_in_sandbox(command, {}, _INSTALL_FOR_S)
         if done.exit_code:
             raise NotInstalled("host", done.output or done.reason)
         await asyncio.to_thread(_copy_untrusted, packed, archive)
 
-    def _unused_index(self) -> str:
-        """Returns a clause if the agent or the image names an index that the installer does not get; else nothing."""
-        of_image = variables_of(self._image).get(DEFAULT_INDEX, "").rstrip("/")
-        if DEFAULT_INDEX in withheld_variables():
-            cause = f"the agent's {DEFAULT_INDEX} has a login, which an image does not get"
-        elif of_image and self._network.get(DEFAULT_INDEX, of_image).rstrip("/") != of_image:
-            cause = f"the agent's {DEFAULT_INDEX} replaces the image's"
-        else:
-            return ""
-        return f"{cause}, {OTHER_PACKAGE}"
-
     async def _run_inside(self, command: list[str], timeout_s: float) -> HostCommandResult:
         """Runs a program inside the image. Errors: NotInstalled if the image cannot be entered or nothing starts."""
-        launch = self._runtime.launch(self._image, self._user, self._stem, self._network)._replace(cwd="/")
+        launch = self._runtime.launch(self._image, self._user, self._stem, self._network)
+        launch = launch._replace(cwd="/", is_installer=True)
         if authorities := os.environ.get("SSL_CERT_FILE"):
             inside = f"{HOST}/authorities.pem"
             variables = launch.variables | {"SSL_CERT_FILE": inside}

@@ -1,9 +1,8 @@
-"""The program that adds packages to an image: `package_installer UV PYTHON REPORT CLAUSE LOWER UPPER REQUIREMENT...`.
+"""The program that adds packages to an image: `package_installer UV PYTHON INDEX REQUIREMENT...`.
 
 It runs inside the image, with the agent's Python. Left alone, uv replaces whatever does not satisfy a dependency, and a
 vendor's `torch 2.6.0a0+abc` does not satisfy `torch>=2.6`. So such builds are pinned unless the user names another
-version, and everything that is replaced is listed in the file REPORT, after the agent's CLAUSE. LOWER and UPPER are
-those of the root's overlay.
+version. The added modules are listed for python_start.py. INDEX is the agent's, which may be empty or `NO_INDEX`.
 """
 
 from __future__ import annotations
@@ -24,8 +23,6 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from depalma.agent.images.covered_files import Overlay, covered_files, programs_on_path
-from depalma.agent.images.hidden_requirements import hidden_requirements
 from depalma.agent.images.installed_packages import (
     Package,
     importable,
@@ -33,24 +30,26 @@ from depalma.agent.images.installed_packages import (
     is_vendor_build,
     parsed_requirement,
     parsed_version,
-    unlisted_modules,
 )
 from depalma.agent.images.launcher import TOOLS
-from depalma.agent.images.other_pythons import other_pythons
-from depalma.agent.images.pip_settings import constraint_lines, unused_index
-from depalma.agent.images.replacements import replacements
-from depalma.agent.images.uv_settings import diverting_settings, replaced_index
+from depalma.agent.images.package_settings import (
+    DEFAULT_INDEX,
+    NO_INDEX,
+    constraint_lines,
+    has_index_for_uv,
+    index_of_pip,
+)
+from depalma.agent.images.python_start import ADDED_MODULES
 from depalma.model.images import IMAGE_PYTHON
 
 _PRINT_FACTS = "import json, sys; print(json.dumps([sys.executable, sys.prefix, sys.version_info[:3], sys.path]))"
 #: An extra by which a placeholder is told from a real package.
 _PLACEHOLDER_MARK = "depalma-placeholder"
 _NO_SOLUTION = "No solution found"
-_NAMED_PYTHONS = 8
 
 
 class UvFailed(Exception):
-    """The text is what uv has printed."""
+    """The text is what uv has printed, or what it has left undone."""
 
 
 class _Python(NamedTuple):
@@ -63,44 +62,37 @@ class _Python(NamedTuple):
 class PackageInstaller:
     """Adds packages to one Python. `work` is an empty directory."""
 
-    def __init__(self, uv: str, interpreter: str, work: Path, overlay: Overlay) -> None:
-        self._overlay = overlay
+    def __init__(self, uv: str, interpreter: str, work: Path, agent_index: str = "") -> None:
         self._uv_program = uv
         self._work = work
         self._python = _ask_python(interpreter)
+        self._index = "" if has_index_for_uv() else index_of_pip(self._python.prefix) or agent_index
         self._image_packages = self._installed()
         self._image_constraints = list(filter(self._applies, constraint_lines(self._python.prefix)))
 
-    def add(self, texts: Sequence[str]) -> list[str]:
-        """Installs requirements. Returns what has happened to the image. Errors: UvFailed, OSError."""
-        unlisted = unlisted_modules(self._search_path(), self._image_packages)
-        programs = programs_on_path()
+    def add(self, texts: Sequence[str]) -> dict[str, str]:
+        """Installs requirements. Returns the `outermost_modules` that the job has to get. Errors: UvFailed, OSError."""
         with self._placeholders(importable(self._image_packages).values()):
             self._install_with_pins(texts)
-        search_path = self._search_path()
-        before, after = self._image_packages, installed_packages(search_path)
-        replaced = list(replacements(before, after, unlisted, search_path))
-        of_files = covered_files(self._overlay, programs, before, after, replaced)
-        of_settings = [*diverting_settings(), *replaced_index(), *unused_index(self._python.prefix)]
-        unmet = [*self._overridden(texts), *hidden_requirements(texts, before, after, search_path, self._applies)]
-        return [*of_settings, *unmet, *(each.clause for each in replaced), *of_files]
+        installed = self._installed()
+        added = [package for package in installed if package not in self._image_packages]
+        for named in filter(None, map(parsed_requirement, filter(self._applies, texts))):
+            suitable = [package for package in installed if package.name == named.name and _meets(package, named)]
+            if not suitable:
+                raise UvFailed(f"{named} was not installed, because the image's settings for uv overrule it.\n")
+            # uv sees only its own directory, and installs nothing if a copy there will do.
+            if importable(installed)[named.name] not in suitable:
+                added.insert(0, suitable[0])
+        return {name: stem for package in added for name, stem in package.outermost_modules().items()}
 
-    def _overridden(self, texts: Sequence[str]) -> Iterator[str]:
-        """Yields a clause for each named version in place of which uv has installed or kept another."""
-        versions = {name: each.version for name, each in importable(self._image_packages).items()} | self._versions()
-        for each in filter(None, map(parsed_requirement, filter(self._applies, texts))):
-            version = versions.get(each.name, "")
-            if not each.url and parsed_version(version) and _asks_for_other(each, versions):
-                yield f"{each} is not installed, because the image's settings for uv choose {version}"
-
-    def _applies(self, text: str, extra: str = "") -> bool:
-        """Returns False if a requirement's marker names another extra, or a platform or Python that the image lacks."""
+    def _applies(self, text: str) -> bool:
+        """Returns False if a requirement's marker names an extra, or a platform or Python that the image lacks."""
         requirement = parsed_requirement(text)
         if requirement is not None and requirement.marker is not None:
             major, minor, micro = self._python.version
             versions = {"python_version": f"{major}.{minor}", "python_full_version": f"{major}.{minor}.{micro}"}
             with suppress(ValueError, KeyError):  # uv ignores a comparison that has no meaning.
-                return requirement.marker.evaluate(versions | {"extra": extra})
+                return requirement.marker.evaluate(versions | {"extra": ""})
         return True
 
     def _install_with_pins(self, texts: Sequence[str]) -> None:
@@ -184,6 +176,8 @@ class PackageInstaller:
     def _install(self, texts: Sequence[str], constraints: Sequence[str], *options: str) -> None:
         file = self._work / "constraints.txt"
         file.write_text("\n".join(constraints), "utf-8")
+        if self._index == NO_INDEX:
+            options = "--no-index", *options
         try:
             # Tasks cannot keep the bytecode that they compile, so it is made once here.
             self._uv("install", "--quiet", "--compile-bytecode", f"--constraints={file}", *options, "--", *texts)
@@ -210,6 +204,8 @@ class PackageInstaller:
 
     def _uv(self, command: str, *arguments: str) -> str:
         variables = os.environ | {"UV_BREAK_SYSTEM_PACKAGES": "1", "UV_CACHE_DIR": str(self._work / "cache")}
+        if self._index not in ("", NO_INDEX):
+            variables[DEFAULT_INDEX] = self._index  # On the command line, anybody could read a login.
         variables.pop("UV_CONSTRAINT", None)  # Its files are among the image's constraints.
         variables.pop("UV_LINK_MODE", None)  # Symbolic links would lead into the cache, which is removed.
         variables.pop("UV_EXCLUDE", None)  # The job would lack packages that it names or needs.
@@ -229,6 +225,11 @@ def _asks_for_other(requirement: Requirement, versions: dict[str, str]) -> bool:
     installed = versions.get(requirement.name)
     is_satisfied = installed is not None and requirement.specifier.contains(installed, prereleases=True)
     return bool(requirement.url or (requirement.specifier and not is_satisfied))
+
+
+def _meets(package: Package, requirement: Requirement) -> bool:
+    """Returns whether a package satisfies a requirement. A version that cannot be compared is taken to do so."""
+    return parsed_version(package.version) is None or requirement.specifier.contains(package.version, prereleases=True)
 
 
 def _advice(output: str, constraints: Sequence[str]) -> str:
@@ -261,15 +262,7 @@ def _write_placeholder(package: Package, directory: Path) -> None:
             wheel.writestr(f"{stem}.dist-info/{name}", "\n".join(lines) + "\n")
 
 
-def _unreached_pythons(executable: str) -> Iterator[str]:
-    """Yields a clause if the job's command may run another Python than the one that has got the packages."""
-    if found := list(other_pythons(executable)):
-        more = f" or {len(found) - _NAMED_PYTHONS} more" if found[_NAMED_PYTHONS:] else ""
-        others = " or ".join(found[:_NAMED_PYTHONS]) + more
-        yield f"all go to {executable}, and none to {others} (name the one that the job uses with --python)"
-
-
-def main(uv: str, interpreter: str, report: str, clause: str, lower: str, upper: str, *requirements: str) -> None:
+def main(uv: str, interpreter: str, agent_index: str, *requirements: str) -> None:
     """Exits with the reason if the packages cannot be added."""
     try:
         python = _ask_python(interpreter)
@@ -277,11 +270,10 @@ def main(uv: str, interpreter: str, report: str, clause: str, lower: str, upper:
             sys.exit(f"packages cannot be added to {python.prefix}; build the image with its Python outside of /tmp")
         # The image's TMPDIR may be a directory that becomes part of the layer.
         with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as work:
-            replaced = PackageInstaller(uv, interpreter, Path(work), Overlay(lower, upper)).add(requirements)
-        if interpreter == IMAGE_PYTHON:  # Otherwise the user has chosen among the image's.
-            replaced = [*_unreached_pythons(python.executable), *replaced]
-        if text := "; ".join(filter(None, (clause, *replaced))):
-            Path(report).write_text(text, "utf-8", "backslashreplace")
+            modules = PackageInstaller(uv, interpreter, Path(work), agent_index).add(requirements)
+        choice = "" if interpreter == IMAGE_PYTHON else "chosen"
+        lines = os.path.realpath(python.prefix), choice, *map(" ".join, modules.items())
+        Path(ADDED_MODULES).write_bytes(os.fsencode("".join(f"{line}\n" for line in lines)))
     except (UvFailed, OSError, subprocess.CalledProcessError) as error:
         sys.exit(str(error).rstrip() or 1)
 

@@ -10,10 +10,10 @@ import sys
 import tarfile
 
 #: What the launcher has written, and temporary files.
-LEFT_OUT = (".depalma", "dev", "proc", "sys", "tmp", "etc/hosts", "etc/resolv.conf", "etc/passwd", "etc/group")
+_LEFT_OUT = (".depalma", "dev", "proc", "sys", "tmp", "etc/hosts", "etc/resolv.conf", "etc/passwd", "etc/group")
 
 
-def is_opaque(directory: str) -> bool:
+def _is_opaque(directory: str) -> bool:
     """Returns whether a directory of an overlay's upper one hides all that the image has at its path."""
     return "user.overlay.opaque" in os.listxattr(directory)
 
@@ -24,9 +24,9 @@ def pack(upper: str, target: str) -> None:
 
         def translated(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
             path = os.path.join(upper, member.name)
-            if member.name in LEFT_OUT:
+            if member.name in _LEFT_OUT:
                 return None
-            if member.ischr() or (member.isdir() and is_opaque(path)):
+            if member.ischr() or (member.isdir() and _is_opaque(path)):
                 directory, name = os.path.split(member.name)
                 archive.addfile(tarfile.TarInfo(os.path.join(directory, f".wh.{name}")))
             return None if member.ischr() else member

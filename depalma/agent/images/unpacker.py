@@ -26,6 +26,7 @@ from depalma.agent.images.launcher import TOOLS
 from depalma.agent.images.layers import unpack_layer
 from depalma.agent.images.merging import MergedLayers
 from depalma.agent.images.orders import ARCHIVE, ORDER, PROGRESS, ROOT, SIZE, UnpackOrder
+from depalma.agent.images.python_start import ADDED_MODULES, PROJECT_PATH
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
 from depalma.agent.projects.directory import EXIT_CODES
 from depalma.images.errors import ImageError, TransferFailed
@@ -43,6 +44,12 @@ _SITE_PACKAGES = re.compile(r".*/lib(?:64)?/(python3[.0-9]*t?)/(?:site|dist)-pac
 #: A line of a `.pth` file. A Python may have several site directories, as on Debian, and the first adds the lent ones.
 #: Depalma and cloudpickle keep their place, since the cloudpickle of apt may be too old for functions.
 _PUT_LENT_LAST = f"import sys; sys.path.sort(key=lambda entry: str(entry).startswith('{TOOLS}/python'))"
+#: Another such line. An import would load the package `depalma`, of which the image may have its own.
+_RUN_PYTHON_START = (
+    f"import os, sys; ('{PROJECT_PATH}' in os.environ or os.path.exists('{ADDED_MODULES}')) "
+    f"and sys.version_info >= (3, 6) and [exec(file.read(), dict(__name__='__main__')) or file.close() "
+    f"for file in [open('{TOOLS}/site-packages/depalma/agent/images/python_start.py', 'rb')]]"
+)
 
 
 class Unpacker:
@@ -133,7 +140,7 @@ class Unpacker:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     def _lend_depalma(self, directories: list[str]) -> None:
-        """Lets each Python of the image import Depalma, behind its own packages."""
+        """Lets each Python of the image import Depalma, behind its own packages, and run python_start.py."""
         for site in filter(None, map(_SITE_PACKAGES.fullmatch, directories)):
             # Mode `x` follows no link, and changes no file that other images share.
             with (
@@ -141,6 +148,7 @@ class Unpacker:
                 open(f"{self._work}/{ROOT}{site[0]}/zz_depalma.pth", "x") as file,
             ):
                 file.write(f"{TOOLS}/site-packages\n{TOOLS}/{site[1]}/site-packages\n{_PUT_LENT_LAST}\n")
+                file.write(f"{_RUN_PYTHON_START}\n")
 
 
 def main() -> int:

@@ -7,14 +7,11 @@ is moved to its scratch directory afterwards, where it is treated like the files
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Container, Mapping
 from time import process_time
 from typing import TYPE_CHECKING
 
-from depalma.agent.images.rival_modules import rival_warning
-from depalma.model.nesting import JOB_IMAGE, JOB_PROJECT
-from depalma.shipping import loading
+from depalma.model.nesting import JOB_PROJECT
 
 if TYPE_CHECKING:
     from depalma.files.walker import Found
@@ -52,20 +49,6 @@ class ProjectCopy:
         self._look_s = process_time() - began_s
         shutil.rmtree(self.top, ignore_errors=True)  # of a worker with this number that ended with its lease
         self._restore(self._originals)
-        self._rival_warning: str | None = None
-
-    def rival_warning(self) -> str:
-        """Returns the warning of an image's modules that may win over the project's; or nothing.
-
-        The task's variables and working directory must be set.
-        """
-        if JOB_IMAGE not in os.environ:
-            return ""
-        if self._rival_warning is None:  # All jobs of a worker have the same image and PYTHONPATH.
-            # The modules that came with a call may be only part of a package.
-            search_path = [entry for entry in sys.path[1:] if entry not in loading.directories]
-            self._rival_warning = rival_warning(self._tree, [self.top, self._scratch], search_path)
-        return self._rival_warning
 
     def clean(self, took_s: float) -> None:
         """Moves new and changed files to the scratch directory, and puts the originals back. Errors: OSError.

@@ -6,7 +6,9 @@ import stat
 import subprocess
 import sys
 
+from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import KEPT_NOTE, LOWER, ROOT_SUFFIX, UPPER
+from depalma.agent.monitor.kept_files import KeptFiles
 
 KEEP = """
 import sys
@@ -74,3 +76,18 @@ def test_a_mere_copy_leaves_no_empty_directory(tmp_path):
 
 def test_a_copy_in_the_place_of_a_link_is_kept(tmp_path):
     assert (keep_copy_of_weights(tmp_path, "current") / "current/weights").read_text() == "weights"
+
+
+def test_a_link_in_the_scratch_directory_leads_no_file_out_of_it(tmp_path):
+    scratch, root = tmp_path / "0", tmp_path / f"0{ROOT_SUFFIX}"
+    for path in (scratch, tmp_path / "data set", root / UPPER / "app/data"):
+        path.mkdir(parents=True)
+    (root / KEPT_NOTE).symlink_to("/app")
+    (scratch / "data").symlink_to(tmp_path / "data set")
+    (root / UPPER / "app/data/new").write_text("written")
+    kept = KeptFiles(ImageChanges(str(scratch)))
+
+    list(kept.keep())
+
+    assert (os.listdir(tmp_path / "data set"), (scratch / "image-files/data/new").read_text()) == ([], "written")
+    assert "has written data/new in the image's /app" in kept.problem()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from depalma.api.image_copies import completed_changes
+from depalma.api.problems import Problem
 from depalma.api.software_warnings import software_warnings
 from depalma.model import JobSpec
 from depalma.model.images import Image
@@ -27,9 +28,10 @@ def test_a_function_needs_its_python_in_a_new_image_too_but_a_command_does_not()
 
 
 @pytest.mark.parametrize("earlier", [ON_HOST, IN_IMAGE, IN_PROJECT])
-def test_a_function_gets_a_warning_where_nothing_checks_its_python(earlier):
+def test_a_function_is_refused_where_nothing_checks_its_python(earlier):
     for copy in (SHARED_PYTHON, {"project": Project(python="3.13")}, {"image": Image("new")}):
-        assert "sent from Python 3.12" in said(earlier, copy, "function")
+        with pytest.raises(Problem, match=r"sent from Python 3\.12"):
+            said(earlier, copy, "function")
     for copy in (earlier, IN_PROJECT):
         assert said(earlier, copy, "function") == ""
 

@@ -1,6 +1,5 @@
-"""A submission says which of the user's settings do not reach the packages that are added to an image."""
+"""A submission is refused if settings that hosts do not read would choose the packages for an image."""
 
-import os
 import subprocess
 import sys
 
@@ -8,18 +7,23 @@ import pytest
 import tomli_w
 
 from depalma.client.project.request import ProjectRequest
-from depalma.client.unused_package_settings import unused_settings_warning
+from depalma.client.unused_package_settings import refuse_unused_settings
+from depalma.errors import ConfigError
 
 INDEX = "https://ann:secret@lab.example/simple"
 EXPLICIT = f'[[tool.uv.index]]\nname = "lab"\nurl = "{INDEX}"\nexplicit = true\n'
 
 
+def refusal(request: ProjectRequest, script=None) -> str:
+    try:
+        refuse_unused_settings(request, script)
+    except ConfigError as error:
+        return str(error)
+    return ""
+
+
 @pytest.fixture
-def asked(tmp_path, monkeypatch) -> ProjectRequest:
-    for name in [name for name in os.environ if name.startswith(("UV_", "PIP_"))]:
-        monkeypatch.delenv(name)
-    monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
-    monkeypatch.setenv("UV_CONFIG_FILE", str(tmp_path / "of-the-user.toml"))
+def asked(tmp_path) -> ProjectRequest:
     return ProjectRequest(here=str(tmp_path), packages=("Lab_Tool>=1",), image="debian:12")
 
 
@@ -30,7 +34,6 @@ def asked(tmp_path, monkeypatch) -> ProjectRequest:
         ("uv.toml", tomli_w.dumps({"pip": {"extra-index-url": [INDEX]}}), "your project's settings"),
         ("pyproject.toml", f'[[tool.uv.index]]\nurl = "{INDEX}"', "your project's settings"),
         ("pyproject.toml", EXPLICIT + '[tool.uv.sources]\nlab-tool = {index = "lab"}', "your project's settings"),
-        ("of-the-user.toml", f'[[index]]\nurl = "{INDEX}"', "of-the-user.toml"),
         ("requirements.txt", f"--extra-index-url {INDEX}\ntool", "the indexes of requirements.txt"),
         ("pyproject.toml", f'[[tool.poetry.source]]\nurl = "{INDEX}"', "the sources of pyproject.toml"),
         ("requirements.txt", "tool\n-e .", ""),
@@ -38,22 +41,12 @@ def asked(tmp_path, monkeypatch) -> ProjectRequest:
         ("pyproject.toml", EXPLICIT + '[tool.uv.sources]\ntorch = {index = "lab"}', ""),
         ("pyproject.toml", "[tool.uv]\npackage = false", ""),
         ("uv.toml", "damaged", ""),
-        ("of-the-user.toml", "damaged", ""),
     ],
 )
 def test_a_file_that_chooses_packages_is_named(asked, tmp_path, file, text, named):
     (tmp_path / file).write_text(text)
-    warning = unused_settings_warning(asked._replace(script_metadata=""), tmp_path / "fit.py")
-    assert (named in warning, bool(warning), "secret" in warning) == (True, bool(named), False)
-
-
-@pytest.mark.parametrize(
-    ("variable", "named"), [("UV_INDEX", "your UV_INDEX,"), ("PIP_EXTRA_INDEX_URL", "pip's extra")]
-)
-def test_a_variable_is_named_if_packages_are_added(asked, monkeypatch, variable, named):
-    monkeypatch.setenv(variable, INDEX)
-    assert named in unused_settings_warning(asked)
-    assert unused_settings_warning(asked._replace(packages=())) == ""
+    said = refusal(asked._replace(script_metadata=""), tmp_path / "fit.py")
+    assert (named in said, bool(said), "secret" in said) == (True, bool(named), False)
 
 
 def test_the_check_needs_no_library_that_a_task_lacks():
@@ -65,4 +58,11 @@ def test_the_check_needs_no_library_that_a_task_lacks():
 
 def test_the_sources_of_a_script_are_named(asked):
     metadata = 'dependencies = ["tool"]\n[tool.uv.sources]\ntool = {git = "https://lab.example/tool"}'
-    assert "the script's [tool.uv]" in unused_settings_warning(asked._replace(packages=(), script_metadata=metadata))
+    assert "the script's [tool.uv]" in refusal(asked._replace(packages=(), script_metadata=metadata))
+
+
+def test_exact_versions_and_addresses_leave_nothing_to_choose(asked, tmp_path):
+    (tmp_path / "uv.toml").write_text(tomli_w.dumps({"index-url": INDEX}))
+    exact = "tool==1", "other @ https://lab.example/other.whl", "https://lab.example/third.whl"
+    assert refusal(asked._replace(packages=exact)) == ""
+    assert "'more==VERSION'" in refusal(asked._replace(packages=(*exact, "more")))

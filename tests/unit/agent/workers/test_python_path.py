@@ -6,16 +6,19 @@ import os
 import sys
 from itertools import product
 
+import pytest
+
 from depalma.agent.workers.python_path import PythonPath
 
 
-def test_each_mix_of_entries_keeps_its_order_over_several_tasks(tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_project", [True, False])
+def test_each_mix_of_entries_keeps_its_order_over_several_tasks(tmp_path, monkeypatch, has_project):
     monkeypatch.chdir(tmp_path)
     for entries in product(["/a", "/b/", ".", "src", "", f"{tmp_path}/src"], repeat=4):
-        python_path = PythonPath(":".join(entries))
+        python_path = PythonPath(":".join(entries), has_project=has_project)
         with monkeypatch.context() as patch:
             patch.setattr(sys, "path", ["/code", "/site"])
-            python_path.add_absolute_entries(project=str(tmp_path))
+            python_path.add_absolute_entries(project=str(tmp_path) if has_project else "")
             for _task in range(2 if python_path.has_relative_entries else 0):
                 python_path.add_relative_entries()
             found = list(dict.fromkeys(sys.path))
@@ -23,7 +26,7 @@ def test_each_mix_of_entries_keeps_its_order_over_several_tasks(tmp_path, monkey
         assert found == ["/code", *dict.fromkeys(map(os.path.abspath, entries)), "/site"], entries
 
 
-def test_a_loaded_module_that_hides_one_of_a_relative_entry_is_named(tmp_path, monkeypatch):
+def test_a_loaded_module_that_hides_one_of_a_relative_entry_fails_the_call(tmp_path, monkeypatch):
     (tmp_path / "pytest.py").touch()
     (tmp_path / "not_loaded.py").touch()
     (tmp_path / "json").mkdir()  # A mere directory would lose to the library anyway.
@@ -33,3 +36,5 @@ def test_a_loaded_module_that_hides_one_of_a_relative_entry_is_named(tmp_path, m
     python_path.add_relative_entries()
 
     assert python_path.imported_earlier() == ["pytest"]
+    with pytest.raises(RuntimeError, match="already imported pytest"):
+        python_path.check_imported()

@@ -1,4 +1,4 @@
-"""Reads the settings that an image gives pip, such as NGC's `/etc/pip/constraint.txt`. uv would ignore them."""
+"""Reads an image's constraints and its index. uv would ignore those for pip, such as NGC's `constraint.txt`."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ import configparser
 import contextlib
 import os
 import re
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
-from depalma.agent.images.uv_settings import OTHER_PACKAGE
-
+DEFAULT_INDEX = "UV_DEFAULT_INDEX"
+#: Stands for an agent's index with a login, which an image does not get. PyPI may have other packages of its names.
+NO_INDEX = "none"
 _INCLUDE = re.compile(r"(?:-c|-r|--constraint|--requirement)[=\s]*(\S+)")
-_INDEXES_OF_UV = ("UV_DEFAULT_INDEX", "UV_INDEX", "UV_INDEX_URL", "UV_EXTRA_INDEX_URL")
 _COMMENT_OR_HASHES = re.compile(r"(^|\s)(#|--hash).*")
 
 
@@ -24,13 +25,23 @@ def constraint_lines(prefix: str) -> Iterator[str]:
         yield from _lines(name, Path(), seen)
 
 
-def unused_index(prefix: str) -> Iterator[str]:
-    """Yields a clause if pip has an index of its own. It does not quote the address, which may hold a login."""
-    first = os.environ.get("PIP_INDEX_URL") or _configured(prefix, "index-url")
-    extra = os.environ.get("PIP_EXTRA_INDEX_URL") or _configured(prefix, "extra-index-url")
-    of_uv = " ".join(os.environ.get(name, "") for name in _INDEXES_OF_UV)
-    if any(address.rstrip("/") not in of_uv for address in f"{first} {extra}".split()):
-        yield f"the image's index for pip is not used, {OTHER_PACKAGE}"
+def index_of_pip(prefix: str) -> str:
+    """Returns the index that the image gives pip in place of PyPI; empty if there is none."""
+    return os.environ.get("PIP_INDEX_URL") or _configured(prefix, "index-url")
+
+
+def has_index_for_uv() -> bool:
+    """Returns whether the image gives uv an index in place of PyPI. A variable of ours would overrule it."""
+    of_user = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    directories = of_user, *(os.environ.get("XDG_CONFIG_DIRS") or "/etc/xdg").split(":"), "/etc"
+    named = os.environ.get("UV_CONFIG_FILE")
+    for file in [named] if named else ["uv.toml", *(f"{directory}/uv/uv.toml" for directory in directories)]:
+        with contextlib.suppress(OSError, ValueError):  # uv reports a file that is damaged.
+            settings = tomllib.loads(Path(file).read_text("utf-8"))
+            has_default = any(one.get("default") for one in settings.get("index", ()) if isinstance(one, dict))
+            if has_default or "index-url" in settings or "index-url" in settings.get("pip", {}):
+                return True
+    return bool(os.environ.get(DEFAULT_INDEX) or os.environ.get("UV_INDEX_URL"))
 
 
 def _configured(prefix: str, name: str) -> str:
