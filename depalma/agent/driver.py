@@ -330,7 +330,7 @@ class Agent:
         self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
         self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
         meters = self._progress, self._gpus, self._hanging, runner.scratch_meter
-        notes = AttemptNotes(runner, self._staging), ImageWarnings(self._root, self.deliver)
+        notes = AttemptNotes(runner, self._staging), ImageWarnings(self.deliver)
         self._outdated_monitor = OutdatedMonitor(core, runner, self._host_commands, self._replace_monitor)
         sampler.listeners = self._outdated_monitor, self._idle_tasks, *checkpoints, *notes, *meters
 

@@ -75,7 +75,7 @@ def enter_view(view: dict[str, str], id_map: int = -1) -> None:
         elif os.path.exists(path):
             _mount(os.devnull, path, "", _BIND)
     for path in covers:
-        _make_read_only(path)  # Otherwise a task could write there, and silently lose the files.
+        make_read_only(path)  # Otherwise a task could write there, and silently lose the files.
     os.umask(umask)
 
 
@@ -168,7 +168,7 @@ def show(source: int, path: str, access: str, id_map: int = -1) -> None:
     if not mapped:
         _mount(f"/proc/self/fd/{source}", path, "", _BIND | _RECURSIVE)
     if access == READ:
-        _make_read_only(path)
+        make_read_only(path)
 
 
 def _bind_mapped(source: int, path: str, id_map: int) -> None:
@@ -180,7 +180,8 @@ def _bind_mapped(source: int, path: str, id_map: int) -> None:
     call("syscall", _MOVE_MOUNT, tree, b"", _AT_CWD, os.fsencode(path), _MOVE_FROM_EMPTY_PATH, about=about)
 
 
-def _make_read_only(path: str) -> None:
+def make_read_only(path: str) -> None:
+    """Makes the mount at a path read-only, but not the mounts below it. Errors: OSError."""
     kept = os.statvfs(path).f_flag & (_NO_DEVICES | _NO_EXEC)  # the kernel refuses to drop these
     _mount("", path, "", _REMOUNT | _BIND | _READ_ONLY | _NO_SUID | kept)
 

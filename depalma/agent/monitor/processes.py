@@ -582,7 +582,7 @@ class Monitor:
             if process.status and not self.has_agent:
                 self.stopping = AGENT_DIED  # The process around the sandbox was killed, so its tasks may still live.
         self.suspender.forget(process.key)
-        image_problem, warning = self.slot_directories.leave_image(process)
+        image_problem, warning = self.slot_directories.leave_image(process), ""
         status = process.status or 0
         doubts = (
             last_filters.cut_output_warning(process.cut_filters) if process.cut_filters else "",

@@ -34,7 +34,6 @@ from depalma.agent.monitor.cgroups import GROUPS, ControlGroups, TaskGroup
 from depalma.agent.monitor.fork_exec import RESET, ChildMessages, Program, append_to, closed, leave_spare, told
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.image_roots import LAUNCH, ROOT_SUFFIX
-from depalma.agent.monitor.image_search import ImageSearch, lost_files_warning
 from depalma.agent.monitor.kept_files import KeptFiles
 from depalma.agent.monitor.lifeline import DEADLINE
 from depalma.agent.monitor.messages import ExecRequest, SpawnRequest
@@ -75,10 +74,6 @@ SKIPPED_COMMAND = (
     "if stderr names no other cause, leave the entry point out with --entrypoint '', "
     "or give it plain arguments after -- (a single one with spaces or a shell's signs counts as a shell line); "
     "with sbatch and srun, drop --container-entrypoint"
-)
-SPLIT_STATE = (
-    "the task has written files in its image instead of those of the same names that it resumes from; "
-    "write its outputs to $DEPALMA_SCRATCH, and its checkpoint to $DEPALMA_CHECKPOINT"
 )
 
 
@@ -315,30 +310,25 @@ class SlotDirectories:
         process.keeping = process.keeping or process.kept_files.keep()
         return all(time.monotonic() < until_s for _ in process.keeping)
 
-    def leave_image(self, process: SpawnedProcess) -> tuple[str, str]:
-        """Saves the files that a command has written into its image, and warns on its stderr of those that are lost.
+    def leave_image(self, process: SpawnedProcess) -> str:
+        """Saves the files that a command has written into its image.
 
-        It also fails a command that its entry point has not run, or whose state lies in two places. Returns an error
-        and a warning; each may be empty.
+        It fails a command that its entry point has not run, or whose files have no place. Returns that error, if any.
         """
         changes, kept_files = process.image_changes, process.kept_files
         if changes is None or kept_files is None:
-            return "", ""
+            return ""
         self.keep_image_files(process, until_s=math.inf)  # Steps are left only when all tasks have been killed.
-        lost = ImageSearch(changes).lost_files()
-        warnings = list(filter(None, (kept_files.set_aside_warning(), lost_files_warning(lost) if lost else "")))
-        for line in warnings:
-            output_pipes.add_to_stderr(os.fsencode(f"depalma: {line}\n"), process.pipes)
-        warning = "; ".join(warnings)
         if process.status is None or not os.WIFEXITED(process.status):
-            return "", warning
+            return ""
         if changes.has_skipped_command():
             process.status = process.status or 126 << 8
-            return SKIPPED_COMMAND, warning
-        if kept_files.has_split_state():
+            return SKIPPED_COMMAND
+        if problem := kept_files.problem():
             process.status = 1 << 8  # Any other code may be the one that asks to run again.
-            return SPLIT_STATE, warning
-        return "", warning
+        elif process.status and (hint := changes.hint()):
+            output_pipes.add_to_stderr(os.fsencode(f"depalma: {hint}\n"), process.pipes)
+        return problem
 
     def finish(self, process: SpawnedProcess) -> str:
         """Clears an ended command's slot for the next one: moves its spooled output and its scratch files away.

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 
+from depalma.agent.images.python_start import PROJECT_PATH
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import IMPORT_VARIABLES, Source
@@ -41,7 +42,7 @@ class ProjectFeature(Feature):
         pip_directory = "" if plan.has_own_root else self._runtime.pip_directory  # An image has its own pip.
         plan.variables.set(Source.TASK, {PIP_DIRECTORY: pip_directory, PIP_PYTHON: ""})
         plan.scratch_suffixes += attempt_packages.SUFFIX, COPY_SUFFIX
-        plan.variables.withhold(JOB_PROJECT, SOURCE_TREE)  # They may describe the task that submitted the job.
+        plan.variables.withhold(JOB_PROJECT, SOURCE_TREE, PROJECT_PATH)  # They may describe the submitting task.
         project = plan.spec.project
         if project is None:
             return
@@ -90,6 +91,13 @@ class ProjectFeature(Feature):
             # A worker keeps modules from call to call, so they come from its own copy even if a call has another.
             # The directory of the caller was on the caller's path too.
             top, import_paths = workers_copy, (project.directory, *import_paths)
-        if import_paths:
+        if plan.has_own_root:  # An image may hold an older copy of the project.
+            paths = project.directory, "", *project.import_paths
+            first = dict.fromkeys(os.path.normpath(f"{top}/{path}") for path in paths)
+            # The job's relative entries lead to its own files too, so they keep their place.
+            own = [entry for entry in plan.spec.env.get("PYTHONPATH", "").split(":") if not os.path.isabs(entry)]
+            variables.prepend(Source.TASK, "PYTHONPATH", *own, *first)
+            variables.set(Source.TASK, {PROJECT_PATH: ":".join(first)})
+        elif import_paths:
             variables.append(Source.TASK, "PYTHONPATH", *(os.path.normpath(f"{top}/{path}") for path in import_paths))
             variables.prepend(Source.TASK, "PATH", f"{top}/{OWN_PACKAGES}/bin")

@@ -37,20 +37,13 @@ if "depalma" not in sys.modules:  # Started by file name.
         sys.path.append(package_root)
 
 from depalma.agent.monitor import attempt_packages, scratch_links
-from depalma.agent.monitor.image_roots import OWN_DIRECTORY
 from depalma.agent.workers import argument_files, child_process, outcomes, worker_job
 from depalma.agent.workers.argument_files import read_item, read_whole
-from depalma.agent.workers.dropped_files import DroppedFiles
 from depalma.agent.workers.environment import Environment
 from depalma.agent.workers.kept_objects import drop_kept_state
 from depalma.agent.workers.messages import MESSAGE_BYTES, Outcome, WorkerTask
 from depalma.agent.workers.output_pipes import WorkerOutput, prepare_streams
 from depalma.agent.workers.project_copy import SOURCE_TREE, ProjectCopy
-from depalma.agent.workers.python_path import (
-    EMPTY_ENTRY_WARNING,
-    IMPORTED_EARLIER_WARNING,
-    may_hold_unseen_modules,
-)
 from depalma.agent.workers.usage import UsageMeter
 from depalma.agent.workers.worker_job import WorkerJob
 from depalma.model.function_names import find
@@ -117,7 +110,6 @@ class Worker:
         self._task_variables: dict[str, str] = {}  #: of the last task
         self._pip_variables: dict[tuple[str | None, str], dict[str, str]] = {}  #: by `WorkerJob.search_paths`
         self._trashed = 0
-        self._dropped = DroppedFiles(self.scratch) if os.path.isdir(OWN_DIRECTORY) else None
         #: a time in the past: while the scratch directory has it, it is empty, which spares listing it
         self._empty_at_ns = int(time() - 3600) * 10**9 + self.pid
         self._isolated: IsolatedTasks | None = None
@@ -242,8 +234,6 @@ class Worker:
     def _answer(self, task: WorkerTask, outcome: Outcome, usage: tuple[float, int] | None, started_at: float) -> None:
         """Moves an ended task's output and files to their places, and sends its outcome to the agent."""
         ref = task.job, task.task, task.attempt
-        if self._dropped is not None and (warning := self._dropped.after_call()):
-            self._warn(task, warning, "dropped")
         wrote = False
         if self._output.end_task():
             wrote = self._output.keep(f"{self.root}/output/{task.job}/{task.task}.{task.attempt}")
@@ -314,8 +304,8 @@ class Worker:
         job, argument = self.jobs[task.job_key], task.argument
         self._enter_task(task, job)
         if task.job != self._job_of_last_call:
+            job.python_path.check_imported()
             self._job_of_last_call = task.job
-            self._warn_of_imports(task, job)
         source_results.begin_task(task.source_results)
         if task.path:
             argument = read_item(task.path, task.item) if task.item >= 0 else read_whole(task.path)
@@ -369,8 +359,6 @@ class Worker:
             job.python_path.add_absolute_entries(project=project, last=attempt_packages.site_of(self.scratch))
         loading.enter(self.root, job.user_code)
         self._entered, self._task_variables = job, {}
-        if self._dropped is not None:
-            self._dropped.begin_job()
         if job.log_levels != self._log_levels.applied:
             self._log_levels.apply(job.log_levels)
 
@@ -394,17 +382,6 @@ class Worker:
             raise RuntimeError(f"working directory {directory}: {error.strerror}") from None
         if job.python_path.has_relative_entries:
             job.python_path.add_relative_entries()
-
-    def _warn_of_imports(self, task: WorkerTask, job: WorkerJob) -> None:
-        """Warns a job's first task in this worker if it may get other modules than its user expects."""
-        if self._project is not None and (warning := self._project.rival_warning()):
-            self._warn(task, warning, "warning")
-        if job.python_path.has_relative_entries and (names := job.python_path.imported_earlier()):
-            self._warn(task, IMPORTED_EARLIER_WARNING.format(names[0]), "warning")
-        is_in_project = self._project is not None and job.cwd.startswith(self.scratch)
-        misses_directory = job.python_path.has_unfollowed_empty_entry and not is_in_project
-        if misses_directory and may_hold_unseen_modules(job.cwd or self.scratch):
-            self._warn(task, EMPTY_ENTRY_WARNING, "warning")
 
     def _renew_scratch(self, keep: str) -> bool:
         """Gives the next task an empty scratch directory. Returns whether files went to `keep` or the trash."""

@@ -8,6 +8,7 @@ from typing import Any
 
 from depalma.agent.monitor.same_directory import is_shared
 from depalma.agent.workers.messages import CALLER_PYTHON
+from depalma.agent.workers.project_copy import SOURCE_TREE
 from depalma.agent.workers.python_path import PythonPath
 from depalma.model.function_names import find
 from depalma.model.in_task import CHECKPOINT_VARIABLE
@@ -27,7 +28,7 @@ class WorkerJob:
         self.checkpoint: str = self.environment.get(CHECKPOINT_VARIABLE, "")
         python_path = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), python_path
-        self.python_path = PythonPath(python_path)
+        self.python_path = PythonPath(python_path, has_project=SOURCE_TREE in self.environment)
         self.caller_python: str = self.environment.get(CALLER_PYTHON) or results.PYTHON
         self._directory_id = self.environment.pop(_SUBMIT_DIR_ID, "") if self.cwd else ""  #: until it was found
         self._umask = self.environment.pop(_SUBMIT_UMASK, "")

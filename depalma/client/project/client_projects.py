@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from depalma.client import functions
 from depalma.client.api_call import ApiCall
 from depalma.client.credentials import log_warning
-from depalma.client.image_directory import host_cwd, image_cwd_warning
+from depalma.client.image_directory import host_cwd
 from depalma.client.image_packages import with_more_packages
 from depalma.client.named_jobs import spare_sources
 from depalma.client.project.request import (
@@ -193,7 +193,7 @@ class ClientProjects:
             from depalma.client.images import ImageSender
 
             if request.packages:
-                _warn_of_unused_settings(request)
+                _refuse_unused_settings(request)
             image = ImageSender(self._cluster, run, self._tell).send(request)
             self._images[request] = image, time.time(), version
         return image
@@ -280,19 +280,16 @@ def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
     for platform in image.platforms if image.interpreter == IMAGE_PYTHON else ():
         if problem := python_problem(image, platform.env.get("PYTHON_VERSION", "")):
             raise HostMismatch(problem)
-    if warning := image_cwd_warning(prepared.spec.cwd, was_relative=prepared.was_cwd_relative):
-        _warn_once(warning)
     of_cwd = host_cwd(prepared.spec.cwd, was_relative=prepared.was_cwd_relative)
     return replace(prepared, spec=replace(prepared.spec, image=image, python="", host_cwd=of_cwd))
 
 
-def _warn_of_unused_settings(request: ProjectRequest) -> None:
+def _refuse_unused_settings(request: ProjectRequest) -> None:
     try:
-        from depalma.client.unused_package_settings import unused_settings_warning
+        from depalma.client.unused_package_settings import refuse_unused_settings
     except ImportError:  # A task with another version of Python than its agent's gets fewer libraries.
         return
-    if warning := unused_settings_warning(request):
-        _warn_once(warning)
+    refuse_unused_settings(request)
 
 
 def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:

@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from depalma.client import submit_directory
-from depalma.client.image_directory import host_cwd, image_cwd_warning
+from depalma.client.image_directory import host_cwd
 from depalma.client.job_fields import OptionError, new_job_fields
 from depalma.client.job_inputs import is_job_or_task, split_inputs
 from depalma.client.project.request import paths_from_top
@@ -23,12 +23,7 @@ from depalma.ctl.spec.flags import given_values
 from depalma.files import whole_files
 from depalma.model.images import Image
 from depalma.model.jobs import OPTIONS, DataVersion, JobSpec, Project
-from depalma.model.submit_directory import starts_beside_files
 
-_STARTS_IN_IMAGE = (
-    "despite --in-scratch, a command without files starts in its image's working directory; "
-    "to leave that, begin it with `cd $DEPALMA_SCRATCH`"
-)
 #: For a script that would have run in the directory where it is submitted.
 _RUNS_IN_SCRATCH = (
     "note: with --checkpoint it runs in a scratch directory. Send the files that it needs with --input, "
@@ -116,12 +111,6 @@ def build_spec(
         cwd, was_relative = spec.get("cwd", ""), "cwd" in spec and options["cwd"][0] != "/"
         if of_cwd := host_cwd(cwd, was_relative=was_relative):
             spec["host_cwd"] = of_cwd
-        if warning := image_cwd_warning(cwd, was_relative=was_relative):
-            session.warn(warning)
-        gets_files_later = job.script or data or options.get("inputs") or "checkpoint" in spec  # `job` lacks these.
-        has_files = gets_files_later or starts_beside_files(job)
-        if options.get("in_scratch") and not has_files and any(one.working_directory for one in image.platforms):
-            session.warn(_STARTS_IN_IMAGE)
     if project is not None:
         spec["project"] = project
         spec |= paths_from_top(project.directory, spec.get("outputs", ()), spec.get("checkpoint", ""))

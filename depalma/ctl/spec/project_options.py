@@ -116,7 +116,7 @@ def image_of(
         if inherited := _image_of_task(given, defaults=defaults):
             if not is_plain:
                 added = request_in_image(inherited, default_options(), given)._replace(script_metadata=metadata)
-                _warn_of_unused_settings(session, added, script)
+                _refuse_unused_settings(added, script)
                 inherited = with_more_packages(inherited, added)
             return replace(inherited, python="")
         if is_plain and inherited_project():
@@ -125,7 +125,7 @@ def image_of(
         if request is None or not request.image:
             return None
         request = request._replace(script_metadata=metadata)
-        _warn_of_unused_settings(session, request, script)
+        _refuse_unused_settings(request, script)
         if options.get("image") is None and (earlier := earlier_job(options).image):
             return with_new_packages(earlier, request)
         if not upload:
@@ -136,12 +136,11 @@ def image_of(
         return session.upload(lambda: sender.send(request))
 
 
-def _warn_of_unused_settings(session: CliSession, request: ProjectRequest, script: Script | None) -> None:
+def _refuse_unused_settings(request: ProjectRequest, script: Script | None) -> None:
     if request.packages or request.script_metadata:
-        from depalma.client.unused_package_settings import unused_settings_warning
+        from depalma.client.unused_package_settings import refuse_unused_settings
 
-        if warning := unused_settings_warning(request, script.path if script else None):
-            session.warn(warning)
+        refuse_unused_settings(request, script.path if script else None)
 
 
 def _image_of_task(given: Mapping[str, Any], *, defaults: bool) -> Image | None:
