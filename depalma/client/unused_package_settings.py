@@ -34,7 +34,8 @@ def refuse_unused_settings(request: ProjectRequest, script: Path | None = None) 
 
     `script` is the file that has the request's inline metadata.
     """
-    names = {package_name(package) for package in packages_of(request) if not is_exact(package)}
+    packages = packages_of(request)
+    names = set(map(package_name, packages)).difference(map(package_name, filter(is_exact, packages)))
     if names and (unused := list(_unused_settings(request, script, names))):
         raise ConfigError(
             f"packages for an image are chosen without {' or '.join(unused)}, so the job may get other ones than you "

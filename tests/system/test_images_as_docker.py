@@ -378,6 +378,8 @@ def test_a_script_behind_an_entry_point_starts_in_the_image_and_its_files_are_ke
     (tmp_path / "job.sh").write_text("#!/bin/sh\necho $ACTIVE $PWD >score\n")
     done = ctl("submit", "-q", "--wait", "--image", image("workingdir=/app", entrypoint=["prepare"]), "job.sh")
     assert files_of(client.job(int(done.stdout)), tmp_path) == {"score": "yes /app\n"}
+    (tmp_path / "main.sh").write_text("echo newer")
+    assert "has another main.sh" in ctl("run", "--like", "last", code=126).stderr
 
 
 def test_a_task_that_fails_away_from_its_files_is_told_where_they_are(ctl, image, tmp_path):

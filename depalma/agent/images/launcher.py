@@ -106,7 +106,7 @@ def _create(launch: Launch) -> list[str]:
         driver = HostDriver(DRIVER)
         lent |= driver.mounts()
     here, etc_files = os.getcwd(), EtcFiles()
-    if here != "/" and not launch.starts_in_image and not _is_within(here, shared):
+    if here != "/" and not _is_within(here, shared):
         shared.append(here)  # The job runs in the directory from which it was submitted.
     if launch.requires_host_cwd and not os.path.isdir(launch.cwd):
         _fail(_CANNOT_START, f"the working directory {launch.cwd} cannot be entered: this host has no such directory")
@@ -234,12 +234,16 @@ def _protect(launch: Launch, variables: dict[str, str], shared: list[str]) -> No
         _note(launch, f"{UNKEPT_NOTE}{number}", path)
 
 
-def _check_start_in_image(launch: Launch, variables: dict[str, str]) -> None:
-    """Fails a command that starts away from its job's files if a relative path or an import could get an older one."""
+def _check_start_in_image(launch: Launch, variables: dict[str, str], of_host: str) -> None:
+    """Fails a command that starts away from its job's files if a relative path or an import could get an older one.
+
+    `of_host` is where it would start without an image, which for a script may be its caller's directory.
+    """
     directory, scratch = launch.working_directory, variables["DEPALMA_SCRATCH"]
     checkpoint = os.path.realpath(variables.get("DEPALMA_CHECKPOINT", os.devnull))
     remedy = "to start among them, give the whole command with --entrypoint ''"
-    for of_job in filter(os.path.isdir, variables.get(PROJECT_PATH, scratch).split(":")):
+    of_project = variables.get(PROJECT_PATH, scratch).split(":")
+    for of_job in filter(os.path.isdir, dict.fromkeys((of_host, *of_project))):
         if path := first_namesake(of_job, ".", checkpoint):
             _fail(
                 _CANNOT_START,
@@ -289,13 +293,14 @@ def main(command: list[str]) -> NoReturn:
             variables = _join(launch)
             _enter_directory(cwd)
         else:
+            of_host = os.getcwd()
             shared = _create(launch)
             variables = _variables(launch)
             _enter_directory(cwd)
             if not launch.is_installer:
                 _protect(launch, variables, shared)
-            if launch.starts_in_image and launch.has_files:
-                _check_start_in_image(launch, variables)
+            if launch.starts_in_image and launch.has_files and is_in_image("."):
+                _check_start_in_image(launch, variables, of_host)
             if launch.entry_point:
                 command = _with_entry_point(launch, command, variables)
             _note(launch, PID_NOTE, str(os.getpid()))

@@ -63,6 +63,6 @@ def test_the_sources_of_a_script_are_named(asked):
 
 def test_exact_versions_and_addresses_leave_nothing_to_choose(asked, tmp_path):
     (tmp_path / "uv.toml").write_text(tomli_w.dumps({"index-url": INDEX}))
-    exact = "tool==1", "other @ https://lab.example/other.whl", "https://lab.example/third.whl"
+    exact = "tool==1", "Tool", "other @ https://lab.example/other.whl", "https://lab.example/third.whl"
     assert refusal(asked._replace(packages=exact)) == ""
     assert "'more==VERSION'" in refusal(asked._replace(packages=(*exact, "more")))
