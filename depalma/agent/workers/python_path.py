@@ -55,10 +55,12 @@ class PythonPath:
         directories = [os.path.abspath(entry) for entry in self._entries if not os.path.isabs(entry)]
         found = []
         for name, module in sys.modules.copy().items():
-            if "." in name or name.startswith("_") or loading.is_shipped(name):
+            # Depalma has to be the agent's, wherever the job has another.
+            if "." in name or name.startswith("_") or name == "depalma" or loading.is_shipped(name):
                 continue
             own = PathFinder.find_spec(name, directories)
-            if own and own.origin and own.origin != getattr(module, "__file__", own.origin):
+            file = own and own.origin and getattr(module, "__file__", None)
+            if own and own.origin and file and os.path.realpath(own.origin) != os.path.realpath(file):
                 first = PathFinder.find_spec(name)
                 if first and first.origin == own.origin:
                     found.append(name)

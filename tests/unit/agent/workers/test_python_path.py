@@ -29,6 +29,7 @@ def test_each_mix_of_entries_keeps_its_order_over_several_tasks(tmp_path, monkey
 def test_a_loaded_module_that_hides_one_of_a_relative_entry_fails_the_call(tmp_path, monkeypatch):
     (tmp_path / "pytest.py").touch()
     (tmp_path / "not_loaded.py").touch()
+    (tmp_path / "depalma.py").touch()
     (tmp_path / "json").mkdir()  # A mere directory would lose to the library anyway.
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", ["/code", *sys.path])
