@@ -587,7 +587,7 @@ class Monitor:
             if process.status and not self.has_agent:
                 self.stopping = AGENT_DIED  # The process around the sandbox was killed, so its tasks may still live.
         self.suspender.forget(process.key)
-        image_problem, warning = self.slot_directories.leave_image(process)
+        image_problem, warning = self.slot_directories.leave_image(process), ""
         status = process.status or 0
         lost_output = self._finish_output(process)
         # The slot is cleared even if the process did not start, since the inputs may be there already.

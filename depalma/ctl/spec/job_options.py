@@ -12,7 +12,7 @@ import click
 import msgspec
 
 from depalma.client import submit_directory
-from depalma.client.image_directory import host_cwd, image_cwd_warning
+from depalma.client.image_directory import host_cwd
 from depalma.client.job_fields import OptionError, new_job_fields
 from depalma.client.job_inputs import is_job_or_task, split_inputs
 from depalma.client.project.request import paths_from_top
@@ -101,8 +101,6 @@ def build_spec(
         spec["image"] = image
         if of_cwd := host_cwd(cwd, was_relative=was_relative):
             spec["host_cwd"] = of_cwd
-        if warning := image_cwd_warning(cwd, was_relative=was_relative):
-            session.warn(warning)
     if project is not None:
         spec["project"] = project
         spec |= paths_from_top(project.directory, spec.get("outputs", ()), spec.get("checkpoint", ""))
