@@ -17,6 +17,7 @@ REMOVED = (
     r"commands: depalmactl (run|notebook) --(after-each|pack|task-start-within)",
     r"commands: depalmactl notebook --(backoff|code-index|in-scratch|max-output|resume-on-timeout)",
     r"commands: depalmactl notebook --(retries|retry-exit-code|timeout-retries)",
+    r"environment: depalma DEPALMA_(GANG_|GPU|PORT_)",  # only prefixes in the source; the variables stay
     r"http: GET /v1/submissions",
     r"http: POST /v1/(agent/left-files|data/\{\w*\}/from-job) answer\.warning",
     r"http: GET /v1/masters answer\.feature_level",

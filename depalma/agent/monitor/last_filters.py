@@ -41,11 +41,6 @@ def are_finishing(orphans: Collection[int], waited_s: float) -> bool:
     return has_input_ended or may_be_ending or is_catching_up
 
 
-def only_prints(pid: int) -> bool:
-    """Returns whether a process is a filter that writes no file, so that an early end of its input can do no harm."""
-    return _reads_pipe(pid) and not _write_files([pid])
-
-
 def _write_files(pids: Collection[int]) -> bool:
     return any(not path.startswith("/dev/") for path in written_by(pids))
 

@@ -11,8 +11,7 @@ import os
 import signal
 from collections.abc import Mapping
 
-from depalma.agent.monitor import last_filters, process_tree
-from depalma.agent.monitor.clock import boottime
+from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.spawner import FORK_SERVER, NO_TASKS, SpawnedProcess, marker
 from depalma.agent.monitor.task_limits import LimitExceeded
 from depalma.agent.monitor.unkillable import UnkillableProcesses
@@ -62,24 +61,6 @@ class Orphans:
         command.left_running = tuple(sorted(names.union(command.left_running)))
         if command.kill_at is None or command.lingers_since_s:  # It has ended by itself.
             command.cut_files += _written_files(command)
-
-    def let_filters_print(self, command: SpawnedProcess) -> bool:
-        """Kills what an ended command has left, but for the filters that only print. Returns whether to wait for those.
-
-        After `exec > >(grep loss)`, a monitor in the background keeps the pipe open, and `grep` keeps its last lines.
-        """
-        alive = {pid: now.ppid for pid in command.pids() if (now := process_tree.stat(pid)) and now.state != "Z"}
-        filters = set(filter(last_filters.only_prints, alive))
-        if command.has_only_filters or not filters or filters == alive.keys():
-            return False
-        self.note_what_is_left(command)
-        command.left_running = tuple(sorted(set(command.left_running) - set(map(process_tree.name, filters))))
-        # All stop before any dies, or `gzip >out.gz` would take its writer's death for the end of complete data.
-        for number in (signal.SIGSTOP, signal.SIGKILL):
-            for pid in (pid for pid in reversed(alive) if pid not in filters):  # children first
-                process_tree.send(pid, alive[pid], number)
-        command.has_only_filters, command.lingers_since_s = True, boottime()
-        return True
 
     def forget(self, pid: int) -> None:
         """Stops counting a process as an orphan, since it was reaped or has turned out to be a forked worker."""

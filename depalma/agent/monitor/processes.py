@@ -504,8 +504,7 @@ class Monitor:
             return False
         if not command.lingers_since_s:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
-        waited_s = boottime() - command.lingers_since_s
-        return last_filters.are_finishing(command.orphans, waited_s) or self.orphans.let_filters_print(command)
+        return last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s)
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.

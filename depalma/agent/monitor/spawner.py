@@ -105,7 +105,6 @@ class SpawnedProcess:
         "ended_at",
         "exec_processes",
         "exec_task",
-        "has_only_filters",
         "image_changes",
         "in_submit_dir",
         "is_saving",
@@ -171,7 +170,6 @@ class SpawnedProcess:
         self.relay: SpawnedProcess | None = None  #: copies its output to files that may hang
         self.left_running: tuple[str, ...] = ()  #: see `ProcessExit`
         self.cut_files: tuple[str, ...] = ()  #: see `ProcessExit`
-        self.has_only_filters = False  #: see `Orphans.let_filters_print`
         self.lingers_since_s = 0.0  #: when its main process was found to have ended before others (CLOCK_BOOTTIME)
         self.ended_alone = False  #: no other process of it was there when its main one ended
         self.awaited: list[TaskProcess] = []  #: those that handle its warning or its SIGTERM

@@ -87,7 +87,6 @@ CLOSES_ITS_INPUT = "import os; data = os.read(0, 9); os.close(0); sum(range(10**
         ("exec > >(tac); exec > >(tac); echo all", ()),
         pytest.param(f"echo all > >(exec {sys.executable} -Sc '{CLOSES_ITS_INPUT}')", (), id="input closed"),
         ("exec > >(read -r word; env echo $word); sleep 100 & echo all", ("sleep",)),
-        pytest.param("exec > >(exec tac); sleep 100 & echo all", ("sleep",), id="a monitor keeps its input open"),
     ],
 )
 def test_a_filter_has_some_time_for_the_rest_of_its_input(monitor: Any, script: str, names: tuple[str, ...]) -> None:
@@ -115,7 +114,7 @@ def test_the_file_of_a_filter_that_is_killed_is_named(monitor: Any, script: str,
 
 def test_a_pipe_in_the_background_does_not_take_its_writers_death_for_the_end_of_its_input(monitor: Any) -> None:
     monitor.lease()
-    script = "sleep 100 2>&1 | { cat >new && mv new state; } &"
+    script = "sleep 100 2>&1 | { cat >new; mv new state; } &"
     monitor.spawn(1, "bash", "-c", script, cwd=str(monitor.root))
     assert monitor.exit(1)[0] == 0
     assert not (monitor.root / "state").exists()
