@@ -10,8 +10,8 @@ from typing import Any
 
 from depalma.client.image_packages import is_exact, packages_of
 from depalma.client.project.cache import WatchedFiles
-from depalma.client.project.pip_index import names_index
-from depalma.client.project.request import ProjectRequest, parse_toml, table_at
+from depalma.client.project.pip_index import names_index, pip_setting
+from depalma.client.project.request import ProjectRequest, inherited_image, parse_toml, table_at
 from depalma.client.project.uv_files import read_settings
 from depalma.errors import ConfigError
 from depalma.model.images import package_name
@@ -27,6 +27,7 @@ _CHOOSING_KEYS = (
     "constraint-dependencies",
     "override-dependencies",
 )
+_INDEX_VARIABLES = ("UV_DEFAULT_INDEX", "UV_INDEX", "UV_INDEX_URL", "UV_EXTRA_INDEX_URL")
 
 
 def refuse_unused_settings(request: ProjectRequest, script: Path | None = None) -> None:
@@ -41,6 +42,26 @@ def refuse_unused_settings(request: ProjectRequest, script: Path | None = None) 
             f"packages for an image are chosen without {' or '.join(unused)}, so the job may get other ones than you "
             f"do; name exact versions or addresses, as in '{min(names)}==VERSION' or '{min(names)} @ URL'"
         )
+
+
+def warning_of_own_index(request: ProjectRequest) -> str:
+    """Returns a warning if this machine has an index that the hosts may lack. It may be a mirror, so it is no error."""
+    if inherited_image() or all(map(is_exact, packages_of(request))):
+        return ""
+    watched, found = WatchedFiles(), [f"your {name}" for name in _INDEX_VARIABLES if os.environ.get(name)]
+    of_user = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    named = os.environ.get("UV_CONFIG_FILE")
+    for file in [named] if named else [f"{of_user}/uv/uv.toml", "/etc/uv/uv.toml"]:
+        with suppress(ConfigError):
+            found += [file] if _chooses(watched.toml(Path(file)), ()) else []
+    with suppress(ConfigError):
+        found += [f"pip's {name}" for name in ("index-url", "extra-index-url") if pip_setting(name, watched)]
+    if not found:
+        return ""
+    return (
+        f"packages for an image come from the hosts' index, without {' or '.join(found)}, so the job may get other "
+        "ones than you do; name exact versions, or addresses as in 'NAME @ URL'"
+    )
 
 
 def _unused_settings(request: ProjectRequest, script: Path | None, names: Collection[str]) -> Iterator[str]:

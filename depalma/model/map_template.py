@@ -29,6 +29,9 @@ _UNSUPPORTED = re.compile(
 _BRACED = re.compile(r"(?<![$%])\{([^{}]+?)(?:\.|//|/\.|/)?\}")
 #: What is taken for the name of a column: words, and perhaps a unit, as in `Size (mm)`.
 COLUMN_NAME = re.compile(r"[^\W\d]\w*(?:[ .-]\w+)*(?: \([^()]+\))?")
+_OWN_ARGUMENT = re.compile(r"\$\{?[1-9@*]")
+#: A function or `set` gives these a meaning.
+_GIVES_ARGUMENTS = re.compile(r"\(\s*\)|\b(function|set)\s")
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
 
 
@@ -185,6 +188,15 @@ def _reference(names: Iterable[str], place: _Place) -> str:
     return " ".join(reference if place.quote else f'"{reference}"' for reference in references) or "${_none-}"
 
 
+def refuse_own_arguments(line: str) -> None:
+    """Raises TemplateError if a map's line reads `$1` or `$@`, which would be empty since values come as variables."""
+    if _OWN_ARGUMENT.search(line) and not _GIVES_ARGUMENTS.search(line):
+        for found in _OWN_ARGUMENT.finditer(line):
+            shell = _ShellText()
+            if shell.before_value(before := line[: found.start()]) == before and shell.expands:
+                raise TemplateError(f"the line of a map has no {found[0].replace('{', '')}; write {{}} or {{1}}")
+
+
 def _ends_in_document(line: str) -> bool:
     """Returns whether a word that is appended to a shell line would fall into a here-document."""
     shell = _ShellText()
@@ -258,6 +270,11 @@ class _ShellText:
     def is_in_document(self) -> bool:
         """Whether a here-document has begun and not ended."""
         return any(one in _DOCUMENTS for one in self._open)
+
+    @property
+    def expands(self) -> bool:
+        """Whether the shell would expand a variable here."""
+        return not self._is_in_comment and self._open[-1] not in ("'", "$'", _LITERAL_DOCUMENT)
 
     @property
     def quote(self) -> str:

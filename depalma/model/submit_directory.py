@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from depalma.model.jobs import JobSpec, has_staged_files
+from depalma.model.ports import NOTEBOOK_TAG
 
 #: Variables of a task. The monitor takes the id out when it checks the directory (agent/monitor/submit_directory.py).
 SUBMIT_DIR, SUBMIT_DIR_ID = "DEPALMA_SUBMIT_DIR", "DEPALMA_SUBMIT_DIR_ID"
@@ -55,11 +56,23 @@ def scratch_statement(*, has_project: bool) -> str:
     return "runs in a scratch directory" + (", with a copy of its project" if has_project else "")
 
 
+def _has_entry_point(spec: JobSpec) -> bool:
+    """Returns whether a command is known to start in the directory of its image because of an entry point."""
+    image = spec.image
+    if image is None or spec.cwd or spec.outside_image is not None or NOTEBOOK_TAG in spec.tags:
+        return False
+    if spec.entrypoint is not None:
+        return bool(spec.entrypoint)
+    return not image.skips_entry_point and any(platform.entry_point for platform in image.platforms)
+
+
 def statement_of(spec: JobSpec) -> str:
     """Says where the tasks of a new command run; empty if an absolute `cwd` or an image decides that."""
     directory = spec.submit_directory
     if spec.kind != "command" or (spec.cwd and not may_run_at_caller(spec)):
         return ""
+    if _has_entry_point(spec):
+        return "runs in the working directory of its image, and finds its files in $DEPALMA_SCRATCH"
     if directory is None:
         return "" if spec.image else scratch_statement(has_project=bool(spec.project and spec.project.source))
     if directory.is_shared is None:

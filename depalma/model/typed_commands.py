@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from depalma.model.jobs import JOB_SLOT, Columns, JobSpec
 from depalma.model.map_rows import check_row, row_in
-from depalma.model.map_template import Template
+from depalma.model.map_template import Template, refuse_own_arguments
 
 #: Starts a script that was sent with its job (ctl/spec/script_files.py). The script's name and arguments follow.
 SCRIPT_START = ("/bin/sh", "-c", '. "$DEPALMA_SCRATCH/.depalma/start"')
@@ -40,6 +40,7 @@ def argv_of(
     if argument is None:
         return [*shell, "-c", _as_run(spec, start + spec.line)]
     # The values become variables, and the line keeps no argument: a file that it sources would take that for its own.
+    refuse_own_arguments(spec.line)
     line, variables = template_of(spec).line(row, number or index + 1)
     exports = " ".join(f'{name}="${{{place}}}"' for place, name in enumerate(variables, 1))
     preamble = f"export {exports}; shift {len(variables)}; " if variables else ""

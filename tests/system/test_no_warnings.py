@@ -51,7 +51,7 @@ exit 85
     command: cat number
     inputs: ["job:make"]
 """,
-    "centre.sbatch": """#!/bin/bash -l
+    "centre.sbatch": """#!/bin/bash
 #SBATCH --job-name=solver
 #SBATCH --account=physics
 #SBATCH --partition=compute

@@ -193,7 +193,7 @@ class ClientProjects:
             from depalma.client.images import ImageSender
 
             if request.packages:
-                _refuse_unused_settings(request)
+                _check_package_settings(request)
             image = ImageSender(self._cluster, run, self._tell).send(request)
             self._images[request] = image, time.time(), version
         return image
@@ -284,12 +284,14 @@ def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
     return replace(prepared, spec=replace(prepared.spec, image=image, python="", host_cwd=of_cwd))
 
 
-def _refuse_unused_settings(request: ProjectRequest) -> None:
+def _check_package_settings(request: ProjectRequest) -> None:
     try:
-        from depalma.client.unused_package_settings import refuse_unused_settings
+        from depalma.client.unused_package_settings import refuse_unused_settings, warning_of_own_index
     except ImportError:  # A task with another version of Python than its agent's gets fewer libraries.
         return
     refuse_unused_settings(request)
+    if warning := warning_of_own_index(request):
+        _warn_once(warning)
 
 
 def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:

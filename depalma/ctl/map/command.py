@@ -49,6 +49,7 @@ from depalma.model.map_template import (
     Template,
     TemplateError,
     filled,
+    refuse_own_arguments,
     texts_in_braces,
     unknown_names,
     with_positions,
@@ -287,6 +288,8 @@ def _tasks(given: Command, headings: Row, rows: list[Row], options: Options) -> 
     columns = Columns(count=max(map(len, rows)), names=names, literal_braces=options["literal_braces"])
     try:
         template = Template(given.words, columns, is_line=given.is_shell_line)
+        if given.is_shell_line:
+            refuse_own_arguments(given.words[0])
         if options["tagstring"]:
             Template([options["tagstring"]], Columns(count=columns.count))  # only to check its replacement strings
     except TemplateError as error:

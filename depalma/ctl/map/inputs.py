@@ -128,9 +128,14 @@ def _read(name: str, *, null: bool) -> list[str]:
     if null:
         return data.decode("utf-8", "surrogateescape").removesuffix("\0").split("\0") if data else []
     try:
-        return saved_text.lines(saved_text.decode(data, _shown(name)))
+        return saved_text.lines(_without_empty_end(saved_text.decode(data, _shown(name))))
     except saved_text.BadText as error:
         raise click.UsageError(f"{error} (a list of `find -print0` needs -0, and may have any bytes)") from error
+
+
+def _without_empty_end(text: str) -> str:
+    """Drops the empty lines after the last argument, which editors leave and which shift no task."""
+    return text[: text.find("\n", len(text.rstrip())) + 1 or None]
 
 
 def _bytes_of(name: str, end: bytes) -> bytes:

@@ -169,7 +169,7 @@ _WITHOUT_EFFECT = """S:core-spec= cores-per-socket= hint= B:extra-node-info= gpu
     contiguous network= segment= spread-job switches= consolidate-segments spread-segments stepmgr
     cpu-freq= gpu-freq= power= delay-boot= acctg-freq= profile= extra= v:verbose
     reservation= time-min= tmp= s:oversubscribe k:no-kill? oom-kill-step? get-user-env? propagate? kill-on-invalid-dep=
-    container-writable no-container-mount-home no-container-remap-root"""
+    container-readonly no-container-mount-home no-container-remap-root"""
 WITHOUT_EFFECT = frozenset(_names(_WITHOUT_EFFECT))
 #: Options without a counterpart that can change a result, by their remedy.
 _REFUSED = {
@@ -177,7 +177,7 @@ _REFUSED = {
         "container-mounts= container-mount-home"
     ),
     "each job gets a new copy of its image; build what it needs into the image": (
-        "container-name= container-save= container-readonly container-remap-root"
+        "container-name= container-save= container-writable container-remap-root"
     ),
     "name an image with --container-image": "container= container-id= container-type=",
     "use the local directory $DEPALMA_SCRATCH": "bb= bbf=",

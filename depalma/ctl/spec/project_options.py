@@ -116,7 +116,7 @@ def image_of(
         if inherited := _image_of_task(given, defaults=defaults):
             if not is_plain:
                 added = request_in_image(inherited, default_options(), given)._replace(script_metadata=metadata)
-                _refuse_unused_settings(added, script)
+                _check_package_settings(session, added, script)
                 inherited = with_more_packages(inherited, added)
             return replace(inherited, python="")
         if is_plain and inherited_project():
@@ -125,7 +125,7 @@ def image_of(
         if request is None or not request.image:
             return None
         request = request._replace(script_metadata=metadata)
-        _refuse_unused_settings(request, script)
+        _check_package_settings(session, request, script)
         if options.get("image") is None and (earlier := earlier_job(options).image):
             return with_new_packages(earlier, request)
         if not upload:
@@ -136,11 +136,13 @@ def image_of(
         return session.upload(lambda: sender.send(request))
 
 
-def _refuse_unused_settings(request: ProjectRequest, script: Script | None) -> None:
+def _check_package_settings(session: CliSession, request: ProjectRequest, script: Script | None) -> None:
     if request.packages or request.script_metadata:
-        from depalma.client.unused_package_settings import refuse_unused_settings
+        from depalma.client.unused_package_settings import refuse_unused_settings, warning_of_own_index
 
         refuse_unused_settings(request, script.path if script else None)
+        if warning := warning_of_own_index(request):
+            session.warn(warning)
 
 
 def _image_of_task(given: Mapping[str, Any], *, defaults: bool) -> Image | None:

@@ -7,7 +7,7 @@ import pytest
 import tomli_w
 
 from depalma.client.project.request import ProjectRequest
-from depalma.client.unused_package_settings import refuse_unused_settings
+from depalma.client.unused_package_settings import refuse_unused_settings, warning_of_own_index
 from depalma.errors import ConfigError
 
 INDEX = "https://ann:secret@lab.example/simple"
@@ -66,3 +66,10 @@ def test_exact_versions_and_addresses_leave_nothing_to_choose(asked, tmp_path):
     exact = "tool==1", "Tool", "other @ https://lab.example/other.whl", "https://lab.example/third.whl"
     assert refusal(asked._replace(packages=exact)) == ""
     assert "'more==VERSION'" in refusal(asked._replace(packages=(*exact, "more")))
+
+
+@pytest.mark.parametrize(("variable", "named"), [("UV_INDEX", "your UV_INDEX"), ("PIP_EXTRA_INDEX_URL", "pip's extra")])
+def test_the_index_of_this_machine_is_named_unless_versions_are_exact(asked, monkeypatch, variable, named):
+    monkeypatch.setenv(variable, INDEX)
+    assert named in warning_of_own_index(asked)
+    assert warning_of_own_index(asked._replace(packages=("tool==1.0",))) == ""

@@ -97,6 +97,7 @@ def test_no_value_breaks_out_and_the_line_shown_does_the_same(words, expected):
         ("--header : e ::: lr", "nothing to map over"),
         ("--header : e :::: ab ab", "two columns have the name 'a'"),
         ("--header : --colsep , e ::: a,b 1 ::: c 2", "argument 2 has 1 column ('1'), but argument 1 has 2"),
+        ("'gzip $1' ::: a", "has no $1"),
         ("e :::: ab ab", "put :::: before each"),
         ("e :::: table", "table, line 2 is empty; -r skips"),
         ("--header : --stdout {a}.out e :::: ab", "in the command only"),
@@ -115,7 +116,7 @@ def test_refused(line, said):
 
 def test_what_scripts_rely_on():
     assert dry_run("e ::: '' a").stdout == "e ''\ne a\n"
-    assert dry_run("'e [0-9]{4} ${1%.*} ${#} {a,b}' ::: x").stdout == "e [0-9]{4} ${1%.*} ${#} {a,b} x\n"
+    assert dry_run("'e [0-9]{4} ${x%.*} ${#} {a,b}' ::: x").stdout == "e [0-9]{4} ${x%.*} ${#} {a,b} x\n"
     assert dry_run("--literal-braces 'e .{3} {.}' ::: x").stdout == "e .{3} {.} x\n"
 
 
