@@ -22,7 +22,7 @@ from depalma.model import Dependency
 from depalma.model.id_lists import parse_ids
 from depalma.model.jobs import Columns
 from depalma.model.map_rows import argument_of
-from depalma.model.map_template import REPLACEMENT, count_places
+from depalma.model.map_template import REPLACEMENT, count_places, refuse_own_arguments
 from depalma.model.names import normalised
 from depalma.model.typed_commands import ONE_VALUE, template_of
 
@@ -193,6 +193,7 @@ def _command_job(argv: Sequence[str], options: dict[str, Any], *, is_line: bool 
     rows = rows or []
     columns = Columns(count=len(rows[0]) if rows else 1, literal_braces=bool(literal_braces))
     template = template_of(msgspec.structs.replace(job.spec, columns=columns))
+    refuse_own_arguments(job.spec.line)
     text = " ".join(argv)
     if not rows and count_places(text, columns) == count_places(text, ONE_VALUE):
         return job

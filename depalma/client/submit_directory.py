@@ -25,11 +25,16 @@ def runs_here(spec: JobSpec, *, needs_scratch: bool) -> bool:
 
 
 def current() -> SubmitDirectory | None:
-    """Returns the current directory, as a job names it to run there; None if no host could find it."""
+    """Returns the current directory, as a job names it to run there.
+
+    It is None if no host could find it, or if it is a task's scratch directory, which passes to the next task.
+    """
     try:
-        return _described(os.getcwd())
+        here = os.getcwd()
     except OSError:
         return None
+    scratch = os.environ.get("DEPALMA_SCRATCH")
+    return None if scratch and f"{here}/".startswith(f"{os.path.realpath(scratch)}/") else _described(here)
 
 
 def of_cwd(cwd: str, *, was_relative: bool) -> SubmitDirectory | None:

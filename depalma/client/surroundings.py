@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from functools import cache, cached_property
 from typing import TYPE_CHECKING
 
@@ -36,8 +35,7 @@ class Surroundings:
 
     @cached_property
     def _directory(self) -> SubmitDirectory | None:
-        here = None if self._in_scratch else submit_directory.current()
-        return None if here is None or _is_of_task(here.path) else here
+        return None if self._in_scratch else submit_directory.current()
 
     def added_to(self, job: PreparedJob) -> PreparedJob:
         """Returns a job with the variables. Unless it needs another directory, it also offers the caller's."""
@@ -45,12 +43,6 @@ class Surroundings:
         has_files = job.inputs is not None or spec.image is not None or bool(spec.project and spec.project.source)
         here = None if has_files or needs_other_directory(spec) else self._directory
         return replace(job, spec=replace(spec, env=own | spec.env, unset_env=deleted, submit_directory=here))
-
-
-def _is_of_task(path: str) -> bool:
-    """Returns whether a directory lies in a task's scratch directory, which ends with it while nested jobs go on."""
-    scratch = os.environ.get("DEPALMA_SCRATCH")
-    return bool(scratch) and f"{path}/".startswith(f"{os.path.realpath(scratch or '')}/")
 
 
 def choose_directory(spec: JobSpec) -> ApiCall[DirectoryChoice]:

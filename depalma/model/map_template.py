@@ -30,8 +30,8 @@ _BRACED = re.compile(r"(?<![$%])\{([^{}]+?)(?:\.|//|/\.|/)?\}")
 #: What is taken for the name of a column: words, and perhaps a unit, as in `Size (mm)`.
 COLUMN_NAME = re.compile(r"[^\W\d]\w*(?:[ .-]\w+)*(?: \([^()]+\))?")
 _OWN_ARGUMENT = re.compile(r"\$\{?[1-9@*]")
-#: A function or `set` gives these a meaning.
-_GIVES_ARGUMENTS = re.compile(r"\(\s*\)|\b(function|set)\s")
+#: These have a meaning in the body of a function, and after `set --`.
+_WITH_ARGUMENTS = re.compile(r"(\(\s*\)|\bfunction\s+[\w-]+)\s*\{.*?[;&\n]\s*\}|\bset\s+(--|[^-+\s]).*", re.DOTALL)
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
 
 
@@ -190,7 +190,8 @@ def _reference(names: Iterable[str], place: _Place) -> str:
 
 def refuse_own_arguments(line: str) -> None:
     """Raises TemplateError if a map's line reads `$1` or `$@`, which would be empty since values come as variables."""
-    if _OWN_ARGUMENT.search(line) and not _GIVES_ARGUMENTS.search(line):
+    if _OWN_ARGUMENT.search(line):
+        line = _WITH_ARGUMENTS.sub("", line)
         for found in _OWN_ARGUMENT.finditer(line):
             shell = _ShellText()
             if shell.before_value(before := line[: found.start()]) == before and shell.expands:
@@ -220,7 +221,7 @@ def texts_in_braces(text: str) -> list[str]:
 
 def unknown_names(text: str, headings: Collection[str]) -> list[str]:
     """Returns the names in a command's braces that are not among the headings."""
-    return [name for name in texts_in_braces(text) if name not in headings and COLUMN_NAME.fullmatch(name)]
+    return list(filter(COLUMN_NAME.fullmatch, texts_in_braces(with_positions(text, list(headings)))))
 
 
 def filled(text: str, row: Row, number: int) -> str:

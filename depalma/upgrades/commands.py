@@ -94,7 +94,7 @@ def _of_map(spec: JobSpec) -> JobSpec:
 
 def _may_read_arguments(code: str) -> bool:
     """Returns whether a line may need the shell's arguments. Those in single quotes are mostly awk's."""
-    if not (_UNCLEAR.search(code) or re.search(r"\b(?:eval|trap)\b", code)):
+    if not (_UNCLEAR.search(code) or re.search(r"\b(?:eval|trap)\b", code, re.ASCII)):
         code = _QUOTED.sub(lambda found: "''" if found[0].startswith("'") else found[0], code)
     return bool(_READS_ARGUMENTS.search(code))
 

@@ -109,7 +109,16 @@ def test_exported_functions_travel_however_they_are_named(call, monkeypatch):
 
 def test_what_a_script_writes_beside_its_copy_is_named(call):
     Path("beside.sh").write_text('echo 0.97 > "$(dirname "$0")/score"\n')
-    assert "score" in call("run beside.sh").stderr
+    assert "score" in call("run --in-scratch beside.sh").stderr
+    call("run beside.sh")
+    assert Path("score").read_text() == "0.97\n"
+
+
+def test_a_script_that_a_task_submits_gets_a_scratch_directory_of_its_own(call):
+    """That of the task passes to the next one in its slot."""
+    submits = f"echo pwd >inner.sh; {sys.executable} -m depalma.ctl run -q inner.sh; pwd"
+    inner, outer = call(f"run '{submits}'").stdout.split()
+    assert inner != outer
 
 
 def test_a_line_with_cd_runs_although_the_current_directory_is_gone(call, tmp_path, monkeypatch):
@@ -141,8 +150,8 @@ def test_directives_that_a_command_cannot_honour_are_refused(call):
 
 
 def test_input_that_run_does_not_send_cannot_be_read(ctl):
+    assert "-i sends it" in ctl("run", "wc", "-l", "/dev/stdin", stdin="b\na\n", code=1).stderr
     dropped = ctl("run", "-q", "wc", "-l", stdin="b\na\n", code=1)
-    assert "Bad file descriptor" in dropped.stderr
     assert "-i sends it" in dropped.stderr
     assert ctl("run", "--like", "last").stdout == "0\n"
     assert ctl("run", "-i", "--like", "last", stdin="b\na\n").stdout == "2\n"

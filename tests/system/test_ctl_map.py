@@ -138,7 +138,9 @@ def test_halt_now_kills_and_soon_waits(typed, environment):
 def test_an_interruption_says_what_goes_on(typed, environment, line, number, goes_on):
     with started(line, environment) as process:
         assert process.stdout.readline()
-        assert process.stderr.readline()
+        assert "runs in" in process.stderr.readline()
+        if "--eta" in line:
+            assert process.stderr.readline(), "its progress shows that it waits"
         if "--joblog" in line:
             assert "still runs" in typed("map --resume --joblog log true ::: 1", 125).stderr
         process.send_signal(number)

@@ -324,12 +324,20 @@ def test_only_the_place_of_the_start_takes_results(client, image, options):
 
 @pytest.mark.parametrize(("directory", "home"), [("/app", "/srv/ann"), ("/app", "/app/home"), ("/", "/srv/ann")])
 def test_temporary_places_are_writable_and_hold_no_results(client, image, tmp_path, directory, home):
-    line = "set -e; touch /tmp/a /var/cache/a /dev/shm/a ~/a $TMPDIR/a; mkdir __pycache__"
+    line = "set -e; touch /tmp/a /var/cache/a /dev/shm/a ~/.a $TMPDIR/a; mkdir __pycache__"
     line += "; touch __pycache__/a; echo 1 >score"
     variables = {"HOME": home, "TMPDIR": "/data/temporary"}
     job = client.command(shell(line), image=image(f"workingdir={directory}"), env=variables).wait(100)
     job.outputs(tmp_path / "got", everything=True)
     assert (os.listdir(tmp_path / "got"), job.logs(stream="stderr"), job.view().warnings) == (["score"], "", ())
+
+
+@pytest.mark.parametrize("settings", [(), ("workingdir=/app",), ("workingdir=/",)])
+def test_a_result_in_the_home_of_an_image_fails_the_task(client, image, settings):
+    line = shell("mkdir ~/results; echo 1 >~/results/score")
+    (task,) = client.command(line, image=image(*settings), env={"HOME": "/srv/ann"}).wait(100).tasks()
+    assert (task.state, "/srv/ann/results/score" in task.error) == ("failed", True)
+    assert client.command(line, image=image(*settings), env={"HOME": "/tmp"}).wait(100).state == "succeeded"
 
 
 def test_written_files_join_those_of_the_job(client, image, tmp_path):

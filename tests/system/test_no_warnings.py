@@ -51,7 +51,7 @@ exit 85
     command: cat number
     inputs: ["job:make"]
 """,
-    "centre.sbatch": """#!/bin/bash
+    "centre.sbatch": """#!/bin/bash -l
 #SBATCH --job-name=solver
 #SBATCH --account=physics
 #SBATCH --partition=compute
@@ -148,6 +148,14 @@ WORK = {
 }
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _activated_environment():
+    """Users and agents have Depalma's environment on their PATH, as the README says."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+        yield
+
+
 @pytest.mark.parametrize("name", WORK)
 def test_correct_work_gets_no_warning(name, client, environment, tmp_path) -> None:
     typed, printed = WORK[name]
@@ -159,7 +167,7 @@ def test_correct_work_gets_no_warning(name, client, environment, tmp_path) -> No
     done = subprocess.run(
         ["bash", "-e", "-c", f'd() {{ depalmactl "$@"; }}; {typed}'],
         cwd=tmp_path / "work",
-        env=environment | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{environment['PATH']}"},
+        env=environment,
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

@@ -98,7 +98,7 @@ def test_an_edit_changes_no_queued_job_and_no_environment(root):
     call(f"release {first}")
 
     assert (output_of(first), output_of("last")) == ("1.0 old", "1.0 new")
-    assert len(second.stderr.splitlines()) == 1
+    assert len(second.stderr.splitlines()) == 2, "only where it runs, and its id"
     assert asked(first)["project"]["environment"] == asked()["project"]["environment"]
     shown = call("show last").stdout
     assert f"lab, commit {commit[:12]} with uncommitted changes" in shown

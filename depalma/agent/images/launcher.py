@@ -25,7 +25,7 @@ from depalma.agent.images.entry_point import write_starter
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.images.namesakes import first_namesake
 from depalma.agent.images.python_start import PROJECT_PATH
-from depalma.agent.images.written_places import is_in_image, protect_root
+from depalma.agent.images.written_places import is_in_image, is_lasting_home, protect_root
 from depalma.agent.monitor import namespaces, scratch_links
 from depalma.agent.monitor.image_roots import (
     HINT_NOTE,
@@ -224,10 +224,13 @@ def _protect(launch: Launch, variables: dict[str, str], shared: list[str]) -> No
     start = here if is_in_image(here) else ""
     unkept = protect_root(variables, start, keeps_start=launch.is_command)
     os.chdir(here)  # A new mount covers it.
-    if not (start and launch.is_command):
+    if not launch.is_command:
+        return
+    if (home := os.path.realpath(variables["HOME"] or "/")) == start or is_lasting_home(home, variables):
+        _note(launch, HOME_NOTE, home)
+    if not start:
         return
     _note(launch, KEPT_NOTE, start)
-    _note(launch, HOME_NOTE, os.path.realpath(variables["HOME"] or "/"))
     if launch.project_directory:
         _note(launch, PROJECT_NOTE, launch.project_directory)
     below = (path for path in (*unkept, *map(os.path.realpath, shared)) if _is_within(path, [start.rstrip("/")]))

@@ -25,6 +25,17 @@ def is_in_image(path: str) -> bool:
     return os.stat(path).st_dev == os.stat("/").st_dev
 
 
+def is_lasting_home(home: str, variables: Mapping[str, str]) -> bool:
+    """Returns whether a home is in the image, and neither holds nor lies in a temporary place that can be seen."""
+    named = [variables.get(name, "") for name in _NAMING_TEMPORARY if name != "HOME"]
+    places = [os.path.realpath(path) for path in (*_TEMPORARY, *named) if os.path.isabs(path)]
+    overlaps = (
+        f"{home}/".startswith(f"{path}/") or (path.startswith(f"{home}/") and not path.startswith(f"{home}/."))
+        for path in places
+    )
+    return home != "/" and is_in_image(home) and not any(overlaps)
+
+
 def protect_root(variables: Mapping[str, str], start: str, *, keeps_start: bool) -> list[str]:
     """Returns the directories whose files are no results, even below `start`. Errors: OSError.
 

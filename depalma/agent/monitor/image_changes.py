@@ -55,7 +55,7 @@ class ImageChanges:
         return self._note(PROJECT_NOTE)
 
     def home(self) -> str:
-        """Returns the home directory of the process; empty if it has not started."""
+        """Returns the home directory of a command; empty if it is a temporary place."""
         return self._note(HOME_NOTE)
 
     def _note(self, name: str) -> str:

@@ -12,7 +12,7 @@ PID_NOTE = "pid"  #: the id of the task's first process
 KEPT_NOTE = "kept"  #: the directory of the image whose new and changed files are kept
 UNKEPT_NOTE = "unkept"  #: with a number from 0 on: a path below that which is temporary, or is not the task's work
 PROJECT_NOTE = "project"  #: where in the scratch directory the tasks of its project start, unless that is the top
-HOME_NOTE = "home"  #: the home directory of the task
+HOME_NOTE = "home"  #: the home directory of a command, unless that is a temporary place
 HINT_NOTE = "hint"  #: what the task is told if it fails
 
 #: In the image: all that Depalma adds.

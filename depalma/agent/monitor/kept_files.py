@@ -58,7 +58,12 @@ class KeptFiles:
         return (self._project + path for path, entry in self._entries() if entry.is_file(follow_symlinks=False))
 
     def problem(self) -> str:
-        """Returns why the task fails if `keep` could not give each file its own path; else nothing."""
+        """Returns why the task fails if a file is lost, or `keep` could not give it its own path; else nothing."""
+        if lost := self._first_file_in_home():
+            return (
+                f"the task has written {lost}, but the home directory of an image is thrown away; write to "
+                "$DEPALMA_SCRATCH, or give --env HOME=/tmp if that is only a cache"
+            )
         if not self._misplaced:
             return ""
         return (
@@ -66,6 +71,19 @@ class KeptFiles:
             f"own files or its checkpoint take these paths, so look for them in {_REST}/; write to $DEPALMA_SCRATCH "
             "and $DEPALMA_CHECKPOINT instead"
         )
+
+    def _first_file_in_home(self) -> str:
+        """Returns a visible file that the command has written to its home, and that is not kept; else nothing."""
+        changes = self._changes
+        home, kept = changes.home(), changes.upper + changes.kept_directory()
+        directories = [changes.upper + home] if home and changes.is_plain_directory(changes.upper + home) else []
+        for directory in directories:  # The list grows meanwhile.
+            for entry in () if directory == kept else entries_of(directory):
+                if not (entry.name.startswith(".") or entry.name == "__pycache__"):
+                    if entry.is_file(follow_symlinks=False):
+                        return entry.path.removeprefix(changes.upper)
+                    directories += [entry.path] if entry.is_dir(follow_symlinks=False) else []
+        return ""
 
     def _entries(self, *, unlocks: bool = False) -> Iterator[tuple[str, os.DirEntry[str]]]:
         """Yields what is to be kept, with its path below the start. A directory comes before its entries."""

@@ -612,7 +612,8 @@ class Spawner:
     def _stdin(self, given: bytes | str | None, opened: list[int]) -> int:
         """Returns the descriptor of the standard input: of bytes, of a file, of nothing, or one that cannot be read."""
         if given is None:
-            opened.append(os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC))
+            # `nohup` opens /dev/null for writing. But /dev/stdin would open that anew, and find it empty.
+            opened.append(socket.socket(socket.AF_UNIX).detach())
         elif not given:
             return self._null
         elif isinstance(given, str):

@@ -131,11 +131,6 @@ def task(name: str) -> ApiCall[TaskViewJson]:
     return get(task_path(name))
 
 
-def task_unless_refused(name: str) -> ApiCall[TaskViewJson | None]:
-    """Returns one task, or None if it is unknown or the caller may not read it."""
-    return get_unless_refused(task_path(name))
-
-
 def task_when_over(name: str, wait_s: float) -> ApiCall[TaskViewJson]:
     """Returns a task as soon as it is over, or as it is after `wait_s` seconds."""
     return get(task_path(name), {"until": "final"}, wait_s=wait_s)

@@ -144,7 +144,7 @@ def _table(lines: Sequence[str], separator: str, place: str, header: _Line, *, i
             width += 1
         rows.append(line.cells)
     # If the command names no column, nothing confirms the header. Taking the wrong row would lose or add a task.
-    if not is_named and (named == 1 < width or any(re.fullmatch(r"[-+]?[0-9][0-9.,e-]*", name) for name in names)):
+    if not is_named and (named < width or any(re.fullmatch(r"[-+]?[0-9][0-9.,e-]*", name) for name in names)):
         raise click.UsageError(
             f"{place} {header.number} has {listed(names[:width])}, which may be a title or data; "
             "give the table a header, and write its names in the command, as in {name}"

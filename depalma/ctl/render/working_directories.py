@@ -25,6 +25,7 @@ _NOT_IN_SNAPSHOT = (
     "a project is sent without secrets, node_modules, and the files that .gitignore or .depalmaignore list; "
     "--input FILE adds one"
 )
+_OF_OTHER_JOBS = "the files of an input job with several tasks lie in a directory for each, such as 0/ and 1/"
 _MISSING_FILE = r"No such file|cannot open|no makefile|\S/\S*: (command )?not found"
 
 
@@ -97,6 +98,13 @@ def _data_notes(session: CliSession, job: JobViewJson) -> list[str]:
     return [clean(advice)] if paths and advice else []
 
 
+def _where_files_are(job: JobViewJson) -> str:
+    """Returns the hint for a job that has missed a file in its scratch directory."""
+    if any(dependency.get("files") for dependency in job["after"]):
+        return _OF_OTHER_JOBS
+    return _NOT_IN_SNAPSHOT if _has_project_files(job) else _NOT_IN_SCRATCH
+
+
 def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson | None) -> list[str]:
     """Returns what a failed job lacked, where its tasks ran, and which files and processes they left behind."""
     if directories is None:
@@ -108,9 +116,7 @@ def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson
         lines.append(f"job {job['id']} ran in {SCRATCH} on {listed(hosts, limit=5)}, where {why}")
     is_scratch = hosts or not (directories["cwd"] or directories["submit_dir"])
     if is_scratch and failure and re.search(_MISSING_FILE, f"{failure.get('cause')}\n{failure.get('stderr')}"):
-        lines.append(
-            _NOT_IN_SNAPSHOT if _has_project_files(session.run(job_routes.job(job["id"]))) else _NOT_IN_SCRATCH
-        )
+        lines.append(_where_files_are(session.run(job_routes.job(job["id"]))))
     if directories["has_outputs"]:
         lines.append(f"get the output files with: depalmactl result {job['id']} --output DIR")
     elif directories["has_checkpoint"]:  # Beside outputs, a checkpoint is only the way to them.

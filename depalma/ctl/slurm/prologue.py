@@ -39,6 +39,11 @@ MPIRUN_FUNCTIONS = tuple(
     f'BASH_FUNC_{name}%%=() {{ PATH="$DEPALMA_SCRATCH/.depalma/steps/bin:$PATH" command {name} "$@"; }}'
     for name in ("mpirun", "mpiexec")
 )
+#: With these, a login shell finds Slurm's programs although Debian's /etc/profile replaces PATH.
+SLURM_FUNCTIONS = tuple(
+    f'BASH_FUNC_{name}%%=() {{ PATH="$PATH:$DEPALMA_SCRATCH/.depalma/slurm" command {name} "$@"; }}'
+    for name in ("srun", "scontrol", "scancel")
+)
 LOAD_FUNCTIONS = '. "$DEPALMA_SCRATCH/.depalma/slurm/job.sh"'
 #: Defines `EXEC` of model/shell_variables.py.
 LOAD_EXEC = '. "$DEPALMA_SCRATCH/.depalma/slurm/exec.sh"'

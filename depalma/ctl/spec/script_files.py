@@ -17,7 +17,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS
+from depalma.ctl.slurm.prologue import MPIRUN_FUNCTIONS, SLURM_FUNCTIONS
 from depalma.ctl.spec.bash_functions import exported_functions
 from depalma.ctl.spec.interpreters import BY_SUFFIX
 from depalma.ctl.spec.script import Script, ScriptError
@@ -28,6 +28,7 @@ from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 #: A word after `#!` that names Python, and is no assignment for `env`.
 _PYTHON = re.compile(r"^(?!\w+=)(.*/)?(python|pypy)[0-9.]*$")
+_LOGIN_OPTION = re.compile(r"--login|-[a-z]*l[a-z]*")
 #: The words of a first line such as `uv run --script` whose work the job's environment does.
 _PLAIN_UV = re.compile(r"(.*/)?(uv|pipx)|run|-[qs]+|--(script|quiet|no-project|locked|frozen)")
 
@@ -65,12 +66,14 @@ def _running_lines(script: Script, project: Project | None, *, in_image: bool) -
     functions = [f"{name}={body}" for name, body in exported_functions(os.environ if has_functions else {}).items()]
     if script.slurm and script.slurm.nodes > 1:
         functions = [*MPIRUN_FUNCTIONS, *functions]
+    named = named_interpreter(script)
+    if script.slurm and any(map(_LOGIN_OPTION.fullmatch, named)):
+        functions = [*SLURM_FUNCTIONS, *functions]
     start = [EXEC, "env", *functions] if functions else [EXEC]
 
     def running(interpreter: Sequence[str]) -> str:
         return f'{shlex.join([*start, *interpreter])} "$_d_script" "$@"'
 
-    named = named_interpreter(script)
     if not named:
         yield f"command -v bash >/dev/null && {running(['bash'])}"
         yield running(["/bin/sh"])

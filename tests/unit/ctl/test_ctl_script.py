@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import random
 import shutil
@@ -26,6 +27,7 @@ from depalma.ctl.spec.script_files import interpreter_of, write_files
 from depalma.ctl.spec.script_job import merged
 from depalma.model import Payload, slurm_arrays
 from depalma.model.jobs import Project
+from depalma.model.set_variables import users_variables
 from depalma.model.typed_commands import SCRIPT_START
 from tests.command_line import root_context
 
@@ -180,10 +182,39 @@ def test_a_script_that_names_no_interpreter_runs_in_bash_if_there_is_one(tmp_pat
     assert run(tmp_path, script, PATH=path) == f"{shell}\n"
 
 
-def test_a_script_runs_as_its_copy_whatever_it_says(tmp_path, monkeypatch, capfd) -> None:
+@pytest.mark.parametrize("is_edited", [False, True])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("job.sh", 'cat "$(dirname "$0")/rate"'),
+        ("job.sh", 'cd "${BASH_SOURCE%/*}"; cat rate'),
+        ("job.py", "import pathlib; print(pathlib.Path(__file__).with_name('rate').read_text(), end='')"),
+    ],
+)
+def test_a_script_that_names_its_place_finds_its_neighbours(tmp_path, monkeypatch, name, text, is_edited) -> None:
+    (tools := tmp_path / "tools").mkdir()
     monkeypatch.chdir(tmp_path)
-    Path("job.sh").write_text('dirname "$0"')
-    assert run(tmp_path / "scratch", Script.read("job.sh")) == f"{tmp_path}/scratch/.depalma/script\n"
+    (tools / "rate").write_text("5")
+    (tools / name).write_text(text)
+    script = Script.read(f"tools/{name}")
+    if is_edited:
+        (tools / name).write_text("edited")
+    assert run(tmp_path / "scratch", script, cwd=str(tmp_path)) == "5"
+    assert len(os.listdir(tools)) == 2 + is_edited
+
+
+def test_a_nested_job_does_not_get_the_path_of_a_scripts_modules(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("job.py").write_text("import json, os; print(json.dumps(dict(os.environ)))")
+    variables = json.loads(run(tmp_path / "scratch", Script.read("job.py"), PYTHONPATH="/mine"))
+    assert variables["PYTHONPATH"].startswith(str(tmp_path))
+    assert users_variables(variables)["PYTHONPATH"] == "/mine"
+
+
+def test_any_other_script_runs_as_its_copy(tmp_path, monkeypatch, capfd) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("job.sh").write_text('echo "$0"')
+    assert run(tmp_path / "scratch", Script.read("job.sh")) == f"{tmp_path}/scratch/.depalma/script/job.sh\n"
     assert capfd.readouterr().err == ""
 
 

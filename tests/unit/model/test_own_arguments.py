@@ -7,7 +7,10 @@ from depalma.model.map_template import TemplateError
 from depalma.model.typed_commands import argv_of
 
 
-@pytest.mark.parametrize("line", ["gzip $1", 'cp "${1}" out', 'fit "$@"', "echo $(cat $2) {}"])
+@pytest.mark.parametrize(
+    "line",
+    ["gzip $1", 'cp "${1}" out', 'fit "$@"', "echo $(cat $2) {}", "set -e; fit $1", "log() { echo $*; }; log x >$1"],
+)
 def test_a_line_that_reads_its_arguments_is_refused(line):
     with pytest.raises(TemplateError, match=r"write \{\} or"):
         argv_of(JobSpec(kind="command", line=line), "a")
