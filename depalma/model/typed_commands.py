@@ -52,9 +52,14 @@ def names_shell(spec: JobSpec) -> bool:
     return spec.shell in ("/bin/sh", "bash")
 
 
+def is_strict(spec: JobSpec) -> bool:
+    """Returns whether a job's line would run under `-e -o pipefail`."""
+    return bool(spec.checkpoint) or spec.shell == "strict"
+
+
 def _as_run(spec: JobSpec, line: str) -> str:
     """Makes the line of a graph's step, or of a job with a checkpoint, fail with any of its programs."""
-    if not (spec.checkpoint or spec.shell == "strict"):
+    if not is_strict(spec):
         return line
     strict = f"set -e -o pipefail; {line}"
     if spec.shell != "/bin/sh":

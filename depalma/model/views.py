@@ -103,6 +103,7 @@ class Asked(Struct, frozen=True, kw_only=True):
     image: Image | None = None  #: without its layers and variables
     has_script: bool = False  #: the command starts a script that was sent with the job
     is_shell_line: bool = False  #: the command was typed as a line for a shell, rather than as words
+    is_strict: bool = False  #: its line runs under `-e -o pipefail`
     #: whether a task's values go into quotes in `command_line`; None if the tasks have no values
     fills_quotes: bool | None = None
     options: tuple[AskedOption, ...] = ()  #: the further ones that are not at their defaults

@@ -230,3 +230,8 @@ def test_python_refuses_files_that_are_too_large_too(client, tmp_path):
         sparse.truncate(1 << 40)
     with pytest.raises(ValueError, match="huge: the file is too large"):
         client.command(["cat"], stdin=tmp_path / "huge")
+
+
+def test_a_step_that_ends_in_silence_is_told_of_its_strict_shell(ctl, tmp_path):
+    (tmp_path / "graph.yaml").write_text("jobs:\n  top:\n    command: yes | head -1\n")
+    assert "|| true" in ctl("submit", "--wait", "-f", "graph.yaml", code=141).stderr

@@ -24,6 +24,7 @@ from depalma.model import JobSpec, JobView, Payload
 from depalma.model.digests import is_chunked
 from depalma.model.jobs import OPTIONS
 from depalma.model.task_parts import is_array
+from depalma.model.typed_commands import is_strict
 from depalma.model.views import Asked, AskedOption
 from depalma.model.visibility import Audience, audience_of
 from depalma.scheduler import foreign_load
@@ -75,6 +76,7 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
         "is_array": is_array(spec),
         "has_script": spec.script,
         "is_shell_line": bool(spec.line),
+        "is_strict": bool(spec.line) and is_strict(spec),
         "fills_quotes": has_quoted_places(spec) if spec.kind == "command" and spec.arguments is not None else None,
         "image": spec.image and spec.image.summary(),
     }

@@ -84,6 +84,7 @@ class AskedJson(TypedDict, total=False):
     image: ImageJson | None
     has_script: bool
     is_shell_line: bool
+    is_strict: bool
     fills_quotes: bool | None
     options: list[AskedOptionJson]
 

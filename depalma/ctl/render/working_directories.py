@@ -26,6 +26,7 @@ _NOT_IN_SNAPSHOT = (
     "--input FILE adds one"
 )
 _OF_OTHER_JOBS = "the files of an input job with several tasks lie in a directory for each, such as 0/ and 1/"
+_STRICT = "its line runs under -e -o pipefail; write `|| true` after a command or pipe that may fail"
 _MISSING_FILE = r"No such file|cannot open|no makefile|\S/\S*: (command )?not found"
 
 
@@ -87,15 +88,18 @@ def _file_notes(session: CliSession, job: int, directories: JobDirectoriesJson) 
     return [f"{line}; get {which} with: depalmactl result {job} --all --output DIR"]
 
 
-def _data_notes(session: CliSession, job: JobViewJson) -> list[str]:
-    """Returns advice if a job has failed because its data sets are read-only."""
+def _failure_notes(session: CliSession, job: JobViewJson) -> list[str]:
+    """Returns advice if a job has failed because its data sets are read-only, or its line is strict."""
     failure = job["failure"]
     if not failure:
         return []
     asked = job["asked"] or session.run(job_routes.job(job["id"]))["asked"] or {}
     paths = [data.get("path") or data["name"] for data in asked.get("data", ())]
     advice = read_only_data.advice(f"{failure.get('cause')}\n{failure.get('stderr')}", paths)
-    return [clean(advice)] if paths and advice else []
+    if paths and advice:
+        return [clean(advice)]
+    # A command that fails in silence, as `grep` or the writer before `head`, would not have ended the line at home.
+    return [_STRICT] if asked.get("is_strict") and failure.get("exit_code") and not failure.get("stderr") else []
 
 
 def _where_files_are(job: JobViewJson) -> str:
@@ -109,7 +113,7 @@ def notes(session: CliSession, job: JobViewJson, directories: JobDirectoriesJson
     """Returns what a failed job lacked, where its tasks ran, and which files and processes they left behind."""
     if directories is None:
         return []
-    lines = missing_module_notes(session, job) + _data_notes(session, job)
+    lines = missing_module_notes(session, job) + _failure_notes(session, job)
     failure = job["failure"] or {}
     if hosts := directories["not_shared_by"]:
         why = f"{clean(directories['submit_dir'])} is not shared, or tasks may not write to it"
