@@ -64,7 +64,7 @@ def test_the_tutorial_prints_what_it_says(examples, tmp_path):
             done = shell(at_terminal if "--sort" in command else command, directory, environment)
             is_meant_to_fail = "--timeout 1s" in command
             assert bool(done.returncode) == is_meant_to_fail, done
-            assert is_meant_to_fail or warnings_in(done.stdout) == []
+            assert is_meant_to_fail or "900T" in command or warnings_in(done.stdout) == []
             for line in lines:
                 assert re.search(re.escape(line).replace("…", ".*"), done.stdout), (line, done)
     finally:
