@@ -737,7 +737,7 @@ def test_run_again_shows_what_an_edited_sweep_runs_and_runs_that(page: Page, lab
     line.fill("""echo {2} '{"x": {}}'""")
     expect(page.locator(".will-run")).to_contain_text("within quotes")
     line.fill("""echo 5 '{"x": {}}'""")
-    expect(runs).to_have_text("""echo 5 '{"x": {}}'""")
+    expect(page.locator(".will-run")).to_contain_text("would run the same")
     expect(page.locator("dialog .command")).to_have_count(0)  # The command line would replace these braces.
     page.get_by_role("checkbox", name="within quotes").check()
     expect(runs).to_contain_text("a b")
@@ -745,19 +745,18 @@ def test_run_again_shows_what_an_edited_sweep_runs_and_runs_that(page: Page, lab
         f"""depalmactl submit --like {sweep} -- echo 5 '{{"x": {{}}}}'"""
     )
     assert axe_findings(page) == []
-    page.get_by_role("checkbox", name="within quotes").uncheck()
     line.press("Control+Enter")
 
     expect(page.locator("dialog")).to_have_count(0)
     visit(page, f"/tasks/{shown_job(page, lab)['id']}.1")
-    expect(page.locator("[data-output]")).to_have_text('5 {"x": {}}')
+    expect(page.locator("[data-output]")).to_have_text('5 {"x": c d}')
 
 
 def test_the_form_gives_a_job_packages_and_a_data_set(page: Page, lab: Lab, tmp_path: Path) -> None:
     button(page, "Submit a job").click()
     expect(page.get_by_label("Priority")).to_be_hidden()
     page.get_by_label("Python packages").fill("a[b,c] >= 1, <2, d e==3")
-    expect(page.locator("dialog .command")).to_contain_text("--with 'a[b,c]>=1,<2' --with d --with e==3 --")
+    expect(page.locator("dialog .command")).to_contain_text("--with 'a[b,c]>=1,<2' --with d --with e==3 COMMAND")
     page.keyboard.press("Escape")
     wheel, script = make_wheel(tmp_path, "shiny", "1.5"), tmp_path / "train.py"
     script.write_text("import os, shiny; print(shiny.VERSION, *os.listdir('textures'))")
