@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.client.api_call import ApiCall
+from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.errors import DepalmaError
 from depalma.files import walker
@@ -74,10 +75,10 @@ def notes_on_inputs(jobs: Sequence[int]) -> ApiCall[list[str]]:
     sentences: dict[str, str] = {}
     with contextlib.suppress(DepalmaError, OSError):  # The jobs run already, so this must not fail the call.
         for job_id in jobs[:_CHECKED_JOBS]:
-            job = yield from job_routes.job(job_id)
-            digest = (job["asked"] or {}).get("inputs_digest", "")
+            directories = yield from job_reports.directories_unless_refused(job_id)
+            digest = directories["inputs_digest"] if directories else ""
             if digest and digest not in sentences and (note := _read(digest)):
-                sentences[digest] = _sentence(job, note)
+                sentences[digest] = _sentence((yield from job_routes.job(job_id)), note)
     return list(filter(None, sentences.values()))
 
 

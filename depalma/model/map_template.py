@@ -30,8 +30,9 @@ _BRACED = re.compile(r"(?<![$%])\{([^{}]+?)(?:\.|//|/\.|/)?\}")
 #: What is taken for the name of a column: words, and perhaps a unit, as in `Size (mm)`.
 COLUMN_NAME = re.compile(r"[^\W\d]\w*(?:[ .-]\w+)*(?: \([^()]+\))?")
 _OWN_ARGUMENT = re.compile(r"\$\{?[1-9@*]")
-#: These have a meaning in the body of a function, and after `set --`.
-_WITH_ARGUMENTS = re.compile(r"(\(\s*\)|\bfunction\s+[\w-]+)\s*\{.*?[;&\n]\s*\}|\bset\s+(--|[^-+\s]).*", re.DOTALL)
+#: The start of a function's body, and the braces that open and close a group of commands.
+_GROUP = re.compile(r"(?P<function>(?:\(\s*\)|\bfunction\s+[\w-]+)\s*\{)|(?<![^\s;&|(])\{(?=\s)|(?P<end>[;&\n]\s*\})")
+_AFTER_SET = re.compile(r"\bset\s+(--|[^-+\s]).*", re.DOTALL)
 _AS_THEY_ARE = "with --literal-braces, only {} is replaced"
 
 
@@ -191,11 +192,23 @@ def _reference(names: Iterable[str], place: _Place) -> str:
 def refuse_own_arguments(line: str) -> None:
     """Raises TemplateError if a map's line reads `$1` or `$@`, which would be empty since values come as variables."""
     if _OWN_ARGUMENT.search(line):
-        line = _WITH_ARGUMENTS.sub("", line)
+        line = _AFTER_SET.sub("", _without_functions(line))  # There they have a meaning.
         for found in _OWN_ARGUMENT.finditer(line):
             shell = _ShellText()
             if shell.before_value(before := line[: found.start()]) == before and shell.expands:
                 raise TemplateError(f"the line of a map has no {found[0].replace('{', '')}; write {{}} or {{1}}")
+
+
+def _without_functions(line: str) -> str:
+    """Returns a shell line without the bodies of its functions."""
+    outside, start, depth = [], 0, 0
+    for brace in _GROUP.finditer(line):
+        if depth:
+            depth, start = depth + (-1 if brace["end"] else 1), brace.end()
+        elif brace["function"]:
+            outside.append(line[start : brace.start()])
+            depth = 1
+    return "".join(outside) + ("" if depth else line[start:])
 
 
 def _ends_in_document(line: str) -> bool:

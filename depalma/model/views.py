@@ -95,7 +95,6 @@ class Asked(Struct, frozen=True, kw_only=True):
     checkpoint: str = ""
     cwd: str = ""
     inputs_bytes: int = 0  #: packed
-    inputs_digest: str = ""  #: of their archive
     inputs: tuple[str, ...] = ()  #: the first names, where they are cheap to find
     data: tuple[DataVersion, ...] = ()
     outputs: tuple[str, ...] = ()

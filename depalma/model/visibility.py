@@ -114,7 +114,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="cpus memory_bytes memory_max_bytes gpus resources alternatives timeout_s survive_s group on_host "
         "labels retries max_running gang hosts first_index gpu_memory_bytes gpu_model idle_gpu_s ports terminal "
         "idle_s inputs_bytes is_array has_script is_shell_line is_strict",
-        readers="checkpoint cwd inputs data outputs project image options fills_quotes inputs_digest",
+        readers="checkpoint cwd inputs data outputs project image options fills_quotes",
     ),
     AskedOption: _seen_by(readers="field label kind value"),
     WarnedTask: _seen_by(readers="task warnings"),

@@ -61,6 +61,7 @@ class JobDirectories(Struct, frozen=True):
     has_outputs: bool = False  #: the cluster has named output files of some task
     has_checkpoint: bool = False
     script: str = ""  #: the path from which a Slurm script was submitted
+    inputs_digest: str = ""  #: of the archive of its inputs; only its owner gets it
 
 
 def left_files(report: DirectoryReport | None) -> LeftoverFiles | None:

@@ -21,6 +21,7 @@ from depalma.api.redaction import may_hold
 from depalma.api.request_parsing import check_query
 from depalma.api.route import READ_QUERY, Mode, Route
 from depalma.model import JobSpec
+from depalma.model.working_directory import JobDirectories
 from depalma.web.pacing import BEAT_S, SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s, stretched_s
 from depalma.web.patches import difference
 
@@ -63,7 +64,7 @@ SHARED = (
     "/v1/code", "/v1/groups", "/v1/history", "/v1/host", "/v1/jobs", "/v1/load", "/v1/masters", "/v1/order", "/v1/ps",
     "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks", "/v1/alerts",
 )  # fmt: skip
-_OF_OWNERS: frozenset[type] = frozenset({JobSpec})
+_OF_OWNERS: frozenset[type] = frozenset({JobDirectories, JobSpec})
 _encode = msgspec.json.Encoder().encode
 
 

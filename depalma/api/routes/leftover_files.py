@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem
@@ -33,7 +34,11 @@ from depalma.state.queries.working_directories import directories_of
 
 async def folders(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows where the tasks of a job run, and what they have left."""
-    return api.reply(request, await in_slices(directories_of(find_job(api, request.match_info["job"]))))
+    job = find_job(api, request.match_info["job"])
+    directories = await in_slices(directories_of(job))
+    if job.spec.inputs and api.caller.is_owner(job.spec.user, job.submitted_by):
+        directories = replace(directories, inputs_digest=job.spec.inputs.digest)
+    return api.reply(request, directories)
 
 
 async def read(api: Api, request: web.Request) -> web.StreamResponse:

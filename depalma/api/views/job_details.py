@@ -72,7 +72,6 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     fields |= {
         "resources": spec.resources or {},
         "inputs": inputs,
-        "inputs_digest": spec.inputs.digest if spec.inputs else "",
         "is_array": is_array(spec),
         "has_script": spec.script,
         "is_shell_line": bool(spec.line),

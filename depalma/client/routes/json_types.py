@@ -76,7 +76,6 @@ class AskedJson(TypedDict, total=False):
     checkpoint: str
     cwd: str
     inputs_bytes: int
-    inputs_digest: str
     inputs: list[str]
     data: list[DataVersionJson]
     outputs: list[str]
@@ -745,6 +744,7 @@ class JobDirectoriesJson(TypedDict, total=False):
     has_outputs: bool
     has_checkpoint: bool
     script: str
+    inputs_digest: str
 
 
 class JobFilesJson(TypedDict, total=False):

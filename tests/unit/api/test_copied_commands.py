@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import shlex
 from pathlib import Path
 
@@ -309,6 +310,8 @@ async def test_whatever_is_typed_comes_back_and_its_copy_runs_the_same(lab: Lab,
         verb, rows = rng.choice([("submit", ""), ("map", "::: a 'b c'"), ("map --header :", '::: lr 1 ::: n "\'" 3')])
         if typed[0] == "t.sh" and verb != "submit" and any(map(_SHELL_OPERATOR.fullmatch, words)):
             continue  # Without `--`, a map refuses a word that may be meant for a shell.
+        if typed == [line] and verb != "submit" and re.search(r"\$\{?[1-9@*]", line):
+            continue  # The line of a map has no arguments.
         await ctl(f"{verb} {'--' * (typed[0] != 't.sh')} {shlex.join(typed)} {rows}")
         job, ran = await bench.get("/v1/jobs/last"), what_runs(lab)
         (listed,) = (one for one in (await bench.get("/v1/jobs?limit=1000"))["jobs"] if one["id"] == job["id"])
