@@ -60,7 +60,7 @@ class Orphans:
         names = {process_tree.name(pid) for pid in command.orphans if process_tree.would_go_on(pid)}
         command.left_running = tuple(sorted(names.union(command.left_running)))
         if command.kill_at is None or command.lingers_since_s:  # It has ended by itself.
-            command.cut_files += _written_files(command)
+            command.cut_files += written_files(command)
 
     def forget(self, pid: int) -> None:
         """Stops counting a process as an orphan, since it was reaped or has turned out to be a forked worker."""
@@ -101,7 +101,7 @@ class Orphans:
             process_tree.send(pid, os.getpid(), signal.SIGKILL)
 
 
-def _written_files(command: SpawnedProcess) -> tuple[str, ...]:
+def written_files(command: SpawnedProcess) -> tuple[str, ...]:
     """Returns the files that the live processes of a command are writing, by their names in its scratch directory."""
     pids = [pid for pid in command.pids() if process_tree.would_go_on(pid)]
     names = written_below(pids, command.scratch)

@@ -40,7 +40,7 @@ from depalma.agent.monitor.messages import (
     ProcessExit,
     SpawnRequest,
 )
-from depalma.agent.monitor.orphans import Orphans
+from depalma.agent.monitor.orphans import Orphans, written_files
 from depalma.agent.monitor.process_suspender import ProcessSuspender
 from depalma.agent.monitor.sandbox_links import SandboxLink
 from depalma.agent.monitor.spawner import HELPER, NO_TASKS, SANDBOX, SlotDirectories, SpawnedProcess, Spawner
@@ -504,7 +504,8 @@ class Monitor:
             return False
         if not command.lingers_since_s:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
-        return last_filters.are_finishing(command.orphans, boottime() - command.lingers_since_s)
+        waited_s = boottime() - command.lingers_since_s
+        return last_filters.are_finishing(command.orphans, waited_s, lambda: written_files(command))
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.

@@ -120,6 +120,15 @@ def test_a_pipe_in_the_background_does_not_take_its_writers_death_for_the_end_of
     assert not (monitor.root / "state").exists()
 
 
+def test_a_leftover_that_writes_elsewhere_gets_no_time_after_the_end(monitor: Any) -> None:
+    monitor.lease()
+    log = monitor.root / "elsewhere"
+    script = f"(touch {log}.ready; sleep 0.9; echo late) >{log} & until [ -e {log}.ready ]; do :; done"
+    monitor.spawn(1, "bash", "-c", script)
+    assert monitor.exit(1) == (0, "")
+    assert log.read_text() == ""
+
+
 def test_a_command_that_makes_its_output_non_blocking_does_not_do_so_for_the_next(monitor: Any) -> None:
     monitor.lease()
     monitor.spawn(1, sys.executable, "-Sc", "import os; os.set_blocking(1, False); os.set_blocking(2, False)")
