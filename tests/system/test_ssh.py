@@ -73,7 +73,7 @@ def test_a_command_ends_when_nobody_reads_its_output(lab, ssh, wait_until):
     line = f"timeout 60 {words} | head -2; echo $PIPESTATUS"
     done = subprocess.run(["bash", "-c", line], env=lab.client_environ, capture_output=True, text=True, check=True)
     assert done.stdout.split() == ["y", "y", "141"]
-    assert "later steps" in done.stderr
+    assert done.stderr == ""
     with lab.client() as client:
         wait_until(lambda: [each.command for each in client.ps().processes], lambda commands: "yes" not in commands)
 
