@@ -27,8 +27,8 @@ _UNSUPPORTED = re.compile(
 )
 #: Any text in braces, apart from an ending such as `/.`. `%{name}` is that of curl and rpm.
 _BRACED = re.compile(r"(?<![$%])\{([^{}]+?)(?:\.|//|/\.|/)?\}")
-#: What is taken for the name of a column: words, and perhaps a unit, as in `Size (mm)`.
-COLUMN_NAME = re.compile(r"[^\W\d]\w*(?:[ .-]\w+)*(?: \([^()]+\))?")
+#: What is taken for the name of a column: all but a number, a range, and text with the signs of a shell, awk or JSON.
+COLUMN_NAME = re.compile(r"""(?!\d+\Z|.*\.\.)\w[^$,;:=|"'\\]*""")
 _OWN_ARGUMENT = re.compile(r"\$\{?[1-9@*]")
 #: The start of a function's body, and the braces that open and close a group of commands.
 _GROUP = re.compile(r"(?P<function>(?:\(\s*\)|\bfunction\s+[\w-]+)\s*\{)|(?<![^\s;&|(])\{(?=\s)|(?P<end>[;&\n]\s*\})")

@@ -162,6 +162,15 @@ def _get_files(
     if has_ranks and not everything and attempt is None:
         members = list(placed)
         placed, dispensable = iter(members), result_files.helping_ranks(members)
+
+    def note_missing(task_id: str, error: Exception) -> None:
+        nonlocal is_complete
+        if task_id in dispensable:
+            warn(str(error))
+        else:
+            click.echo(f"error: {clean(str(error))}", err=True)
+            is_complete = False
+
     for task, target in placed:
         try:
             saving = result_files.save(
@@ -180,13 +189,11 @@ def _get_files(
             raise failures.Failure(f"{task['id']}: {error}", code="not_unpacked") from error
         except result_files.FilesMissing as error:
             rows.append({"task": task["id"], "folder": str(target)})
-            warn(str(error))
-            is_complete = is_complete and task["id"] in dispensable
+            note_missing(task["id"], error)
         except Rejected as error:
             if alone or error.code != "log_unavailable":
                 raise
-            warn(str(error))  # The hosts of other tasks may still be in reach.
-            is_complete = is_complete and task["id"] in dispensable
+            note_missing(task["id"], error)  # The hosts of other tasks may still be in reach.
     if not rows and is_complete:
         where = f"job {job}" if index is None else f"task {job}.{index}"
         why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"

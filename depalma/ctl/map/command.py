@@ -258,8 +258,9 @@ def _refuse_replacements_in_paths(options: Options, headings: Row = ()) -> None:
     `headings` are the column names of `--header`, which are replacement strings too.
     """
     for name in ("cwd", "stdout", "stderr", "outputs"):
-        if found := REPLACEMENT.search(with_positions(str(options[name]), headings)):
-            raise click.UsageError(f"--{name.removesuffix('s')}: {found[0]} is replaced in the command only")
+        for braced in re.findall(r"\$?\{[^{}]*\}", str(options[name])):
+            if REPLACEMENT.search(with_positions(braced, headings)):
+                raise click.UsageError(f"--{name.removesuffix('s')}: {braced} is replaced in the command only")
 
 
 def _command(ctx: click.Context, words: Sequence[str]) -> Command:

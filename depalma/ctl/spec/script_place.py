@@ -22,7 +22,12 @@ from depalma.ctl.spec.script import Script
 from depalma.model.jobs import Project
 from depalma.model.set_variables import RECORD
 
-_ASKS_FOR_ITS_PLACE = re.compile(r"\b__file__\b|BASH_SOURCE|(dirname|realpath|readlink).*\$\{?0|\$\{0%")
+#: How the languages of scripts name their own file or directory. A bare `$0` is left out, since it mostly stands in a
+#: usage message or in awk's program.
+_ASKS_FOR_ITS_PLACE = re.compile(
+    r"(?i:__(file__|dir__|filename|dirname))\b|sys\.(argv|path)\[0\]|import\.meta|FindBin"
+    r"|BASH_SOURCE|(dirname|realpath|readlink).*\$\{?0|\$\{0%|\w=\"?\$\{?0"
+)
 #: Small images lack `cmp`, and a small limit of processes has no room for it (model/shell_variables.py).
 _DEFINE_EQUAL = """\
 _d_equal() {

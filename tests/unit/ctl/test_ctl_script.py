@@ -188,6 +188,9 @@ def test_a_script_that_names_no_interpreter_runs_in_bash_if_there_is_one(tmp_pat
     [
         ("job.sh", 'cat "$(dirname "$0")/rate"'),
         ("job.sh", 'cd "${BASH_SOURCE%/*}"; cat rate'),
+        ("job.sh", 'self="$0"\ncat "$(dirname "$self")/rate"'),
+        ("job.pl", 'use FindBin; open my $rate, "$FindBin::Bin/rate" or die; print <$rate>;'),
+        ("job.py", "import pathlib, sys; print(pathlib.Path(sys.argv[0]).with_name('rate').read_text(), end='')"),
         ("job.py", "import pathlib; print(pathlib.Path(__file__).with_name('rate').read_text(), end='')"),
     ],
 )
