@@ -34,10 +34,12 @@ class Card(Struct, frozen=True, array_like=True, gc=False):
     memory_bytes: int  #: 0 = not known
     vendor: Literal["nvidia", "amd"] = "nvidia"
     is_missing: bool = False  #: its agent no longer finds it; it is listed so that the others keep their numbers
-    cuda_index: int | None = None  #: None if CUDA may count the cards of its host in another way than the agent does
+    cuda_index: int | None = None  #: as CUDA or HIP counts; None if that may differ from how the agent does
     is_instance: bool = False  #: of MIG; CUDA lets a process use only one of these
     is_exclusive: bool = False  #: its compute mode allows only one process
     driver: DriverFacts | None = None  #: None for AMD's cards
+    is_unified: bool = False  #: its memory is the host's
+    is_prohibited: bool = False  #: its compute mode allows no process
 
 
 class CardFilter(NamedTuple):

@@ -19,7 +19,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from depalma.state.jobs import Job
-from depalma.state.queue.resource_requests import GPUS, ResourceRequest
+from depalma.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest
 
 if TYPE_CHECKING:
     from depalma.scheduler.placement import HostCandidate
@@ -55,11 +55,15 @@ class Reservation:
             slots -= min(slots, self.gives_back)
         if candidate.used + request.slots + slots > candidate.slots:
             return False
+        host, taken = candidate.host, candidate.taken
+        needs = dict(request.needs)
+        if needs and (memory_bytes := host.memory_for(request, taken)):
+            needs[MEMORY], kept[MEMORY] = memory_bytes, host.memory_for(self.request, taken)
         return all(
             self._leaves_gpus(request, candidate)
             if name == GPUS
-            else candidate.taken.get(name, 0) + number + kept.get(name, 0) * self.tasks <= candidate.host.capacity(name)
-            for name, number in request.needs
+            else number + kept.get(name, 0) * self.tasks <= host.free(request, name, taken)
+            for name, number in needs.items()
         )
 
     def _leaves_gpus(self, request: ResourceRequest, candidate: HostCandidate) -> bool:
@@ -110,7 +114,7 @@ def _missing(request: ResourceRequest, candidate: HostCandidate) -> float:
         if name == GPUS:
             missing += candidate.host.gpu_fit(request).short(candidate.taken) / number
         else:
-            missing += max(0, candidate.taken.get(name, 0) + number - candidate.host.capacity(name)) / number
+            missing += max(0, number - candidate.host.free(request, name, candidate.taken)) / number
     return missing
 
 

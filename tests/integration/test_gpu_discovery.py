@@ -16,7 +16,8 @@ from depalma.agent.gpus.variables import CUDA, HIP, ROCR, gpu_variables
 from depalma.model import JobSpec
 from depalma.model.cards import Card
 from depalma.model.protocol import Assignment
-from tests.support.gpus import EXCLUSIVE_PROCESS, GPU_IS_LOST, NO_PERMISSION, VERSION_MISMATCH, Device, Nvml
+from depalma.scheduler.foreign_load import is_gpu_busy
+from tests.support.gpus import EXCLUSIVE_PROCESS, GPU_IS_LOST, NO_PERMISSION, PROHIBITED, VERSION_MISMATCH, Device, Nvml
 
 GIB = 1 << 30
 DEVICES = (
@@ -86,6 +87,13 @@ def test_a_failing_driver_is_named_once_and_takes_no_card_off_the_list(meter, nv
     assert (found(meter), meter.problem()) == (["GPU-aa11"], "")
 
 
+def test_the_first_reading_after_an_update_of_the_driver_meets_the_new_library(meter, nvml):
+    assert (len(found(meter)), meter.problem()) == (3, "")
+    nvml.replace_library(VERSION_MISMATCH)
+    meter.measure()
+    assert "restart the machine" in meter.problem()
+
+
 def put(directory: Path, **files: object) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     for name, text in files.items():
@@ -110,13 +118,13 @@ def test_amd_cards_are_named_as_rocm_takes_them(tmp_path, monkeypatch):
     put(tmp_path / "sys/class/kfd/kfd/proc/77", vram_5002=GIB, vram_5010=0)
     meter, uuid = GpuMeter(tmp_path), "GPU-0000000000000abc"
     assert found(meter) == [uuid, "2"]
-    assert meter.cards[0] == Card(uuid, "AMD Instinct MI210 gfx90a", 64 * GIB, "amd")
+    assert meter.cards[0] == Card(uuid, "AMD Instinct MI210 gfx90a", 64 * GIB, "amd", cuda_index=1)
     assert [(each.memory_of({77}), each.busy_percent) for each in meter.readings.values()] == [(GIB, 61), (0, 61)]
     variables = gpu_variables(Assignment(1, 0, 1, 1, gpus=(1,), cards=meter.cards[:1]), JobSpec(kind="command"), {})
-    assert [variables[name] for name in (ROCR, HIP, CUDA)] == [uuid, "0", "0"]
-    monkeypatch.setenv(ROCR, "2,1")
-    monkeypatch.setenv(CUDA, "1")
-    assert found(meter) == [uuid]
+    assert [variables.get(name) for name in (ROCR, HIP, CUDA, "GPU_DEVICE_ORDINAL")] == [None, "1", "1", "1"]
+    monkeypatch.setenv(ROCR, "1,2")  # Tasks inherit it, and HIP counts what it lets through.
+    monkeypatch.setenv(CUDA, "0")
+    assert (found(meter), meter.cards[0].cuda_index) == ([uuid], 0)
 
 
 def test_a_sleeping_amd_gpu_is_idle_and_not_lost(tmp_path):
@@ -148,7 +156,21 @@ def test_memory_is_what_programs_can_have(meter, nvml):
     nvml.plug(Device("GPU-1", "L4", 24, reserved_mib=1024, compute_mode=EXCLUSIVE_PROCESS), Device("GPU-2", "GB10", 0))
     meter.measure()
     unified = psutil.virtual_memory().total
-    assert [(card.memory_bytes, card.is_exclusive) for card in meter.cards] == [(23 * GIB, True), (unified, False)]
+    facts = [(card.memory_bytes, card.is_exclusive, card.is_unified) for card in meter.cards]
+    assert facts == [(23 * GIB, True, False), (unified, False, True)]
+
+
+def test_the_use_of_unified_memory_is_that_of_the_processes_on_the_card(meter, nvml):
+    nvml.plug(Device("GPU-1", "GB10", 0))
+    nvml.use(os.getpid(), "GPU-1", psutil.virtual_memory().total // GIB, 0)
+    meter.measure()
+    assert is_gpu_busy(meter.latest[0])
+
+
+def test_a_card_on_which_nobody_may_compute_keeps_its_place(meter, nvml):
+    nvml.plug(Device("GPU-1", "T400", 4, compute_mode=PROHIBITED), Device("GPU-2", "L4", 24))
+    meter.measure()
+    assert [(card.is_prohibited, card.cuda_index) for card in meter.cards] == [(True, 0), (False, 1)]
 
 
 def test_a_strix_halo_offers_the_memory_that_it_maps(tmp_path):
@@ -156,7 +178,7 @@ def test_a_strix_halo_offers_the_memory_that_it_maps(tmp_path):
     meter, properties = GpuMeter(tmp_path), tmp_path / "sys/class/kfd/kfd/topology/nodes/1/properties"
     assert found(meter) == []
     properties.write_text(properties.read_text().replace("90010", "110501"))
-    assert (found(meter), meter.cards[0].memory_bytes) == (["0"], 96 * GIB)
+    assert (found(meter), meter.cards[0].memory_bytes, meter.cards[0].is_unified) == (["0"], 96 * GIB, True)
 
 
 def test_the_module_that_a_sandbox_cannot_load_is_loaded_or_named(meter, tmp_path, monkeypatch):

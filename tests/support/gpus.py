@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 NO_PERMISSION, GPU_IS_LOST, VERSION_MISMATCH = 4, 15, 18
-EXCLUSIVE_PROCESS = 3
+PROHIBITED, EXCLUSIVE_PROCESS = 2, 3
 GEFORCE = 5
 
 
@@ -29,7 +29,7 @@ class Nvml:
     def __init__(self, directory: Path, *devices: Device) -> None:
         self.directory = directory
         directory.mkdir(exist_ok=True)
-        self._compile("nvml_stand_in.c", "libnvidia-ml.so.1")
+        self.replace_library()
         self.plug(*devices)
 
     def add_compute_libraries(self) -> None:
@@ -37,9 +37,14 @@ class Nvml:
         for library in ("libcuda.so.1", "libamdhip64.so"):
             self._compile("compute_stand_in.c", library)
 
-    def _compile(self, source: str, library: str) -> None:
-        options = ["-shared", "-fPIC", f'-DHOME_DIR="{self.directory}"']
-        subprocess.run(["gcc", *options, "-o", self.directory / library, Path(__file__).with_name(source)], check=True)
+    def replace_library(self, init_error: int = 0) -> None:
+        """Puts a new library in place, as a package manager does. Processes that have loaded the old one keep that."""
+        self._compile("nvml_stand_in.c", "libnvidia-ml.so.1", f"-DINIT_ERROR={init_error}")
+
+    def _compile(self, source: str, library: str, *defines: str) -> None:
+        options = ["-shared", "-fPIC", f'-DHOME_DIR="{self.directory}"', *defines]
+        subprocess.run(["gcc", *options, "-o", self.directory / "built", Path(__file__).with_name(source)], check=True)
+        (self.directory / "built").rename(self.directory / library)
 
     def plug(self, *devices: Device) -> None:
         """Makes these the devices of a working driver, with nothing on them."""

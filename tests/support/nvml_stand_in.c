@@ -6,6 +6,7 @@
  *   use     lines of PID UUID MIB PERCENT KIND (C or G). The last one of a living process on a device counts.
  *   driver  VERSION CUDA BRAND, such as `550.54.15 12040 5`. Without this file, the driver does not tell them.
  *   fault   `hang`, `slow`, `crash`, or the code that nvmlInit returns.
+ * With INIT_ERROR, which is given to the compiler too, this library fails whatever the files say.
  */
 #include <signal.h>
 #include <stdio.h>
@@ -39,6 +40,7 @@ static void note_use(const char *uuid, Use use) {
 }
 
 int nvmlInitWithFlags(unsigned flags) {
+    if (INIT_ERROR) return INIT_ERROR;
     char word[96] = "";
     FILE *file = fopen(HOME_DIR "/fault", "r");
     fscanf(file, "%95s", word);

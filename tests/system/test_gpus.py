@@ -156,11 +156,11 @@ def test_idleness_and_the_owner_free_cards_after_a_warning(client, nvml, ctl, wa
 
 def test_a_failing_or_hanging_driver_stops_only_tasks_that_need_it(cluster, client, nvml, wait_until):
     holder = client.command(["sleep", "600"], gpus=1)  # while a card is held, the driver is asked more often
-    nvml.fail(VERSION_MISMATCH)
+    nvml.replace_library(VERSION_MISMATCH)  # an unattended update
     wait_until(client.gpus, lambda gpus: ["version mismatch" in gpu.reason for gpu in gpus] == [True, True])
     waiting = client.command(["true"], gpus=1)
     assert "its GPUs fail" in waiting.view().verdict
-    nvml.fail("")
+    nvml.replace_library()
     assert waiting.wait(60).state == "succeeded"
     holder.cancel()
 

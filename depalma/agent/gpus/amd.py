@@ -57,7 +57,7 @@ def _read_card(root: Path, node: Path, properties: Counter[str], names: tuple[st
     files = (root / _KFD).glob(f"proc/[0-9]*/vram_{_text(node / 'gpu_id')}")
     return CardReading(
         names=names,
-        card=Card(names[1], model, memory_bytes, "amd"),
+        card=Card(names[1], model, memory_bytes, "amd", is_unified=pool == "gtt"),
         busy_percent=busy,
         memory_used_bytes=_number(device / f"mem_info_{pool}_used") or 0,
         memory_by_pid={int(file.parent.name): size for file in files if (size := _number(file))},

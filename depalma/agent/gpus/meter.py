@@ -12,6 +12,8 @@ import time
 from math import inf
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from depalma.agent.gpus import amd, nvidia
 from depalma.agent.gpus.readings import CardReading, DriverReading
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR, selected
@@ -134,6 +136,7 @@ class GpuMeter:
                 of_runtime = _visible(of_amd, os.environ.get(ROCR))
                 for index, each in enumerate(of_runtime):  # HIP counts what the runtime has let through
                     each.names = (str(index), *(name for name in each.names if not name.isdecimal()))
+                    each.card = each.card and replace(each.card, cuda_index=index)
                 return DriverReading(_visible(of_runtime, os.environ.get(HIP, os.environ.get(CUDA))))
         return DriverReading(_visible(of_nvidia.cards, os.environ.get(CUDA)), of_nvidia.problem, of_nvidia.took_s)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import signal
 import subprocess
 import sys
 from contextlib import suppress
@@ -45,12 +44,9 @@ class NvidiaDriver:
         try:
             reading = self._ask()
         except (OSError, msgspec.DecodeError) as error:
-            code = self.close()
-            cause = f"its probe ended with {code}" if code else error
-            return DriverReading(problem=NO_ANSWER if code == -signal.SIGALRM else f"NVML cannot be asked: {cause}")
-        if reading.problem:
-            self.close()  # after an update of the driver, only a new process gets the new library
-        elif self._lacks_uvm(reading):
+            self.close()
+            return DriverReading(problem=f"NVML cannot be asked: {error}")
+        if self._lacks_uvm(reading):
             # The first CUDA program would load the module by this set-uid program, which a sandbox does not allow.
             with suppress(OSError, subprocess.TimeoutExpired):
                 subprocess.run(_LOAD_UVM, capture_output=True, timeout=ANSWER_S, check=False)
@@ -82,11 +78,9 @@ class NvidiaDriver:
         if (probe := self._probe) is not None:
             probe.kill()
 
-    def close(self) -> int:
-        """Ends the probe, waits for it, and returns its exit code."""
+    def close(self) -> None:
+        """Ends the probe, and waits for it."""
         probe, self._probe = self._probe, None
-        if probe is None:
-            return 0
-        with suppress(BrokenPipeError), probe:
-            probe.kill()
-        return probe.returncode
+        if probe is not None:
+            with suppress(BrokenPipeError), probe:
+                probe.kill()

@@ -1,6 +1,8 @@
 """A program that asks NVIDIA's driver through NVML. For each line of input it prints a `DriverReading` as JSON.
 
-It is a process of its own because a call may crash, or hang so that its process can never end.
+It is a process of its own because a call may crash, or hang so that its process can never end. It forks for each
+reading and never loads the library itself: a loaded library goes on working after an update of the driver, while every
+new process, and so every task, meets one that no longer fits the kernel's module.
 """
 
 from __future__ import annotations
@@ -17,7 +19,9 @@ import msgspec
 import pynvml
 from msgspec.structs import replace
 
+from depalma.agent.gpus.nvidia import NO_ANSWER
 from depalma.agent.gpus.readings import CardReading, DriverReading
+from depalma.agent.monitor.namespaces import call
 from depalma.model.cards import Card
 from depalma.model.driver_requirements import DriverFacts
 
@@ -28,6 +32,7 @@ _BRANDS = (
     "unknown", "quadro", "tesla", "nvs", "grid", "geforce", "titan", "vapps", "vpc", "vcs", "vws", "cloudgaming",
     "quadrortx", "nvidiartx", "nvidia", "geforcertx", "titanrtx",
 )  # fmt: skip
+_PR_SET_PDEATHSIG = 1
 
 
 def read_driver(since_us: int) -> DriverReading:
@@ -40,7 +45,9 @@ def read_driver(since_us: int) -> DriverReading:
         finally:
             pynvml.nvmlShutdown()  # while it is open, nobody can reset a card or unload the driver
     except pynvml.NVMLError as error:
-        return DriverReading(problem=f"NVIDIA's driver says: {error}")
+        is_updated = error.value == pynvml.NVML_ERROR_LIB_RM_VERSION_MISMATCH
+        advice = " The driver was updated; restart the machine." if is_updated else ""
+        return DriverReading(problem=f"NVIDIA's driver says: {error}{advice}")
 
 
 def _numbered(devices: list[list[CardReading]]) -> list[CardReading]:
@@ -92,11 +99,16 @@ def _driver_facts(device: Any) -> DriverFacts | None:
 
 def _read_card(device: Any, names: tuple[str, ...], driver: DriverFacts | None, since_us: int) -> CardReading:
     is_instance = names[-1].startswith("MIG-")
-    is_exclusive = _optional(pynvml.nvmlDeviceGetComputeMode, device) == pynvml.NVML_COMPUTEMODE_EXCLUSIVE_PROCESS
-    total_bytes, used_bytes = _memory(device, is_instance=is_instance)
+    mode = _optional(pynvml.nvmlDeviceGetComputeMode, device)
     rates = _optional(pynvml.nvmlDeviceGetUtilizationRates, device)
     computing = _optional(pynvml.nvmlDeviceGetComputeRunningProcesses, device)
     drawing = _optional(pynvml.nvmlDeviceGetGraphicsRunningProcesses, device) or []
+    memory_by_pid = {each.pid: each.usedGpuMemory for each in (*drawing, *(computing or ()))}
+    own_memory = _memory(device, is_instance=is_instance)
+    total_bytes, used_bytes = own_memory or (
+        os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+        sum(size or 0 for size in memory_by_pid.values()),
+    )
     samples = defaultdict(list)
     for sample in _optional(pynvml.nvmlDeviceGetProcessUtilization, device, since_us) or ():
         samples[sample.pid].append(max(sample.smUtil, sample.encUtil, sample.decUtil))
@@ -107,19 +119,21 @@ def _read_card(device: Any, names: tuple[str, ...], driver: DriverFacts | None, 
             pynvml.nvmlDeviceGetName(device),
             total_bytes,
             is_instance=is_instance,
-            is_exclusive=is_exclusive,
+            is_exclusive=mode == pynvml.NVML_COMPUTEMODE_EXCLUSIVE_PROCESS,
             driver=driver,
+            is_unified=own_memory is None,
+            is_prohibited=mode == pynvml.NVML_COMPUTEMODE_PROHIBITED,
         ),
         busy_percent=rates.gpu if rates else None,
         memory_used_bytes=used_bytes,
-        memory_by_pid=None if computing is None else {each.pid: each.usedGpuMemory for each in (*drawing, *computing)},
+        memory_by_pid=None if computing is None else memory_by_pid,
         busy_by_pid={pid: sum(percents) / len(percents) for pid, percents in samples.items() if any(percents)},
         drawing_pids=frozenset(each.pid for each in drawing) - {each.pid for each in computing or ()},
     )
 
 
-def _memory(device: Any, *, is_instance: bool) -> tuple[int, int]:
-    """Returns the bytes that programs can have of a card, and those that they use."""
+def _memory(device: Any, *, is_instance: bool) -> tuple[int, int] | None:
+    """Returns the bytes that programs can have of a card, and those that they use; None if it uses the host's."""
     if memory := _optional(pynvml.nvmlDeviceGetMemoryInfo, device, pynvml.nvmlMemory_v2):
         return memory.total - memory.reserved, memory.used
     try:
@@ -128,7 +142,7 @@ def _memory(device: Any, *, is_instance: bool) -> tuple[int, int]:
         if error.value in _BROKEN:
             raise
         is_unified = error.value == pynvml.NVML_ERROR_NOT_SUPPORTED and not is_instance  # a DGX Spark or a Jetson
-        return (os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") if is_unified else 0), 0
+        return None if is_unified else (0, 0)
     return memory.total, memory.used
 
 
@@ -147,19 +161,35 @@ def _optional(ask: Callable[..., Any], *arguments: object) -> Any:
         return None
 
 
-def main() -> None:
-    """Answers until its input ends. Each line is the seconds that the answer may take, or SIGALRM ends the process."""
+def _answer(reading: DriverReading) -> None:
+    sys.stdout.buffer.write(msgspec.json.encode(reading) + b"\n")
+    sys.stdout.flush()
+
+
+def _answer_once(limit_s: float, since_us: int) -> None:
+    """Reads the driver and answers, in a fork that ends with its parent, or by SIGALRM after `limit_s`."""
+    call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
+    signal.setitimer(signal.ITIMER_REAL, limit_s)
+    began_s = time.monotonic()
+    reading = read_driver(since_us)
+    reading.took_s = time.monotonic() - began_s
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    _answer(reading)
+
+
+def main() -> None:
+    """Answers until its input ends. Each line is the seconds that the answer may take."""
     since_us = 0
     for line in sys.stdin:
-        signal.setitimer(signal.ITIMER_REAL, float(line))
         now_us = time.time_ns() // 1000
-        began_s = time.monotonic()
-        reading, since_us = read_driver(since_us), now_us
-        reading.took_s = time.monotonic() - began_s
-        signal.setitimer(signal.ITIMER_REAL, 0)
-        sys.stdout.buffer.write(msgspec.json.encode(reading) + b"\n")
-        sys.stdout.flush()
+        if (child := os.fork()) == 0:
+            _answer_once(float(line), since_us)
+            os._exit(0)
+        since_us = now_us
+        if code := os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]):
+            crash = f"NVML cannot be asked: its probe ended with {code}"
+            _answer(DriverReading(problem=NO_ANSWER if code == -signal.SIGALRM else crash))
 
 
 if __name__ == "__main__":

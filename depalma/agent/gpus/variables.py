@@ -25,12 +25,12 @@ def gpu_variables(assignment: Assignment, spec: JobSpec, inherited: Mapping[str,
         variables["DEPALMA_GPU_SHARE"] = str(parts / WHOLE)
     if cards:
         variables["DEPALMA_GPU_UUIDS"] = ",".join(card.uuid for card in cards)
-    if cards and cards[0].vendor == "amd":
-        variables[ROCR] = ",".join(card.uuid for card in cards)
-        variables[CUDA] = variables[HIP] = ",".join(map(str, range(len(cards))))
-    elif cards:
         # DeepSpeed, vLLM and others turn the entries into numbers themselves, and fail on a UUID.
         variables[CUDA] = ",".join(card.uuid if card.cuda_index is None else str(card.cuda_index) for card in cards)
+        if cards[0].vendor == "amd":
+            # verl and some releases of Ray refuse ROCR beside the others, so each runtime gets its own variable.
+            variables[HIP] = variables["GPU_DEVICE_ORDINAL"] = variables[CUDA]
+            variables["OMP_DEFAULT_DEVICE"] = variables[CUDA].partition(",")[0]
     elif CUDA in inherited:
         listed = inherited[CUDA].split(",")
         variables[CUDA] = ",".join(listed[number].strip() for number in numbers if number < len(listed))

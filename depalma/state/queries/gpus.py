@@ -39,6 +39,8 @@ def statuses(host: Host, busy: Container[int] = (), problem: str = "") -> Iterat
         state: GpuState
         if card.is_missing:
             state, reason = "away", "its agent no longer finds it"
+        elif card.is_prohibited:
+            state, reason = "kept", "its compute mode is Prohibited; root can change that with `nvidia-smi -c`"
         elif gpu not in offered:
             is_owners = card.uuid in host.withheld_cards
             state, reason = "kept", "its owner keeps it" if is_owners else f"the host offers only {len(offered)}"

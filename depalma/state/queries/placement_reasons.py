@@ -23,7 +23,15 @@ from depalma.state.queue.dependencies import waiting_for
 from depalma.state.queue.eligibility import misfit, room_of_gang
 from depalma.state.queue.gangs import ending_line, gang_line
 from depalma.state.queue.gpus import shortage
-from depalma.state.queue.resource_requests import GPUS, ResourceRequest, described, figure_of, gpu_share, needs_of_host
+from depalma.state.queue.resource_requests import (
+    GPUS,
+    MEMORY,
+    ResourceRequest,
+    described,
+    figure_of,
+    gpu_share,
+    needs_of_host,
+)
 from depalma.state.task_states import CANCELLED, QUEUED, RUNNING
 
 #: Hosts that are named one by one.
@@ -229,14 +237,8 @@ def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
     weight = request.slots
     own = [worker for worker in host.workers.values() if worker.pool == request.pool and worker.is_idle]
     for name, number in () if own else request.needs:
-        taken, has = host.taken.get(name, 0), host.capacity(name)
-        if name == GPUS and host.free(request, name, host.taken) < number:
-            return (
-                f"fits, but {shortage(host.gpu_fit(request), host.taken, host.cards, request.cards)}{_kept(host, name)}"
-            )
-        if name != GPUS and taken + number > has:
-            part = f"{figure_of(name, taken)} of {described(name, has)}"
-            return f"fits, but {part} are taken, a task needs {figure_of(name, number)}{_kept(host, name)}"
+        if host.free(request, name, host.taken) < number:
+            return f"fits, but {_shortage(request, host, name)}{_kept(host, name)}"
     cpus_are = "1 CPU is" if host.slots == 1 else f"{host.slots} CPUs are"
     if free >= weight and request.environment and request.environment not in host.environments:
         verb = "is installing" if request.environment in host.installing else "has yet to install"
@@ -245,6 +247,20 @@ def fit_of(request: ResourceRequest, host: Host, lent: float) -> str:
         return f"fits, {free:g} of {cpus_are} free"
     needed = f", a task needs {weight:g}" if weight != 1 else ""
     return f"fits, but {min(host.used - lent, host.slots):g} of {cpus_are} taken{needed}"
+
+
+def _shortage(request: ResourceRequest, host: Host, name: str) -> str:
+    """Returns in words how much of a resource is taken, of which a task needs more than is left."""
+    if name == GPUS:
+        if host.gpu_fit(request).choose(host.taken) is None or not host.unified_gpus(host.taken):
+            return shortage(host.gpu_fit(request), host.taken, host.cards, request.cards)
+        name = MEMORY
+    needed = host.memory_for(request, host.taken) if name == MEMORY else dict(request.needs)[name]
+    has = host.capacity(name)
+    taken = has - host.free(request, name, host.taken)
+    is_shared = name == MEMORY and host.unified_gpus(host.taken)
+    part = f"{figure_of(name, min(taken, has) if is_shared else taken)} of {described(name, has)}"
+    return f"{part}{', which its GPU shares,' if is_shared else ''} are taken, a task needs {figure_of(name, needed)}"
 
 
 def _kept(host: Host, need: str) -> str:

@@ -17,6 +17,8 @@ from depalma.model.gpu_fractions import WHOLE, gpus_of
 #: What is taken of a host: sums by name, and hundredths of each GPU by its number.
 Taken = dict[str | int, int]
 
+#: In what is `taken`, a GPU that no task holds or gets.
+BARRED = WHOLE + 1
 #: GPUs that are named one by one.
 _NAMED = 8
 
@@ -43,7 +45,7 @@ class GpuFit(NamedTuple):
 
     def places(self, taken: Mapping[str | int, int]) -> int:
         """Returns how many more times a GPU, or a part of one, can be given."""
-        return sum([(WHOLE - taken.get(gpu, 0)) // each for gpu, each in self.parts.items()])
+        return sum([max(0, WHOLE - taken.get(gpu, 0)) // each for gpu, each in self.parts.items()])
 
     def short(self, taken: Mapping[str | int, int]) -> int:
         """Returns the fewest hundredths of GPUs that must be freed before a task fits."""
@@ -81,8 +83,8 @@ def _parts_with(memory_bytes: int, card: Card) -> int:
 
 
 def without(taken: Taken, gpus: Iterable[int]) -> Taken:
-    """Returns a copy of `taken` in which these GPUs are wholly taken, so that no task gets them."""
-    return {**taken, **dict.fromkeys(gpus, WHOLE)}
+    """Returns a copy of `taken` in which no task gets these GPUs."""
+    return {**taken, **dict.fromkeys(gpus, BARRED)}
 
 
 def shortage(fit: GpuFit, taken: Mapping[str | int, int], cards: Sequence[Card], wanted: CardFilter) -> str:

@@ -111,5 +111,5 @@ def test_a_task_gets_the_gpus_and_paths_of_its_own_host():
     moved = nodes.moved_environment(first | {"FILES": "/a/1/x:/a/10:/mnt/a/1"}, origin, target, second)
     assert moved == second | {"FILES": "/b/1/x:/a/10:/mnt/a/1"}
     assert variables.of_gpus([1], moved) == {"SLURM_STEP_GPUS": "5", "CUDA_VISIBLE_DEVICES": "b5"}
-    of_amd = variables.of_gpus([1], moved | {"_d_rocm_devices": "x,y"})
-    assert (of_amd["ROCR_VISIBLE_DEVICES"], of_amd["HIP_VISIBLE_DEVICES"]) == ("y", "0")
+    of_amd = variables.of_gpus([1], moved | dict.fromkeys(("_d_cuda_devices", "_d_rocm_devices"), "2,3"))
+    assert (of_amd["CUDA_VISIBLE_DEVICES"], of_amd["HIP_VISIBLE_DEVICES"]) == ("3", "3")

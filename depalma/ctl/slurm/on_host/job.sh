@@ -48,7 +48,7 @@ begin_job() {
     fi
     [ "${SLURM_DEPALMA_LIMIT_S:-0}" = 0 ] || export SLURM_JOB_END_TIME=$((SLURM_JOB_START_TIME + SLURM_DEPALMA_LIMIT_S))
     [ -z "$DEPALMA_GPUS" ] || export SLURM_JOB_GPUS="$DEPALMA_GPUS" \
-        _d_cuda_devices="$CUDA_VISIBLE_DEVICES" _d_rocm_devices="$ROCR_VISIBLE_DEVICES"
+        _d_cuda_devices="$CUDA_VISIBLE_DEVICES" _d_rocm_devices="$HIP_VISIBLE_DEVICES"
     _d_restarts=$((DEPALMA_ATTEMPT - 1 - ${SLURM_DEPALMA_RETURNED:-0}))
     [ "$_d_restarts" -le 0 ] || export SLURM_RESTART_COUNT="$_d_restarts"
     # Steps get these back from srun, as in Slurm, after a tool such as Snakemake has removed all SLURM_ variables.

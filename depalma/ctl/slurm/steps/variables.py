@@ -122,8 +122,8 @@ def of_gpus(positions: Sequence[int], environ: Mapping[str, str]) -> dict[str, s
         return ",".join(entry for position, entry in enumerate(listed.split(",")) if position in positions)
 
     found = {"SLURM_STEP_GPUS": picked(environ["DEPALMA_GPUS"])}
-    if rocm_devices := environ.get("_d_rocm_devices"):  # HIP counts among those that ROCm's runtime lets through
-        numbers = ",".join(map(str, range(len(positions))))
-        found |= dict.fromkeys(("CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES"), numbers)
-        return found | {"ROCR_VISIBLE_DEVICES": picked(rocm_devices)}
-    return found | {"CUDA_VISIBLE_DEVICES": picked(environ.get("_d_cuda_devices") or environ["DEPALMA_GPUS"])}
+    found["CUDA_VISIBLE_DEVICES"] = devices = picked(environ.get("_d_cuda_devices") or environ["DEPALMA_GPUS"])
+    if environ.get("_d_rocm_devices"):
+        found["HIP_VISIBLE_DEVICES"] = found["GPU_DEVICE_ORDINAL"] = devices
+        found["OMP_DEFAULT_DEVICE"] = devices.partition(",")[0]
+    return found
