@@ -1,36 +1,44 @@
 /* Stands in for libcuda.so.1 and libamdhip64.so, as far as `selftest` uses them. It computes on the processor.
  *
- * The process sees the one card whose number is in CUDA_VISIBLE_DEVICES, and that number ends the card's UUID.
- * The file HOME_DIR/compute_fault may say `init`, `order` (the numbers mean other cards) or `result`.
+ * The process sees the cards whose digits are in CUDA_VISIBLE_DEVICES, and that digit ends a card's UUID.
+ * The file HOME_DIR/compute_fault may say `init`, `order` (the numbers mean other cards), `memory`, `result`, or `all`
+ * (the variable is ignored).
  */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-enum { SUCCESS, INVALID_CONTEXT = 201, NOT_FOUND = 500, UNKNOWN = 999 };
+enum { SUCCESS, OUT_OF_MEMORY = 2, NO_DEVICE = 100, INVALID_CONTEXT = 201, NOT_FOUND = 500, UNKNOWN = 999 };
 static char fault[16];
 static void *current;
+
+static const char *visible(void) { return strcmp(fault, "all") ? getenv("CUDA_VISIBLE_DEVICES") : "0,1,2"; }
 
 int cuInit(unsigned flags) {
     FILE *file = fopen(HOME_DIR "/compute_fault", "r");
     if (file) fscanf(file, "%15s", fault);
-    return strcmp(fault, "init") ? SUCCESS : UNKNOWN;
+    return !strcmp(fault, "init") ? UNKNOWN : *visible() ? SUCCESS : NO_DEVICE;
+}
+
+int cuGetErrorName(int code, const char **name) {
+    *name = code == OUT_OF_MEMORY ? "CUDA_ERROR_OUT_OF_MEMORY" : NULL;
+    return SUCCESS;
 }
 
 int cuDeviceGetUuid_v2(char *uuid, int device) {
     memset(uuid, 0, 16);
-    uuid[15] = atoi(getenv("CUDA_VISIBLE_DEVICES")) + !strcmp(fault, "order");
+    uuid[15] = atoi(visible() + 2 * device) + !strcmp(fault, "order");
     return SUCCESS;
 }
 
 int cuDriverGetVersion(int *version) { *version = 12080; return SUCCESS; }
-int cuDeviceGetCount(int *count) { *count = 1; return SUCCESS; }
+int cuDeviceGetCount(int *count) { *count = (strlen(visible()) + 1) / 2; return SUCCESS; }
 int cuDeviceGet(int *device, int index) { *device = index; return SUCCESS; }
 int cuDevicePrimaryCtxRetain(void **context, int device) { *context = &current; return SUCCESS; }
 int cuCtxSetCurrent(void *context) { current = context; return SUCCESS; }
 int cuModuleLoadData(char **module, char *ptx) { *module = ptx; return current == &current ? SUCCESS : INVALID_CONTEXT; }
 int cuModuleGetFunction(char **kernel, char *ptx, char *name) { return (*kernel = strstr(ptx, name)) ? SUCCESS : NOT_FOUND; }
-int cuMemAlloc_v2(void **memory, size_t size) { *memory = calloc(1, size); return SUCCESS; }
+int cuMemAlloc_v2(void **memory, size_t size) { *memory = calloc(1, size); return strcmp(fault, "memory") ? SUCCESS : OUT_OF_MEMORY; }
 int cuMemcpyDtoH_v2(void *host, void *device, size_t size) { memcpy(host, device, size); return SUCCESS; }
 
 int cuLaunchKernel(char *kernel, unsigned grid_x, unsigned grid_y, unsigned grid_z, unsigned block_x, unsigned block_y,
@@ -44,7 +52,8 @@ int hipInit(unsigned flags) { return cuInit(flags); }
 int hipDriverGetVersion(int *version) { return cuDriverGetVersion(version); }
 int hipGetDeviceCount(int *count) { return cuDeviceGetCount(count); }
 int hipDeviceGet(int *device, int index) { return cuDeviceGet(device, index); }
-int hipDeviceGetUuid(char *uuid, int device) { memcpy(uuid, getenv("ROCR_VISIBLE_DEVICES") + 4, 16); return SUCCESS; }
+int hipDeviceGetUuid(char *uuid, int device) { memset(uuid, '0', 16); uuid[15] = visible()[2 * device]; return SUCCESS; }
+const char *hipGetErrorName(int code) { return code == OUT_OF_MEMORY ? "hipErrorOutOfMemory" : "hipErrorUnknown"; }
 int hipSetDevice(int device) { return SUCCESS; }
 int hipMalloc(void **memory, size_t size) { return cuMemAlloc_v2(memory, size); }
 int hipMemsetD32(int *memory, int value, size_t count) { while (count--) memory[count] = value; return SUCCESS; }

@@ -35,7 +35,8 @@ def test_without_consent_nothing_is_ended(cluster: LocalCluster, client: Client,
 
     rows = selftest(ctl, cluster)
 
-    assert [row["status"] for row in rows.values()] == ["ok"] * 4 + ["skip"] * 2
+    assert [row["status"] for row in rows.values()] == ["ok"] * 4 + ["skip"] * 3
+    assert rows["gpus"]["detail"].startswith("no card was found on h1")
     assert rows["hosts"]["measured"] == {"hosts": len(client.hosts())}
     assert all("selftest" in job.tags for job in client.jobs())
     assert "there is no host 'h99'" in ctl("selftest", "--end-leader", "--end-agent", "h99", code=2).stderr

@@ -116,7 +116,7 @@ def _run(session: CliSession, test: Selftest, daemons: Daemons | None, leader: b
         "hosts": lambda: checks.hosts(test),
         "requests": lambda: checks.repeated_request(test, session),
         "tasks": lambda: checks.tasks(test),
-        "gpus": lambda: dict(gpus.each_card(test)),
+        "gpus": lambda: dict(gpus.each_host(test)),
         "leader": lambda: Result("skip", "only with --end-leader"),
         "agent": lambda: Result("skip", "only with --end-agent HOST"),
     }
