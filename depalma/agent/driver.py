@@ -131,7 +131,7 @@ EXIT_FAULT, EXIT_REFUSED, EXIT_CUT_OFF, EXIT_HANDED_OVER = 1, 3, 4, 6
 _UPKEEP_S = 0.95  # a calm agent ticks once a second
 _MONITOR_SILENT_PINGS = 10  # one a second
 _HAND_OVER_S = 6.0
-_STORE_AT_STOP_S = 7.0  # for tasks with a checkpoint to save, and for the upload
+_STORE_AT_STOP_S = 7.0  # for tasks to end, and for the upload of their files
 _LOCK_WAIT_S = 15.0
 _MONITOR_START_S = 10.0
 _TELL_IDLE_S = 1.0
@@ -458,11 +458,17 @@ class Agent:
             await asyncio.sleep(0.02)
 
     async def _exit_when_reported(self) -> None:
-        """Waits briefly for the last checkpoints and for the leader to confirm all reports, and hands blobs over."""
+        """Waits briefly for the attempts to end and for the leader to confirm their reports, then hands blobs over.
+
+        Ubuntu kills a user's services five seconds into a shutdown, so the leader learns first that tasks may move.
+        """
         core = self._core
         farewell = self._session.send_heartbeat() if core.connected else 0
+        told = set(core.ended_at_stop)
         for _ in range(int(_STORE_AT_STOP_S / 0.02)):
-            if not (core.connected and any(attempt.job.spec.checkpoint for attempt in core.attempts.values())):
+            if core.connected and not told.issuperset(core.ended_at_stop):
+                told, farewell = set(core.ended_at_stop), self._session.send_heartbeat()
+            if not core.connected or all(attempt.awaits_room for attempt in core.attempts.values()):
                 break
             await asyncio.sleep(0.02)
         for _ in range(50):
@@ -470,8 +476,7 @@ class Agent:
                 break
             await asyncio.sleep(0.02)
         if self._monitor_ready.is_set():  # Otherwise the agent is still starting, and may have no link yet.
-            await self._runner.let_idle_workers_exit()
-            await self._blob_link.hand_over()
+            await asyncio.gather(self._runner.let_idle_workers_exit(), self._blob_link.hand_over())
         self._exit.set()
 
     async def _end_monitor(self) -> None:
@@ -479,7 +484,6 @@ class Agent:
         orderly = self._exit_code == 0
         if orderly:
             self._link.send(msg.Identity({"patience_s": self._patience_s()}))
-            self.deliver(ev.Ending())
         else:
             self._link.kill_descendants()  # The lease may be over, and a stopped monitor would kill nothing.
         self._link.send(msg.Stop("stopped" if orderly else "the agent left", STOP_GRACE_S if orderly else 0.0))

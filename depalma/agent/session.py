@@ -361,5 +361,6 @@ class LeaderSession:
         self._deliver(HeartbeatSent(self._heartbeat, now))
         self._expect_answer(now)
         core, warned = self._core, warned_members(self._core.attempts.values())
-        self.send(Heartbeat(self._heartbeat, now, self._load(), core.free_slots, core.stopping, self.health(), warned))
+        load, health, ended = self._load(), self.health(), core.ended_at_stop
+        self.send(Heartbeat(self._heartbeat, now, load, core.free_slots, core.stopping, health, warned, ended))
         return self._heartbeat

@@ -503,6 +503,7 @@ class AgentSessions:
     def _heartbeat(self, session: AgentSession, frame: Heartbeat) -> None:
         """Notes a heartbeat's arrival, load and health, and queues it to be answered after the next read barrier."""
         self._leases.heard(session.host, self._context.clock())
+        self._leases.note_ended(session.host, frame.ended)
         session.load = frame.load
         session.free_slots = frame.free_slots
         self.health.told(session, frame.health)

@@ -33,6 +33,7 @@ class Leases:
         self._given_up: dict[str, str] = {}  #: host → incarnation
         #: host → its attempts that were proposed as lost
         self._given_up_attempts: dict[str, tuple[AttemptRef, ...]] = {}
+        self._ended: dict[str, tuple[AttemptRef, ...]] = {}  #: host → its unreported attempts of which nothing lives
         self._begun = 0.0  #: when this leadership began
 
     def begin(self, now: float) -> None:
@@ -43,6 +44,10 @@ class Leases:
     def heard(self, host: str, now: float) -> None:
         """Records a heartbeat or a hello that was received at `now`."""
         self._heard[host] = now
+
+    def note_ended(self, host: str, attempts: tuple[AttemptRef, ...]) -> None:
+        """Notes an agent's word that nothing lives of these attempts, so that only the host's lease counts for them."""
+        self._ended[host] = attempts
 
     def expect(self, host: str, now: float) -> None:
         """Delays a host's loss for a moment: its next agent is retrying with reports, which the loss would void."""
@@ -61,11 +66,11 @@ class Leases:
 
         The caller proposes them as lost. Until that is applied, `is_losing_attempts` keeps the host's agent out.
         """
-        earlier = set(self._given_up_attempts.get(host.name, ()))
+        earlier, ended = set(self._given_up_attempts.get(host.name, ())), set(self._ended.get(host.name, ()))
         self._given_up_attempts[host.name] = tuple(
             ref
             for ref, attempt in host.attempts.items()
-            if ref in earlier or self.left_s(host.name, host.facts, now, attempt.lease_s) < 0
+            if ref in earlier or self.left_s(host.name, host.facts, now, 0.0 if ref in ended else attempt.lease_s) < 0
         )
         return self._given_up_attempts[host.name]
 

@@ -73,6 +73,8 @@ class Heartbeat(Frame, frozen=True, tag="beat"):
     health: HealthReport | None = None
     #: Members of jobs over several hosts that were signalled to save, since they will be moved; each with the reason.
     warned_members: tuple[tuple[AttemptRef, str], ...] = ()
+    #: Attempts of a stopping agent that only upload. If the host falls silent, nobody waits for their own leases.
+    ended: tuple[AttemptRef, ...] = ()
 
 
 class Started(Frame, frozen=True, tag="started"):

@@ -136,7 +136,6 @@ class AgentCore:
             ev.Stopping: self._on_stopping,
             ev.TookOver: self._on_took_over,
             LeasesGranted: self._on_leases_granted,
-            ev.Ending: self._on_ending,
             ev.WarnUser: self._on_warn_user,
             ev.Tick: self._on_tick,
             Welcome: self._on_welcome,
@@ -809,7 +808,7 @@ class AgentCore:
         self._report_or_upload(attempt, outcomes.of_exit(attempt, report, worker_stops=executor.stopping))
 
     def _on_stopping(self, event: ev.Stopping, now: float) -> None:
-        """Gives back unstarted attempts at the agent's stop. A hand-over also moves those that cannot outlive it."""
+        """Gives back unstarted attempts, and moves the others. A hand-over spares those that can outlive the agent."""
         self.stopping = True
         self._hands_over = event.hands_over
         for attempt in list(self.attempts.values()):
@@ -818,17 +817,27 @@ class AgentCore:
                 self._end(attempt, "moved", "the agent was restarted")
             elif event.hands_over or attempt.state in ("preparing", "waiting"):
                 self._end(attempt, "returned", self._closed)
-            elif attempt.job.spec.checkpoint and not attempt.is_being_ended:  # now, while its files can be stored
+            elif not attempt.is_being_ended:
                 attempt.grace_s = STOP_GRACE_S
                 self._end(attempt, "moved", "the agent was stopped")
+            elif attempt.state == "sent" and attempt.grace_s > STOP_GRACE_S:
+                self._shorten_grace(attempt)
         self._ask_for_leases(now)
         self._finish_event(now)
 
-    def _on_ending(self, event: ev.Ending, now: float) -> None:
-        """Marks all running attempts as `moved`, so that being killed with the agent does not count as a failure."""
-        for attempt in self.attempts.values():
-            if attempt.state == "sent" and not attempt.forced_outcome:
-                attempt.forced_outcome, attempt.reason = "moved", "the agent was stopped"
+    def _shorten_grace(self, attempt: LocalAttempt) -> None:
+        """Leaves an attempt that is being ended no more time than the others get at the agent's stop."""
+        attempt.grace_s = STOP_GRACE_S
+        executor = self.executors.by_id[attempt.executor]
+        if executor.stopping:
+            self._actions.append(ev.StopWorker(executor.id, STOP_GRACE_S))
+        elif not executor.is_worker and executor.queue[0] is attempt:
+            self._actions.append(ev.StopCommand(attempt.ref, STOP_GRACE_S))
+
+    @property
+    def ended_at_stop(self) -> tuple[AttemptRef, ...]:
+        """The attempts that only upload while the agent stops. Their leases need not outlast the host's."""
+        return tuple(self.uploading) if self.stopping and not self._hands_over else ()
 
     # ------------------------------------------------------------ commands that outlive their agent
 

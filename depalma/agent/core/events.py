@@ -247,10 +247,6 @@ class LimitReached(Event, frozen=True):
     error_code: str = ""  #: of the outcome `failed`
 
 
-class Ending(Event, frozen=True):
-    """What still runs is about to be killed, because the agent was told to stop."""
-
-
 #: The topic of the warning that files which the attempt wrote were thrown away at its end.
 DROPPED_FILES = "dropped files"
 #: The topic of the warning that an ended attempt has for as long as it waits for room in the store.

@@ -378,6 +378,8 @@ class Monitor:
         on if the agent ends.
         """
         match message:
+            case msg.Kill(_, grace_s) | msg.WarnAndKill(_, grace_s) if process.kill_at and process.slot != SANDBOX:
+                process.kill_at = min(process.kill_at, boottime() + grace_s)  # A grace time is only ever shortened.
             case msg.Kill(key, grace_s):
                 self._kill(key, grace_s)
             case msg.WarnAndKill(key, grace_s):

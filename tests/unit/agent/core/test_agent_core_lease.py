@@ -12,7 +12,6 @@ from depalma.agent.core.events import (
     CodeReached,
     Connected,
     Disconnected,
-    Ending,
     Evicted,
     KeepReports,
     KillAll,
@@ -401,10 +400,9 @@ def test_what_is_ended_because_the_agent_is_stopped_moves(rig_of: Any) -> None:
     """It did not fail, even if it says so; what ends by itself before has ended."""
     rig = rig_of(slots=3)
     rig.assign((1, 0, 1), (1, 1, 1), (1, 2, 1))
-    rig(Stopping())
     assert rig.outcomes(rig.end((1, 0, 1))) == {(1, 0, 1): "succeeded"}
 
-    rig(Ending())
+    rig(Stopping())
 
     assert rig.outcomes(rig.end((1, 1, 1), outcome="failed")) == {(1, 1, 1): "moved"}
     assert rig.outcomes(rig.end((1, 2, 1))) == {(1, 2, 1): "moved"}  # it took the signal in its stride
@@ -415,7 +413,6 @@ def test_a_worker_that_is_ended_because_the_agent_is_stopped_has_not_failed(rig_
     worker = rig.one(rig.assign((2, 0, 1), spec=FUNCTION), StartWorker).worker
     rig(WorkerReady(worker))
     rig(Stopping())
-    rig(Ending())
 
     assert rig.outcomes(rig(WorkerEnded(worker, (), "ended by signal 15", None, 15, 0.0))) == {(2, 0, 1): "moved"}
 
