@@ -19,6 +19,7 @@ from pathlib import Path
 from depalma import config as cluster_file
 from depalma.agent.directory.agent_directory import DirectoryInUse
 from depalma.agent.directory.disk_space import DISK_ERRORS
+from depalma.agent.directory.place import check_place
 from depalma.agent.driver import EXIT_CUT_OFF, EXIT_FAULT, EXIT_REFUSED, Agent
 from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file
@@ -98,6 +99,7 @@ def main(argv: list[str] | None = None) -> None:
         file, name = (args.config, args.name) if args.join is None else _join(args)
         config = cluster_file.load(file)
         host = config.host(name)
+        check_place(host)
         directory = Path(config.secrets).expanduser()
         token = cluster_file.read_agent_token(file.parent / directory)
         trust = _trust(file.parent / directory, speaks_tls=config.scheme == "https")

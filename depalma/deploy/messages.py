@@ -113,6 +113,7 @@ class Needs(Struct, frozen=True, kw_only=True):
     folders: dict[str, str]  #: the data directory of each daemon
     ports: list[tuple[str, int]]
     cluster_folders: list[str]  #: where daemons of this cluster have their files, below ~/.local/state/depalma
+    hosts_without_dir: list[str] = []  #: their agents have the default directory
 
 
 class Findings(Struct, kw_only=True):

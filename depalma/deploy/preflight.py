@@ -22,7 +22,9 @@ MODULES = ("ssl", "sqlite3", "ctypes", "zlib", "venv")
 RELEASE_BYTES = 200 * 1024**2  #: the release, and its wheels while it is installed
 #: Certificates are valid from an hour before they are made.
 BEHIND_S = 3600
-NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "fuse.sshfs", "fuse.glusterfs")
+NETWORK_FILE_SYSTEMS = (
+    "nfs", "nfs4", "cifs", "smb3", "afs", "beegfs", "ceph", "gpfs", "lustre", "fuse.sshfs", "fuse.glusterfs",
+)  # fmt: skip
 
 
 def findings(needs: dict[str, Any]) -> dict[str, Any]:
@@ -36,12 +38,13 @@ def findings(needs: dict[str, Any]) -> dict[str, Any]:
             missing.append(f"the `dir` {written} names an account that is not here; your home directory is ~/")
     for directory in directories.values():
         missing += _directory_problems(directory, 0)
+    missing += filter(None, map(default_directory_problem, needs["hosts_without_dir"]))
     own = [state / directory for directory in needs["cluster_folders"]]
     # If a master has run here, it may be using the ports itself, so they are not checked.
     if not any(any(directory.glob("master-*/process.json")) for directory in own):
         for port in needs["ports"]:
             missing += _port(*port)
-    mounts = Path("/proc/self/mounts").read_text(errors="replace")
+    mounts = _mounts()
     return {
         "missing": list(dict.fromkeys(missing)),
         "on_servers": {
@@ -119,6 +122,25 @@ def _port(host: str, port: int) -> Iterator[str]:
     except OSError as error:
         if error.errno in (errno.EADDRINUSE, errno.EACCES):
             yield f"port {port}: {os.strerror(error.errno)}: choose another in the cluster file"
+
+
+def default_directory_problem(host: str) -> str:
+    """Returns why a host without a `dir` gets no agent here; empty if it does.
+
+    Agents on one file server would hang with it, keep all copies of a value on it, and run no image. A directory that
+    an agent has used already stays in use, since it may have the last copy of something.
+    """
+    directory = Path.home() / f".local/state/depalma/agent-{host}"
+    if not (place := on_server(directory, _mounts())) or os.path.exists(directory / "lock"):
+        return ""
+    return (
+        f"the agent of {host} needs a directory on a local disk, but {directory} is on a file server ({place}): "
+        "name one as the host's `dir` in the cluster file, or make this path a link to one"
+    )
+
+
+def _mounts() -> str:
+    return Path("/proc/self/mounts").read_text(errors="replace")
 
 
 def on_server(directory: Path, mounts: str) -> str:

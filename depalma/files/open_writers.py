@@ -1,4 +1,4 @@
-"""Tells whether a file is open for writing, which includes a writable memory map. Only Linux can tell."""
+"""Tells whether a file may be open for writing, which includes a writable memory map."""
 
 from __future__ import annotations
 
@@ -6,25 +6,26 @@ import os
 import signal
 
 
-def has_writer(path: str) -> bool:
-    """Returns whether any process has a file open for writing; False if that cannot be found out.
+def may_have_writer(path: str) -> bool:
+    """Returns False only if the kernel proves that no process has a file open for writing.
 
-    The kernel refuses a read lease on such a file; see fcntl(2).
+    It grants a read lease only then; see fcntl(2). A refusal proves nothing, whatever its code: NFS 4 answers as for a
+    writer whenever it has no delegation, and NFS 3 has no leases.
     """
     try:
         from fcntl import F_RDLCK, F_SETLEASE, F_SETSIG, fcntl
     except ImportError:
-        return False
+        return True
     try:
         fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     except OSError:
-        return False  # packing will say what is wrong with it
+        return True  # packing will say what is wrong with it
     try:
         # Whoever opens the file during the lease makes the kernel signal us. SIGIO, the default, would be fatal.
         fcntl(fd, F_SETSIG, signal.SIGURG)
         fcntl(fd, F_SETLEASE, F_RDLCK)
-    except OSError as error:
-        return isinstance(error, BlockingIOError)  # other errors: the file system has no leases
+    except OSError:
+        return True
     finally:
         os.close(fd)
     return False

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from depalma.errors import ArchiveError
 from depalma.files import chunking, links, names, walker
-from depalma.files.open_writers import has_writer
+from depalma.files.open_writers import may_have_writer
 from depalma.files.sparse import FileData
 from depalma.files.trees import (
     MAX_LAYERS,
@@ -182,10 +182,10 @@ class TreePacker:
             return _Hashed(replace(first.entry, name=name, same_file=first.entry.name), chunks=first.chunks)
         hashed = self._known.pop(name, None)
         if hashed is None or hashed.stamp != self._stamp(found.status):
-            # Writes through a memory map may not show in the file's times yet. The hash of a recent file that is still
+            # Writes through a memory map may not show in the file's times yet. The hash of a recent file that may be
             # open for writing is therefore not trusted next time.
             is_recent = found.status.st_ctime_ns > self._settled_before_ns - _WRITE_BACK_NS
-            may_change_unseen = is_recent and has_writer(found.path)
+            may_change_unseen = is_recent and may_have_writer(found.path)
             try:
                 hashed = walker.read_file(found.path, partial(self._hash, name, progress), compact=self._compact)
             except walker.Unreadable as error:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import fcntl
 import mmap
 import os
 import random
@@ -125,7 +127,15 @@ def test_unchanged_files_are_not_read_again(tmp_path: Path, monkeypatch: pytest.
     assert packer.lay_out().digest == digest
 
 
-def test_the_cache_does_not_hide_a_write_through_a_memory_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("lease_error", [0, errno.EINVAL], ids=["local disk", "NFS 3"])
+def test_the_cache_does_not_hide_a_write_through_a_memory_map(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lease_error: int
+) -> None:
+    def refuse(*_: int) -> None:
+        raise OSError(lease_error, os.strerror(lease_error))
+
+    if lease_error:
+        monkeypatch.setattr(fcntl, "fcntl", refuse)
     monkeypatch.setattr(tree_packing, "_SETTLED_NS", 0)
     source = write_files(tmp_path / "source", {"a": b"1"})
     with open(source / "a", "rb+") as file, mmap.mmap(file.fileno(), 0) as mapped:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from depalma import config as cluster_file
+from depalma.agent.directory.place import check_place
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR
 from depalma.agent.host import joining, systemd_unit
 from depalma.config import HostConfig
@@ -55,6 +56,7 @@ def _install(argv: Sequence[str]) -> int:
     file = args.config.expanduser().absolute()
     config = cluster_file.load(file)
     host = config.host(args.name)
+    check_place(host)
     cluster_file.read_agent_token(cluster_file.secrets_folder(file, config))
     if args.print or args.no_start:
         _plain_unit(file, host.name, to_stdout=args.print)

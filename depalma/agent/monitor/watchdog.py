@@ -165,7 +165,8 @@ class Watchdog:
         except FileNotFoundError:
             return sys.maxsize
         try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            # A shared lock keeps agents out too, and NFS grants no other on a file that is open only for reading.
+            fcntl.flock(handle, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except OSError:
             os.close(handle)
             return -1

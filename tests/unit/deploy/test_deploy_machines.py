@@ -89,7 +89,9 @@ def test_the_check_names_everything_and_leaves_nothing(tmp_path: Path, monkeypat
     monkeypatch.setattr(preflight, "RELEASE_BYTES", 2**70)
     needs = {"now": time.time() + 86_400, "release": True, "folders": {"master m1": "~m1/state"}}
 
-    found = preflight.findings({**needs, "masters": [], "ports": [], "cluster_folders": []})
+    found = preflight.findings(
+        {**needs, "masters": [], "ports": [], "cluster_folders": [], "hosts_without_dir": ["h1"]}
+    )
 
     module, clock, room, account = found["missing"]
     assert "has no module sqlite3" in module
@@ -114,6 +116,22 @@ def test_masters_must_not_share_a_directory_on_a_file_server() -> None:
 
     assert missing["m1"][0].startswith("m1 and m2 would share files:/export/ada/state: ")
     assert (missing["m2"], missing["m3"]) == (missing["m1"], [])
+
+
+def test_the_default_directory_of_an_agent_is_not_made_on_a_file_server(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = tmp_path / "home/.local/state/depalma"
+    (state / "agent-used").mkdir(parents=True)
+    (state / "agent-used/lock").touch()
+    (state / "agent-linked").symlink_to(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.setattr(preflight, "_mounts", lambda: f"{MOUNTS}files:/export/ada {tmp_path}/home nfs rw 0 0")
+    needs = {"now": 0, "release": False, "folders": {}, "masters": [], "ports": [], "cluster_folders": []}
+
+    (problem,) = preflight.findings({**needs, "hosts_without_dir": ["used", "linked", "new"]})["missing"]
+
+    assert f"{state}/agent-new is on a file server (files:/export/ada/.local/state/depalma/agent-new)" in problem
 
 
 def test_only_releases_that_nothing_uses_are_removed(tmp_path: Path) -> None:

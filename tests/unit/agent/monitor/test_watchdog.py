@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import signal
@@ -14,6 +15,7 @@ import psutil
 import pytest
 
 from depalma.agent import watchdog_link
+from depalma.agent.directory.agent_directory import DirectoryInUse, lock_directory
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.watchdog import MESSAGE, Watchdog
@@ -91,6 +93,24 @@ def test_when_both_are_dead_what_they_started_dies_and_nothing_else(agent: Agent
     assert agent.watchdog.wait(PATIENCE_S) == 0
     assert (ours.wait(PATIENCE_S), more.wait(PATIENCE_S)) == (-signal.SIGKILL, -signal.SIGKILL)
     assert other.poll() is None
+
+
+def test_it_takes_the_lock_where_an_exclusive_one_needs_a_file_open_for_writing(
+    agent: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def as_on_nfs(fd: int, operation: int, real: Callable[[int, int], None] = fcntl.flock) -> None:
+        if operation & fcntl.LOCK_EX and fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+            raise OSError(errno.EBADF, "Bad file descriptor")
+        real(fd, operation)
+
+    monkeypatch.setattr(fcntl, "flock", as_on_nfs)
+    watchdog = Watchdog(-1, str(agent.root), os.getpid(), -1, PATIENCE_S)
+    assert watchdog._lock() == -1
+    agent.let_go()
+    agent.lock = watchdog._lock()
+    assert agent.lock >= 0
+    with pytest.raises(DirectoryInUse):
+        lock_directory(agent.root, 0.0)
 
 
 def test_what_is_left_at_the_end_of_the_lease_dies_whoever_is_stopped(agent: Agent) -> None:
