@@ -158,6 +158,16 @@ def only(kind: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("host", [kind], indirect=True)
 
 
+async def test_a_logout_cannot_delete_the_shared_memory_of_a_task(host: Host) -> None:
+    """logind's RemoveIPC deletes an account's files in the host's /dev/shm."""
+    file = Path(f"/dev/shm/depalma-test-{os.getpid()}")
+    ann, _ = await host.sleeper("ann", f"echo batch > {file}")
+    file.unlink(missing_ok=True)
+    seen = await host.enter(ann, f"cat {file} 2>/dev/null; true", tty=False)
+    assert seen == ("" if host.kind == "landlock" else "batch\n")
+    await host.end(ann)
+
+
 async def test_no_secret_is_in_reach_of_commands_functions_and_exec_sessions(host: Host) -> None:
     assert host.leader.hellos[-1].facts.isolation == Isolation(host.kind, False, ("ssh-key",))
     blob = Payload(digest=host.leader.put(b"secret-blob"), size_bytes=11)

@@ -127,8 +127,9 @@ def view_of(paths: list[tuple[str, str]], method: str) -> dict[str, str]:
                 view[directory] = HIDDEN  # the user could not pass through it
             elif method == NAMESPACES and directory not in ("/dev", _MEMORY) and _can_rename(directory):
                 view[directory] = SHARED  # a mount point cannot be renamed, which would hide it from the next sandbox
-    if method == NAMESPACES and os.path.isdir(_MEMORY) and _MEMORY not in view:
-        # Programs share memory by files there. Directories are what somebody has put there for tasks to read.
+    if method in (NAMESPACES, ACCOUNTS) and os.path.isdir(_MEMORY) and _MEMORY not in view:
+        # Programs share memory by files there, which logind deletes from the host's at their account's last logout.
+        # Directories are what somebody has put there for tasks to read.
         directories = [entry.path for entry in os.scandir(_MEMORY) if entry.is_dir(follow_symlinks=False)]
         view = {_MEMORY: FRESH, **dict.fromkeys(directories, SHARED), **view}
     return {**_behind_hidden_links(paths, view), **view}
