@@ -59,7 +59,7 @@ def _single_cards(test: Selftest, hosts: dict[str, HostView], free: Free) -> dic
     """
     sizes = {name: min(len(cards), hosts[name].slots - hosts[name].running) for name, cards in free.items()}
     options = {name: {"gpus": 1, "array": n, "gang": n if n > 1 else 0} for name, n in sizes.items() if n > 0}
-    results = {}
+    results: dict[tuple[str, str], Result] = {}
     for name, (reports, otherwise) in _probe(test, options).items():
         by_number = {report["numbers"][0]: _judged(report) for report in reports}
         if otherwise is not None:
