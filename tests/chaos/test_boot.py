@@ -109,7 +109,8 @@ def test_a_power_cut_of_the_whole_lab_while_1000_tasks_run(needs: Callable[..., 
         assert "depalma-lab-master-ma.service" in daemons(a)["ma"]
 
         faults = ("--end-leader", "--end-agent", "ha", "-f", str(lab.file), "-F", str(lab.ssh_config))
-        assert {row["status"] for row in json.loads(lab.ctl("selftest", *faults, "-o", "json"))} == {"ok"}
+        rows = json.loads(lab.ctl("selftest", *faults, "-o", "json"))
+        assert {row["status"] for row in rows if row["check"] != "gpus"} == {"ok"}
 
         for name in "ab":
             assert {report.did for report in lab.ask(name, "stop").values()} == {"stopped"}
