@@ -96,8 +96,8 @@ MAY_IMPORT = {
     "integrations": "client shipping",
     "local": "client config security",
     "deploy": "client config files joining local security service",
-    "agent": "blob_files config event_loop files http_server images joining loop_errors security service shipping "
-    "streams",
+    "agent": "blob_files config deploy event_loop files http_server images joining loop_errors security service "
+    "shipping streams",
     "monitor": "agent",
     "remote": "agent config joining security",
     "blobs": "blob_files config event_loop files scheduler security state",

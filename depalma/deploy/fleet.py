@@ -290,6 +290,7 @@ class Fleet:
             release=outcome.bare_python is not None,
             masters=list(dict.fromkeys(master.host for master in config.masters)),
             folders={f"master {m.id}": m.dir for m in masters} | {f"host {h.name}": h.dir for h in hosts if h.dir},
+            hosts_without_dir=[host.name for host in hosts if not host.dir],
             ports=ports,
             cluster_folders=[f"clusters/{config.cluster}", f"joined/{joined_agents.directory_name(config.cluster)}"],
         )

@@ -8,6 +8,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from msgspec import Struct
 
 from depalma.model import AttemptRef, GpuLoad, HostFacts, HostState, Load
+from depalma.model.amounts import size_text
 from depalma.model.cards import MAX_GPUS, Card, CardFilter
 from depalma.model.gpu_fractions import WHOLE
 from depalma.model.health import HostProblem
@@ -16,7 +17,7 @@ from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.releases import RELEASE, release_name, release_of
 from depalma.state.jobs import Attempt
 from depalma.state.kept_workers import KeptWorker
-from depalma.state.queue.gpus import DriverMismatch, GpuFit, Taken, fit_of, inventory
+from depalma.state.queue.gpus import BARRED, DriverMismatch, GpuFit, Taken, fit_of, inventory
 from depalma.state.queue.resource_requests import (
     GPUS,
     MEMORY,
@@ -255,7 +256,9 @@ class Host:
         if not self.cards:
             return range(min(configured, MAX_GPUS))  # The log takes any number that an agent states.
         usable = [
-            gpu for gpu, card in enumerate(self.cards) if not (card.is_missing or card.uuid in self.withheld_cards)
+            gpu
+            for gpu, card in enumerate(self.cards)
+            if not (card.is_missing or card.is_prohibited or card.uuid in self.withheld_cards)
         ]
         return usable[: configured or None]
 
@@ -322,6 +325,9 @@ class Host:
         """
         for name, number in request.needs:
             if self.free(request, name, {}) < number:
+                if name == GPUS and self.unified_gpus({}) and self.memory_for(request, {}) > self.capacity(MEMORY):
+                    has, needed = described(MEMORY, self.capacity(MEMORY)), size_text(self.memory_for(request, {}))
+                    return f"has {has}, which its GPU shares; a task needs {needed}"
                 if name == GPUS and (mismatch := self.driver_mismatch(request)):
                     return f"has {mismatch.has}, a task needs {mismatch.needs}"
                 is_choosy = name == GPUS and self.cards_differ_for(request)
@@ -345,11 +351,39 @@ class Host:
 
     def free(self, request: ResourceRequest, name: str, taken: Mapping[str | int, int]) -> int:
         """Returns how much of the resource `name` tasks with this request can still get, given what is `taken`."""
+        left = self.capacity(name) - taken.get(name, 0)
+        if name == MEMORY and self.cards:
+            return left - sum(self._bytes_of(gpu, taken.get(gpu, 0)) for gpu in self.unified_gpus(taken))
         if name != GPUS:
-            return self.capacity(name) - taken.get(name, 0)
-        usable = self.gpu_fit(request).places(taken) * min(WHOLE, dict(request.needs)[GPUS])
+            return left
+        places = self.gpu_fit(request).places(self._within_memory(request, taken))
+        usable = places * min(WHOLE, dict(request.needs)[GPUS])
         # A host with only a number of GPUs also counts what is held beyond that number, if it was lowered.
-        return usable if self.cards else min(usable, self.capacity(name) - taken.get(name, 0))
+        return usable if self.cards else min(usable, left)
+
+    def unified_gpus(self, taken: Mapping[str | int, int]) -> list[int]:
+        """Returns the GPUs of which a task's part also counts as memory of the host, except barred ones."""
+        return [gpu for gpu, card in enumerate(self.cards) if card.is_unified and taken.get(gpu) != BARRED]
+
+    def _bytes_of(self, gpu: int, parts: int) -> int:
+        return self.cards[gpu].memory_bytes * parts // WHOLE
+
+    def memory_for(self, request: ResourceRequest, taken: Mapping[str | int, int]) -> int:
+        """Returns how much of the host's memory must be free for a task, with its part of a unified GPU."""
+        needs = dict(request.needs)
+        own = needs.get(MEMORY, 0)
+        parts = self.gpu_fit(request).parts if GPUS in needs else {}
+        on_gpu = max((self._bytes_of(gpu, parts.get(gpu, 0)) for gpu in self.unified_gpus(taken)), default=0)
+        # A whole GPU may be all the memory. A task that also names `--memory` fits if the amounts that it names do.
+        return max(min(own + on_gpu, self.capacity(MEMORY)), own + request.cards.memory_bytes) if on_gpu else own
+
+    def _within_memory(self, request: ResourceRequest, taken: Mapping[str | int, int]) -> Mapping[str | int, int]:
+        """Returns `taken`, in which a unified GPU has room for no more tasks than the host's memory has."""
+        for gpu in self.unified_gpus(taken):
+            if (parts := self.gpu_fit(request).parts.get(gpu)) and (needed := self.memory_for(request, taken)):
+                tasks = max(0, self.free(request, MEMORY, taken)) // needed
+                taken = {**taken, gpu: max(taken.get(gpu, 0), WHOLE - tasks * parts)}
+        return taken
 
     def choose_gpus(
         self,
@@ -364,7 +398,7 @@ class Host:
         """
         if GPUS not in dict(request.needs):
             return ()
-        fit = self.gpu_fit(request)
+        fit, taken = self.gpu_fit(request), self._within_memory(request, taken)
         if not wanted:
             return fit.choose(taken, avoid)
         return wanted if fit.allows(taken, wanted) and not any(gpu in avoid for gpu in wanted) else None

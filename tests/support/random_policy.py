@@ -63,6 +63,7 @@ def some_cards(rng: Random) -> tuple[Card, ...]:
     """Returns random GPUs of a host, in any order."""
     kinds = [("T400", 8), ("RTX 4090", 24), ("A100", 40), ("A100", 80)]
     cards = [Card(f"GPU-{gib}", model, gib << 30, is_instance=gib == 40, is_exclusive=gib == 8) for model, gib in kinds]
+    cards.append(Card("GPU-unified", "GB10", 8 << 30, is_unified=True))
     return tuple(rng.sample(cards, rng.randint(0, len(cards))))
 
 
