@@ -2,13 +2,14 @@
 
 A task that may run in its job keeps its code and its data. One that can only be copied keeps its code, which is small
 and shared by many jobs: with their data too, a loop of calls on large arrays would fill the store for `history_days`.
+A job with `--keep` keeps both.
 """
 
 from __future__ import annotations
 
 import mmap
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
 from typing import IO, NamedTuple
@@ -39,12 +40,13 @@ def payloads_of_job(job: Job) -> Iterator[NeededPayload]:
     """Yields the function and the packed arguments whose attachments the job needs."""
     if job.spec.kind != "function" or not any(reruns := job.reruns()):
         return
+    keeps_data = job.keeps_arguments
     if job.spec.function_pickle is not None:
-        yield NeededPayload(job.spec.function_pickle, reruns.in_this_job, job.spec.attachments)
+        yield NeededPayload(job.spec.function_pickle, reruns.in_this_job or keeps_data, job.spec.attachments)
     for first, count, payload in job.chunks:
         reruns = job.reruns(range(first, first + count))
         if any(reruns):
-            yield NeededPayload(payload, with_data=reruns.in_this_job)
+            yield NeededPayload(payload, with_data=reruns.in_this_job or keeps_data)
 
 
 def payloads_of_spec(spec: JobSpec) -> list[NeededPayload]:
@@ -76,9 +78,14 @@ def durable_blobs_of(state: ClusterState) -> set[str]:
 
 def attachments_of(state: ClusterState, table_of_blob: Callable[[str], Table]) -> set[str]:
     """Returns the digests of all attachments that the state needs."""
-    found: set[str] = set()
     of_schedules = (payloads_of_spec(schedule.spec) for schedule in state.schedules.values())
-    for needed in chain(*of_schedules, *map(payloads_of_job, state.jobs.values())):
+    return attachments_in(chain(*of_schedules, *map(payloads_of_job, state.jobs.values())), table_of_blob)
+
+
+def attachments_in(payloads: Iterable[NeededPayload], table_of_blob: Callable[[str], Table]) -> set[str]:
+    """Returns the digests of the attachments that must stay for these payloads."""
+    found: set[str] = set()
+    for needed in payloads:
         payload = needed.payload
         if needed.stated is not None:
             found |= needed.digests(((0, needed.stated),))

@@ -202,7 +202,7 @@ class ReferencedBlobs:
         found = await self.outside_jobs()
         found |= await _collected(chain.from_iterable(map(blobs_of_job, list(self._state().jobs.values()))))
         for place, job in enumerate(list(self._state().jobs.values()), 1):
-            if job.reruns().in_this_job:
+            if job.reruns().in_this_job or job.keeps_arguments:
                 await self._add_attachments(payloads_of_job(job), found)
             if place % _AT_ONCE == 0:
                 await asyncio.sleep(0)

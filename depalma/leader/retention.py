@@ -137,7 +137,7 @@ class JobRetention:
         """Forgets the finished jobs far beyond `history_jobs` without archiving them, to limit memory."""
         ended = await in_slices(ended_jobs(self._context.state, self._rule))
         most = self._rule.most_jobs + self._rule.most_jobs // _SPARE
-        lost = [job.id for job in beyond_count(ended.jobs, ended.lasting, most)]
+        lost = [job.id for job in beyond_count(ended.jobs, ended, most)]
         if lost:
             log.warning("%d finished jobs are forgotten without being archived: memory comes first", len(lost))
         for start in range(0, len(lost), _AT_ONCE):

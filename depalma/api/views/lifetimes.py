@@ -25,6 +25,7 @@ def lifetimes_of(job: Job, settings: Settings, now: float) -> tuple[Lifetime, ..
         "outputs": has_outputs(job),
         "checkpoint": has_checkpoint(job),
         "returned values": job.spec.kind == "function",
+        "large arguments": job.spec.kind == "function" and job.keeps_arguments,
         "code": job.spec.project is not None and job.spec.project.source is not None,
         "inputs": job.spec.inputs is not None,
     }
@@ -33,8 +34,8 @@ def lifetimes_of(job: Job, settings: Settings, now: float) -> tuple[Lifetime, ..
     if not job.removed and (any(in_store.values()) or job.spec.keep):
         things = ", ".join(name for name, is_there in in_store.items() if is_there) or "the job"
         lifetimes.append(Lifetime(things, _in_store(job, settings, old_at, now)))
-    if job.spec.kind == "function" and not job.removed and (job.spec.keep or has_results(job)):
-        lifetimes.append(Lifetime("large arguments", "only until their calls have succeeded; a data set would stay"))
+    if job.spec.kind == "function" and not job.removed and job.spec.keep and not job.keeps_arguments:
+        lifetimes.append(Lifetime("large arguments", "only until their calls have succeeded, since --keep came later"))
     if job.started_at is not None:
         of_tags = [days for tag, days in settings.output_keep_tag_days.items() if tag in job.spec.tags]
         until = job.finished_at + max(of_tags, default=settings.output_keep_days) * DAY_S

@@ -49,6 +49,7 @@ def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     if state.origin is not None and state.origin.login != spec.user and not state.replays_before(6):
         job.login = state.origin.login
     job.counts_pauses = not state.replays_before(5)  # Old rule: waiting for a retry counts as running.
+    job.keeps_arguments = spec.keep and not state.replays_before(7)  # Old rule: `keep` does not cover them.
     state.next_job += 1
     state.timers.add_job(job)
     if job.total:

@@ -11,6 +11,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.sources import needed_jobs
 from depalma.state.steps import Steps, batches
+from depalma.state.task_states import SUCCEEDED
 
 DAY_S = 86_400
 #: Age no longer limits the memory that jobs with results take, so these numbers do.
@@ -35,6 +36,7 @@ class EndedJobs:
     #: By job, the time from which its age counts: its end, or that of the last job with results that has read it.
     since: dict[int, float] = field(default_factory=dict)
     lasting: set[int] = field(default_factory=set)  #: the jobs that age alone does not remove
+    with_files: set[int] = field(default_factory=set)  #: those of them that last for outputs or a checkpoint
 
 
 class DueJobs(NamedTuple):
@@ -58,8 +60,9 @@ def has_checkpoint(job: Job) -> bool:
 
 
 def has_results(job: Job) -> bool:
-    """Returns whether a job has named outputs or a checkpoint, whatever became of its other tasks."""
-    return has_outputs(job) or has_checkpoint(job)
+    """Returns whether a job has named outputs, a checkpoint or returned values, whatever became of its other tasks."""
+    has_values = job.spec.kind == "function" and job.spec.durable and job.tally[SUCCEEDED] > 0 and not job.removed
+    return has_values or has_outputs(job) or has_checkpoint(job)
 
 
 def kept_jobs(state: ClusterState) -> Steps[list[Job]]:
@@ -122,11 +125,14 @@ def ended_jobs(state: ClusterState, rule: HistoryRule) -> Steps[EndedJobs]:
             if job.id not in exempt:
                 ended.jobs.append(job)
             if rule.results_last and has_results(job):
-                ended.lasting.add(job.id)
+                lasting = [job.id]
                 for source in filter(None, map(state.jobs.get, jobs_read_by(job.spec))):
                     if not source.removed:
-                        ended.lasting.add(source.id)
+                        lasting.append(source.id)
                         ended.since[source.id] = max(job.finished_at, ended.since.get(source.id, 0.0))
+                ended.lasting.update(lasting)
+                if has_outputs(job) or has_checkpoint(job):
+                    ended.with_files.update(lasting)
         yield
     # A job may have been retried or forgotten during the pauses.
     ended.jobs = [job for job in ended.jobs if job.is_final and job.id in state.jobs]
@@ -153,7 +159,7 @@ def due_jobs(ended: EndedJobs, rule: HistoryRule, now: float) -> Steps[DueJobs]:
     going = {job.id for job in (*expired, *too_large)}
     others = [job for job in ended.jobs if job.id not in going]
     yield
-    excess = beyond_count(others, ended.lasting, rule.most_jobs)
+    excess = beyond_count(others, ended, rule.most_jobs)
     return DueJobs(
         plain=expired + [job for job in excess if job.id not in ended.lasting],
         too_many=[job for job in excess if job.id in ended.lasting],
@@ -161,16 +167,17 @@ def due_jobs(ended: EndedJobs, rule: HistoryRule, now: float) -> Steps[DueJobs]:
     )
 
 
-def beyond_count(oldest_first: list[Job], lasting: set[int], most: int) -> list[Job]:
+def beyond_count(oldest_first: list[Job], ended: EndedJobs, most: int) -> list[Job]:
     """Returns the jobs that have to go so that `most` are left. Those without results go first.
 
+    Those with files go last, because each call of a client is a job, and one loop must not push out a lab's models.
     Half of the places belong to the newest jobs of any kind, since clients may not have fetched their values yet.
     """
     excess = len(oldest_first) - most
     if excess <= 0:
         return []
     older = oldest_first[: excess + most // 2]
-    return sorted(older, key=lambda job: job.id in lasting)[:excess]
+    return sorted(older, key=lambda job: (job.id in ended.with_files, job.id in ended.lasting))[:excess]
 
 
 def _largest_beyond(jobs: list[Job], most_tasks: int) -> list[Job]:

@@ -71,6 +71,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     paused_since: float | None = None
     counts_pauses: bool = False
     login: str = ""
+    keeps_arguments: bool = False
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -169,6 +170,7 @@ def job_record(
         job.paused_since,
         job.counts_pauses,
         job.login,
+        job.keeps_arguments,
     )
 
 
@@ -199,6 +201,7 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.asleep, job.suspension, job.added = record.asleep, record.suspension, record.added or NOTHING_ADDED
     job.resumption, job.unmet_need = record.resumption, record.unmet_need
     job.sources, job.removed = record.sources, record.removed
+    job.keeps_arguments = record.keeps_arguments
     job.revision, job.earlier_requests = record.revision, record.earlier_requests
     if job.memory_step or job.revision:
         job.request = job.request_at(job.memory_step)

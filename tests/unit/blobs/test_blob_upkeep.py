@@ -342,6 +342,21 @@ async def test_a_job_that_can_only_be_copied_keeps_its_code_but_not_its_data(kee
     assert await keeping.upkeep.referenced.scan() == {code}
 
 
+async def test_a_kept_job_keeps_its_data_too(keeping: Keeping, clock: Clock) -> None:
+    data = await keeping.put(b"data")
+    spec = JobSpec(
+        kind="function", function_pickle=Payload(inline=b"pickle"), attachments=Attached(data=(data,)), keep=True
+    )
+    succeed(keeping, spec)
+
+    await keeping.round()
+    clock.now += GRACE_S + 1
+    await keeping.round()
+
+    assert keeping.blobs.has(data)
+    assert await keeping.upkeep.referenced.scan_all() == {data}
+
+
 async def test_a_result_that_may_be_lost_is_not_durable_whatever_the_first_index_is(keeping: Keeping) -> None:
     result = manifest_of(b"result").payload
     succeed(keeping, JobSpec(kind="function", function="m:f", first_index=5, durable=False), result)

@@ -16,6 +16,7 @@ from depalma.state.queries.lasting_jobs import DAY_S, HistoryRule, due_jobs, end
 from depalma.state.steps import at_once
 
 RULE = HistoryRule(days=30, most_jobs=100, results_last=True)
+CALL = {"kind": "function", "argv": (), "function": "math:sqrt"}
 
 
 @pytest.fixture(autouse=True)
@@ -63,7 +64,7 @@ def test_age_removes_only_jobs_without_results_unless_it_is_stated(bench):
 
 def test_a_flood_of_calls_evicts_no_model(bench):
     run(bench, model=True)
-    calls = [run(bench) for _ in range(9)]
+    calls = [run(bench, **CALL) for _ in range(9)]
     assert due(bench, 0, most_jobs=4) == calls[:6]
 
 
@@ -110,10 +111,29 @@ def test_a_job_is_promised_room_unless_history_days_is_stated(bench, stated, las
     assert ("while there is room" in outputs.how_long) == lasts
 
 
-def test_a_kept_job_of_calls_does_not_promise_its_large_arguments(bench):
-    job = bench.state.jobs[run(bench, kind="function", argv=(), function="math:sqrt", keep=True)]
-    stays = {one.things: one.how_long for one in lifetimes_of(job, config.Settings(), bench.now)}
-    assert "until their calls have succeeded" in stays["large arguments"]
+def test_returned_values_stay_like_outputs_but_give_way_to_them_in_memory(bench):
+    model, call, plain = run(bench, model=True), run(bench, **CALL), run(bench)
+    assert due(bench, 365) == [plain]
+    assert due(bench, 365, results_last=False) == [model, call, plain]
+    newer = [run(bench) for _ in range(3)]
+    assert due(bench, 0, most_jobs=5) == [plain]
+    assert due(bench, 0, most_jobs=2) == [call, plain, *newer[:2]]
+
+
+def test_large_arguments_are_promised_only_if_none_was_given_up_before_the_job_was_kept(bench):
+    def stays(job):
+        return {one.things: one.how_long for one in lifetimes_of(bench.state.jobs[job], config.Settings(), bench.now)}
+
+    early, late, waiting = run(bench, keep=True, **CALL), run(bench, **CALL), bench.submit(**CALL)
+    for job in (early, late, waiting.id):
+        bench.ok(setting(bench, job, keep=True))
+    bench.check_snapshot()
+    assert waiting.keeps_arguments
+    assert "until you remove" in stays(early)["returned values, large arguments"]
+    assert "until their calls have succeeded" in stays(late)["large arguments"]
+    for keep in (False, True):
+        bench.ok(setting(bench, early, keep=keep))
+    assert stays(early) == stays(late)
 
 
 def test_a_job_with_too_many_tasks_is_not_promised_room(bench, monkeypatch):
