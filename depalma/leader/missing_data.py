@@ -1,7 +1,8 @@
 """Decides what becomes of a task whose data its host could not get.
 
 If a host that is away may have the data, the task waits for that host without further attempts. If every host has
-answered and none has the data, the task fails. A new leader finds out the same by one more attempt.
+answered and none has the data, the task fails, or goes on from another version if that data is its checkpoint.
+A new leader finds out the same by one more attempt.
 After a restore, a task also waits for as long as another version of its checkpoint may be found.
 """
 
@@ -23,7 +24,7 @@ from depalma.model.quotes import ALL_QUOTES, NO_QUOTES, Quotes
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.jobs import Job
 from depalma.state.queries.data_names import DataName, data_name
-from depalma.state.queue.gangs import checkpoint_owner, positions_with
+from depalma.state.queue.gangs import checkpoint_owner, gang_of, positions_with
 
 
 class _Wait(NamedTuple):
@@ -60,7 +61,7 @@ class MissingData:
             return replace(report, fault=None) if is_host_silent else report
         if digest not in available:
             available[digest] = await self._may_be_available(digest)
-        if job.resumption is not None and report.task in job.resumption.requeuing:
+        if _runs_again(job, report.task):
             return replace(report, fault=None)  # It runs again in any case, perhaps from another checkpoint.
         is_checkpoint = _resumes_from(job, report.task, digest)
         if is_checkpoint:
@@ -72,7 +73,11 @@ class MissingData:
             self._wait(job, report.task, digest, name)
             error = f"no master and no connected host has {words}"
             return replace(report, error=error, fault=Fault(faults.MISSING_BLOB, digest))
-        error = f"the cluster has lost {words}; {name.remedy}, or restore a snapshot that was saved with --blobs"
+        kept = job.resumption.checkpoints.get(checkpoint_owner(job, report.task)) if job.resumption else None
+        if is_checkpoint and kept and kept.current and len(kept.versions) > 1:
+            error = f"the cluster has lost version {kept.current.number} of its checkpoint"
+            return replace(report, error=error, fault=Fault(faults.LOST_VERSION, digest))
+        error = f"the cluster has lost {words}; {name.remedy}, or restore a backup that has it"
         fault = Fault(faults.MISSING_BLOB, digest, is_final=True)
         return replace(report, outcome="failed", error=error, error_code="bad_inputs", fault=fault)
 
@@ -137,6 +142,13 @@ class MissingData:
         self._waits.setdefault((job.id, digest), wait).positions.update(positions)
         for position in positions:
             self._pauses.pause_task(job.id, position, until_s=inf)
+
+
+def _runs_again(job: Job, index: int) -> bool:
+    """Returns whether a task is queued again whatever it reports, by request or with its gang."""
+    is_requeued = job.resumption is not None and index in job.resumption.requeuing
+    gang = job.gangs.get(gang_of(job, index)) if job.gangs else None
+    return is_requeued or bool(gang and gang.ending and gang.again)
 
 
 def _resumes_from(job: Job, index: int, digest: str) -> bool:

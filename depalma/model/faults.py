@@ -6,6 +6,8 @@ from msgspec import Struct
 
 #: No master and no connected host has a blob that the task needs.
 MISSING_BLOB = "missing_blob"
+#: No machine has the checkpoint that the task was to resume from, so it goes on from another version.
+LOST_VERSION = "lost_version"
 #: Files that the task takes from another job are only on a host that is away.
 SOURCE_AWAY = "source_away"
 #: The host's disk has no room for the task's data.

@@ -54,9 +54,13 @@ NO_SETBACKS = Setbacks()
 def is_setback(outcome: str, fault: Fault | None) -> bool:
     """Returns whether a fault has sent an attempt back to the queue without using a retry.
 
-    A missing blob does not count, because it is waited for or computed again.
+    A missing blob does not count, because it is waited for, computed again or replaced by another version.
     """
-    return outcome in ("returned", "moved") and fault is not None and fault.kind != faults.MISSING_BLOB
+    return (
+        outcome in ("returned", "moved")
+        and fault is not None
+        and fault.kind not in (faults.MISSING_BLOB, faults.LOST_VERSION)
+    )
 
 
 class AttemptHistory(Struct, gc=False, array_like=True):

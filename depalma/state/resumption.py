@@ -170,6 +170,13 @@ class TaskCheckpoints(Struct, array_like=True, gc=False):
         self.keep(next((version for version in self.versions if version.number == number), None), self.versions)
         self.returns = self.returns | {number: self.returns.get(number, 0) + 1}
 
+    def drop(self, number: int) -> None:
+        """Forgets a version that is lost, unless it is the only one. The next attempt gets the newest of the rest."""
+        if rest := [version for version in self.versions if version.number != number]:
+            self.keep(rest[0], rest)
+            text = f"version {number} of its checkpoint was lost, so the task went on from version {rest[0].number}"
+            self.earlier_warnings = (*self.earlier_warnings, CommitWarning("lost", text))[-MOST_WARNINGS:]
+
     def view(self, last_attempt: int, *, has_committed_all: bool, rank: int = 0) -> CheckpointView | None:
         """Returns what users see; None before the first version.
 

@@ -163,6 +163,16 @@ def go_back(job: Job, attempt: Attempt, report: Report, number: int) -> Report:
     return replace(report, error=f"{report.error.rstrip()}; the task goes back {target}", exception=None)
 
 
+def drop_lost_version(job: Job, index: int, digest: str) -> None:
+    """Has a task and its gang forget the version that they were to resume from, if this lost archive belongs to it."""
+    kept = _kept_for(job, index)
+    if kept is not None and kept.current is not None and digest in kept.current.digests:
+        number, of_job = kept.current.number, job.ensure_resumption().checkpoints
+        for member in committing_members(job, index):
+            if member in of_job:
+                of_job[member].drop(number)
+
+
 def settle(job: Job, index: int, code: int) -> None:
     """Settles the versions of a task that has gone back, now that it has ended with this code.
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from depalma.model import AttemptRef, Report
+from depalma.model import AttemptRef, Report, faults
 from depalma.model.checkpoints import with_checkpoint_problem
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, FinishOutcome, FinishTasks, LogCommandRejected
@@ -236,7 +236,9 @@ def _end_attempt(
     index, again = report.task, decision.again
     if job.resumption is not None:
         job.resumption.requeuing.pop(index, None)
-        if decision.back_to is not None:
+        if report.fault is not None and report.fault.kind == faults.LOST_VERSION:
+            checkpoints.drop_lost_version(job, index, report.fault.blob)
+        elif decision.back_to is not None:
             report = checkpoints.go_back(job, attempt, report, decision.back_to)
         elif decision.code == FAILED and decision.counts and state.replays_before(7):  # Old rule: versions alternate.
             checkpoint_failures.note_failure(job, attempt, report)

@@ -6,6 +6,7 @@ import pytest
 
 from depalma.model import JobSpec, Report
 from depalma.model.checkpoints import MAX_PENDING, Checkpoint, CommitWarning
+from depalma.model.faults import LOST_VERSION, Fault
 from depalma.state import commands as c
 from depalma.state.queries.views import task_view
 from depalma.state.resumption import TaskCheckpoints
@@ -44,6 +45,19 @@ def commit(bench, job, letter, index=0, at_exit=False, origin=""):
 
 def handed_out(job):
     return "".join("".join(job.resumption.digests_for(index))[:1] for index in range(job.total))
+
+
+def test_a_whole_gang_gives_up_a_version_of_which_one_archive_is_lost(bench):
+    job = bench.submit(2, gang=2, checkpoint="ckpt")
+    start(bench, job, 0, 1)
+    for index, letter in ((0, "a"), (1, "1"), (0, "b"), (1, "2")):
+        bench.ok(commit(bench, job, letter, index))
+
+    end(bench, job, "returned", 1, fault=Fault(LOST_VERSION, "2" * 64))
+    end(bench, job, "returned", 0, fault=Fault(LOST_VERSION, "b" * 64))
+
+    assert (job.queued, handed_out(job)) == (2, "a1")
+    assert blobs_of(bench.state) == {"a" * 64, "1" * 64}
 
 
 def test_two_versions_are_kept_until_the_job_is_forgotten(bench):
