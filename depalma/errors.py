@@ -17,6 +17,10 @@ class NoLeader(DepalmaError):
     """No leading master could be reached within the deadline."""
 
 
+class HoldersSilent(NoLeader):
+    """The leader answers, but the hosts that have the wanted data do not. As after any `NoLeader`, try again later."""
+
+
 class Rejected(DepalmaError):
     """The cluster refused the request; nothing was changed.
 

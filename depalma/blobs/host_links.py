@@ -31,7 +31,7 @@ from depalma.model.blob_protocol import (
     Read,
     Reply,
 )
-from depalma.model.lost_data import where_it_may_be
+from depalma.model.lost_data import silent_holders, where_it_may_be
 from depalma.model.manifests import Manifest
 from depalma.state.cluster_state import ClusterState
 
@@ -59,6 +59,7 @@ class HostLink:
         self.is_beside_leader = False  #: it is on the leader's machine, and so uses the same cable
         self._shunned_until_s = -inf
         self.last_served = 0  #: the turn in which this host was last named as a holder; the lowest is named next
+        self.answered_s = -inf  #: when it last replied to an order, by the event loop's clock
         self._send = send
         self._disconnect = disconnect
         self._numbers = count(1)
@@ -83,6 +84,7 @@ class HostLink:
             del self._waiting[number]
         if reply is None:
             raise Unreachable(f"host {self.host} does not answer")
+        self.answered_s = asyncio.get_running_loop().time()
         if reply.code:
             raise error_of(reply.code, f"host {self.host}: {reply.problem}")
         return reply
@@ -285,9 +287,34 @@ class HostLinks:
             return holders
         awaited = self.awaited(digest)
         if awaited:
-            raise Unreachable(f"blob {digest[:12]} may be on host {awaited[0]}, which is not connected")
+            raise Unreachable(silent_holders(digest, awaited))
         advice = where_it_may_be(self.absent(digest))
         raise UnknownBlob(digest, f"no master and no live host has blob {digest}; {advice}")
+
+    async def find_answering(self, digest: str) -> list[HostLink]:
+        """Returns the holders as `find` does, led by one that has just answered. Errors: as `find`.
+
+        A frozen host stays connected for a while. A read from it would hang, and its client would blame the masters.
+        """
+        holders, since_s = await self.find(digest), asyncio.get_running_loop().time() - _ANSWER_S / 2
+
+        async def ping(link: HostLink) -> None:
+            with contextlib.suppress(BadBlob):
+                await link.call(Ping(), _ANSWER_S / 2)
+
+        def is_silent(link: HostLink) -> bool:
+            return link.answered_s < since_s
+
+        pings = {asyncio.create_task(ping(link)) for link in holders} if all(map(is_silent, holders)) else set()
+        try:
+            while pings and all(map(is_silent, holders)):
+                _, pings = await asyncio.wait(pings, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for pending in pings:
+                pending.cancel()
+        if all(map(is_silent, holders)):
+            raise Unreachable(silent_holders(digest, sorted({*self.awaited(digest), *(one.host for one in holders)})))
+        return sorted(holders, key=is_silent)
 
     # ------------------------------------------------------------ for clients and masters
 

@@ -530,11 +530,11 @@ class BlobService:
         if not self.use(digest):
             raise UnknownBlob(digest, f"blob {digest} cannot be fetched: {'; '.join(map(str, errors.values()))}")
 
-    async def holders(self, digest: str) -> Mapping[str, Holder]:
+    async def holders(self, digest: str, *, answering: bool = False) -> Mapping[str, Holder]:
         """Returns other machines that have a chunked blob, at least one, by name.
 
         Connected hosts that have it come first. Otherwise the other masters are asked, and then the leader waits a
-        moment for hosts. Errors: UnknownBlob, Unreachable.
+        moment for hosts. With `answering`, the first host has just answered. Errors: UnknownBlob, Unreachable.
         """
         if not self.hosts.holders(digest):
             if not self._fresh(digest):
@@ -543,8 +543,9 @@ class BlobService:
                 return {peer: self._peer_blobs(peer) for peer in self._fresh(digest)}
             if not self.leads:
                 raise UnknownBlob(digest)
+        find = self.hosts.find_answering if answering else self.hosts.find
         try:
-            return {link.host: link for link in await self.hosts.find(digest)}
+            return {link.host: link for link in await find(digest)}
         except UnknownBlob as error:
             jobs = self.referenced.jobs(digest)
             raise UnknownBlob(digest, f"data of job {jobs[0].id}: {error}" if jobs else str(error)) from None
@@ -555,7 +556,7 @@ class BlobService:
             with contextlib.suppress(UnknownBlob):  # damaged
                 return await read(self.store.chunked)
         problems = []
-        for holder in (await self.holders(digest)).values():
+        for holder in (await self.holders(digest, answering=True)).values():
             try:
                 return await read(holder)
             except (UnknownBlob, Unreachable) as error:

@@ -7,7 +7,7 @@ import os
 
 import click
 
-from depalma.errors import DepalmaError, NoLeader, Rejected
+from depalma.errors import DepalmaError, HoldersSilent, NoLeader, Rejected
 
 FAILED = 1
 USAGE = 2
@@ -65,7 +65,7 @@ def _classify(error: Exception) -> tuple[int, str]:
     if isinstance(error, Failure):
         return error.exit_code, error.code
     if isinstance(error, NoLeader):
-        return UNREACHABLE, "no_leader"
+        return UNREACHABLE, "blob_unreachable" if isinstance(error, HoldersSilent) else "no_leader"
     if isinstance(error, Rejected):
         return exit_code_of(error.code), error.code
     if isinstance(error, (DepalmaError, OSError, click.ClickException)):

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import click
 
 from depalma.ctl.failures import USAGE, Failure
-from depalma.errors import ConfigError, NoLeader
+from depalma.errors import ConfigError, HoldersSilent, NoLeader
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -142,7 +142,7 @@ class CliSession:
             return connections.carry(exchange)
         except NoLeader as error:
             first = error
-        left_s = self._left_s(started)
+        left_s = self._left_s(started, first)
         if left_s <= 0:
             raise _with_advice(first)
         try:
@@ -154,7 +154,7 @@ class CliSession:
             self.narrate("a master answers again")
         return answer
 
-    def _left_s(self, started: float) -> float:
+    def _left_s(self, started: float, error: NoLeader) -> float:
         """Returns for how much longer to retry a request that no master has answered since `started`.
 
         An impatient session gives up at once if no master even accepts connections. A patient one tells the user, once,
@@ -167,7 +167,8 @@ class CliSession:
         left_s = max(PATIENCE_S, self.timeout_s) if self._patient_until is None else self._patient_until - now
         if left_s > 0 and not self._without:
             self._without = True
-            self.narrate(f"no master answers; trying for up to {left_s:.0f} s")
+            cause = error if isinstance(error, HoldersSilent) else "no master answers"
+            self.narrate(f"{cause}; trying for up to {left_s:.0f} s")
         return left_s
 
     def run[T](self, call: ApiCall[T]) -> T:
@@ -210,7 +211,7 @@ class CliSession:
 
 def _with_advice(error: NoLeader) -> NoLeader:
     """Returns the error with a pointer to `depalmactl doctor`."""
-    return NoLeader(f"{error}; see: depalmactl doctor")
+    return type(error)(f"{error}; see: depalmactl doctor")
 
 
 def listens(url: str) -> bool:

@@ -73,7 +73,7 @@ def _of_copies(api: Api) -> Iterator[Alert]:
     copies = api.services.blobs.copies
     short = [digest for digest in copies.required if copies.count(digest) < copies.wanted]
     if not all(map(copies.durable_holders, short)):
-        yield Alert("copies", True, "Some data is only on hosts that are not connected.")
+        yield Alert("copies", True, "Some data is on no master and no connected host.")
     elif short:
         yield Alert("copies", False, "Some data has too few copies.")
 

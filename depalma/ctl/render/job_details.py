@@ -79,8 +79,10 @@ def _place_lines(job: JobViewJson) -> Lines:
                 wording.format(size(sum(blob["size_bytes"] or 0 for blob in some)), listed(hosts, limit=8))
             )
     text = "; ".join(sentences)
+    if absent := next((blob for blob in blobs if blob["size_bytes"] is None), None):
+        return [("Storage", f"no master and no connected host has some of its data; {absent['problem']}")]
     if not all(blob["hosts"] for blob in blobs):
-        text = "some of its data is only on hosts that are not connected"
+        text = "some of its data is only in the caches of hosts"
     missing = sum(blob["missing_copies"] for blob in blobs)
     if missing:
         text += "; 1 copy is missing" if missing == 1 else f"; {missing} copies are missing"

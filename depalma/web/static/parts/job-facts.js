@@ -89,7 +89,9 @@ const code = (text) => text && html`<code>${text}</code>`;
 
 function hostedFact(blobs) {
   if (!blobs.length) return null;
-  if (blobs.some(({ hosts }) => !hosts.length)) return "Some of it is only on hosts that are not connected.";
+  const absent = blobs.find((blob) => blob.size_bytes == null);
+  if (absent) return `No master and no connected host has some of it; ${absent.problem}.`;
+  if (blobs.some(({ hosts }) => !hosts.length)) return "Some of it is only in the caches of hosts.";
   const hosts = [...new Set(blobs.flatMap((blob) => blob.hosts))].sort().join(", ");
   const warning = blobs.some((blob) => blob.missing_copies) ? " It has too few copies." : "";
   const why = blobs.every((blob) => blob.awaits_masters) ? "until the masters have it" : "instead of the masters";
