@@ -71,6 +71,7 @@ from depalma.state.commands import (
     ChangeMasters,
     FinishTasks,
     ForgetJobs,
+    NoteFailedBackup,
     SubmitGraph,
     SubmitJob,
     encode,
@@ -222,7 +223,13 @@ class Master:
             master_id, directory, chart_days, lambda: self.machine.state, self.replica, self.blobs
         )
         self.backups = BackupSchedule(
-            config, master_id, secrets.folder, lambda: self.state, self._current_snapshot, self.blobs.freeing.paused
+            config,
+            master_id,
+            secrets.folder,
+            lambda: self.state,
+            self._current_snapshot,
+            self.blobs.freeing.paused,
+            self._announce_failed_backup,
         )
         self._backup_task: asyncio.Task[None] | None = None
         self._background_tasks: list[asyncio.Task[None]] = []
@@ -372,6 +379,11 @@ class Master:
         except NotLeader, OutcomeUnknown, Rejected:
             return False
         return True
+
+    async def _announce_failed_backup(self, place: str, problem: str) -> None:
+        """Makes the event `backup.failed`, if this master leads."""
+        with contextlib.suppress(NotLeader, OutcomeUnknown):
+            await self.execute(NoteFailedBackup(self.master_id, place, problem, self.wall()))
 
     async def _current_snapshot(self) -> Path:
         """Returns a snapshot of everything acknowledged so far: an old state must not pass for a new backup."""

@@ -13,6 +13,7 @@ started empty by mistake has the latest backups.
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -60,7 +61,7 @@ class Choice:
 
     @property
     def blobs_on_hosts(self) -> tuple[str, ...]:
-        """The blobs that were only on hosts when the backup was saved."""
+        """The blobs that were only on hosts when the backup was saved, whether it has them or not."""
         return self.manifest.blobs_on_hosts if self.manifest else ()
 
 
@@ -117,6 +118,9 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
             warn(f"the snapshot of {path} is damaged or missing; it is passed over")
             continue
         load_whole(snapshot)
+        manifest = _completed(manifest, [each for _, each in known])
+        if manifest.has_failed and (whole := next((path for path, each in known if not each.has_failed), None)):
+            warn(f"{path} lacks data of a kept job; to restore the newest backup that does not, give {whole}")
         files = {digest: file for digest in manifest.sizes if (file := sound(digest))}
         if lost := len(manifest.sizes) - len(files):
             warn(f"{lost} of the {len(manifest.sizes)} files of {path} are damaged or missing")
@@ -124,6 +128,15 @@ def choose(source: Path, cluster: str, warn: Tell) -> Choice:
         access, newest_version = known[0][1].access, found[0][1].version
         return Choice(path, snapshot, access, manifest, files, secrets, newest_version, _alternative(foreign, named))
     raise Damaged(f"{source} holds no sound backup; take another copy. Nothing was changed")
+
+
+def _completed(manifest: Manifest, others: list[Manifest]) -> Manifest:
+    """Returns a backup with those of its `blobs_on_hosts` that any other backup has, the most important first."""
+    made, wanted = manifest.without_hosted(), set(manifest.blobs_on_hosts)
+    backups = (*others, manifest)
+    found = {digest: blob for each in backups for digest, blob in each.chunked_blobs.items() if digest in wanted}
+    sizes = ChainMap(*(each.sizes for each in backups))
+    return made.with_blobs({one: found[one] for one in manifest.blobs_on_hosts if one in found}, sizes.__getitem__)
 
 
 def _secrets(backups: list[tuple[Path, Manifest]]) -> Iterator[tuple[str, str]]:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from depalma.backup.directory import BackupDirectory
 from depalma.backup.errors import Damaged
-from depalma.backup.manifest import Manifest
+from depalma.backup.hosted_blobs import Source, commit_with_hosted
+from depalma.backup.manifest import ChunkedBlob, Manifest
 from depalma.errors import DepalmaError
 
 
@@ -41,20 +44,36 @@ def _mount_points(table: Path) -> set[str]:
     return {os.path.normpath(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), each)) for each in escaped}
 
 
-def copy(manifest: Manifest, source: BackupDirectory, target: BackupDirectory) -> Manifest:
-    """Copies the files of a backup that the target lacks, commits the backup there, and returns its manifest.
+def copy(
+    manifest: Manifest, source: BackupDirectory, target: BackupDirectory, download: Source
+) -> tuple[Manifest, list[str]]:
+    """Copies the files of a backup that the target lacks, and commits it there. Returns as `commit_with_hosted`.
 
-    Errors: DepalmaError, OSError.
+    The target has its own room for the blobs of hosts, so it may get more or fewer of them. Errors: DepalmaError,
+    OSError.
     """
     if manifest.secrets and target.root.stat().st_mode & 0o077:
         raise DepalmaError(f"others may look into {target.root}; run chmod 700 on it, or set backup_secrets: false")
-    for digest, size_bytes in manifest.sizes.items():
-        if target.size(digest) != size_bytes:
-            try:
-                with source.path(digest).open("rb") as file:
-                    target.add(file, digest)
-            except Damaged:
-                source.path(digest).unlink()  # The source is damaged. Without it, the next backup saves it anew.
-                raise
-    target.commit(manifest)
-    return manifest
+
+    def copy_files(digests: Iterable[str]) -> None:
+        for digest in digests:
+            if target.size(digest) != manifest.sizes[digest]:
+                try:
+                    with source.path(digest).open("rb") as file:
+                        target.add(file, digest)
+                except Damaged:
+                    source.path(digest).unlink()  # The source is damaged. Without it, the next backup saves it anew.
+                    raise
+
+    def copy_or_download(digest: str, directory: BackupDirectory, room_bytes: int) -> ChunkedBlob | None:
+        if blob := manifest.chunked_blobs.get(digest):
+            if manifest.sizes[blob.data] > room_bytes:
+                return None
+            with contextlib.suppress(Damaged, FileNotFoundError):
+                copy_files(blob.files)
+                return blob
+        return download(digest, directory, room_bytes)
+
+    of_master = manifest.without_hosted()
+    copy_files(of_master.sizes)
+    return commit_with_hosted(of_master, target, copy_or_download)

@@ -62,7 +62,7 @@ class BackupDirectory:
         self.root = root
         self.progress = progress
         self._files = root / "files"
-        self._reserve_bytes = reserve_bytes
+        self.reserve_bytes = reserve_bytes
 
     def create(self) -> None:
         """Creates the directory, but not its parent, which may be missing because a disk is not mounted."""
@@ -98,9 +98,13 @@ class BackupDirectory:
 
         Errors: also Damaged, if `expected` is given and the digest differs.
         """
+        return self.add_pieces(iter(lambda: source.read(_CHUNK_BYTES), b""), expected)
+
+    def add_pieces(self, pieces: Iterable[bytes], expected: str = "") -> str:
+        """Stores the file that these pieces make, as `add` does."""
         new = self._files / f"new-{os.getpid()}"
         try:
-            digest = self._write(new, iter(lambda: source.read(_CHUNK_BYTES), b""))
+            digest = self._write(new, pieces)
             if expected not in ("", digest):
                 raise Damaged(f"the file {expected} does not match its checksum")
             new.replace(self.path(digest))
@@ -123,19 +127,26 @@ class BackupDirectory:
         return True
 
     def link_new(self, source: Path) -> str:
-        """Adds an immutable file as `link` does, and returns its SHA-256, or "" if the file is missing."""
+        """Adds an immutable file as `link` does, and returns its SHA-256, or "" if the file is missing.
+
+        The link replaces a copy that was fetched while only hosts had the file, and so frees its room.
+        """
         digest = self._sha256(source)
-        if digest and self.size(digest) is None:
+        if digest:
             self._link(source, digest)
         return digest
 
     def _link(self, source: Path, digest: str) -> None:
         """Stores a file under its digest by a hard link, or by a copy where no link can be made."""
+        new = self._files / f"link-{os.getpid()}"
         try:
-            os.link(source, self.path(digest))
+            os.link(source, new)
+            new.replace(self.path(digest))
         except OSError:  # another file system, or one without links
             with source.open("rb") as file:
                 self.add(file, digest)
+        finally:
+            new.unlink(missing_ok=True)  # A rename does nothing if both names are links to one file.
 
     def commit(self, manifest: Manifest) -> None:
         """Writes the manifest of a backup whose files are stored, which makes the backup appear atomically."""
@@ -165,8 +176,8 @@ class BackupDirectory:
 
     def check_room(self) -> None:
         """Raises ENOSPC if free space is below the reserve for the log and the archive, which may share the disk."""
-        if (free_bytes := shutil.disk_usage(self.root).free) < self._reserve_bytes:
-            words = f"{free_bytes >> 20} MiB are free, and backups leave {self._reserve_bytes >> 20} MiB"
+        if (free_bytes := shutil.disk_usage(self.root).free) < self.reserve_bytes:
+            words = f"{free_bytes >> 20} MiB are free, and backups leave {self.reserve_bytes >> 20} MiB"
             raise OSError(errno.ENOSPC, f"the disk is full: {words}; make room")
 
     def _manifest_files(self) -> list[Path]:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from depalma.backup.access import Access
 
@@ -24,6 +25,18 @@ class ChunkedBlob(Struct, frozen=True):
     data: Digest
     manifest: Digest
 
+    @property
+    def files(self) -> tuple[str, str]:
+        return self.data, self.manifest
+
+
+class Owner(Struct, frozen=True):
+    """A job or a data set, with some of its blobs."""
+
+    name: str  #: such as `job 42` or `data set images`
+    blobs: tuple[Digest, ...]
+    is_kept: bool = False  #: a job with `--keep`, or one that such a job has read
+
 
 class Manifest(Struct, frozen=True, kw_only=True):
     """One backup: a snapshot, and further files by their SHA-256. Fields are only added, with defaults."""
@@ -37,7 +50,7 @@ class Manifest(Struct, frozen=True, kw_only=True):
     access: Access = Access()
     blobs: tuple[Digest, ...] = ()
     chunked_blobs: dict[Digest, ChunkedBlob] = {}
-    blobs_on_hosts: tuple[Digest, ...] = ()  #: blobs that the backup lacks, because only hosts had them
+    blobs_on_hosts: tuple[Digest, ...] = ()  #: not on the master, the most important first; it may lack these
     archive: dict[str, Digest] = {}  #: blocks of finished jobs
     audit: dict[FileName, Digest] = {}
     history: Digest | None = None
@@ -45,6 +58,43 @@ class Manifest(Struct, frozen=True, kw_only=True):
     cluster_file: Digest | None = None
     sizes: dict[Digest, int] = {}  #: of all these files, in bytes
     founded_at: float = 0.0  #: of the cluster; 0 if not known
+    owners: tuple[Owner, ...] = ()  #: of the blobs that were not on the master
+
+    @property
+    def lacking_blobs(self) -> set[str]:
+        """The blobs that the state names, and the backup does not have."""
+        return set(self.blobs_on_hosts).union(*(owner.blobs for owner in self.owners)) - self.chunked_blobs.keys()
+
+    @property
+    def lacks(self) -> list[Owner]:
+        """The jobs and data sets of which the backup lacks a blob, kept jobs first."""
+        return [owner for owner in self.owners if any(digest not in self.chunked_blobs for digest in owner.blobs)]
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it lacks anything of a kept job. The rest can be restored all the same."""
+        return any(owner.is_kept for owner in self.lacks)
+
+    @property
+    def hosted_files(self) -> set[str]:
+        """The files that it has only for `blobs_on_hosts`."""
+        hosted = set(self.blobs_on_hosts)
+        found, others = set[str](), set(self.blobs)
+        for digest, blob in self.chunked_blobs.items():
+            (found if digest in hosted else others).update(blob.files)
+        return found - others
+
+    def with_blobs(self, blobs: Mapping[str, ChunkedBlob], size_of: Callable[[str], int]) -> Manifest:
+        """Returns the backup with these blobs too. `size_of` gives the bytes of a file."""
+        sizes = {file: size_of(file) for blob in blobs.values() for file in blob.files}
+        return replace(self, chunked_blobs={**self.chunked_blobs, **blobs}, sizes=self.sizes | sizes)
+
+    def without_hosted(self) -> Manifest:
+        """Returns the backup without any of its `blobs_on_hosts`."""
+        hosted, files = set(self.blobs_on_hosts), self.hosted_files
+        chunked = {digest: blob for digest, blob in self.chunked_blobs.items() if digest not in hosted}
+        sizes = {file: size for file, size in self.sizes.items() if file not in files}
+        return replace(self, chunked_blobs=chunked, sizes=sizes)
 
     def precedes(self, other: Manifest) -> bool:
         """Returns whether this backup is of an earlier cluster than `other`: the masters began empty in between."""
@@ -63,12 +113,13 @@ class Manifest(Struct, frozen=True, kw_only=True):
 
 
 def indispensable(ordered: Sequence[Manifest]) -> list[Manifest]:
-    """Returns the backups that are never deleted: the newest, and the newest of an earlier cluster.
+    """Returns the backups that are never deleted: the newest, the newest that has not failed, and an earlier cluster's.
 
     `ordered` has the newest backup first.
     """
     former = [backup for backup in ordered if backup.precedes(ordered[0])]
-    return [*ordered[:1], *former[:1]]
+    whole = [backup for backup in ordered if not backup.has_failed]
+    return [*ordered[:1], *whole[:1], *former[:1]]
 
 
 def kept(backups: Sequence[Manifest], current: Manifest, days: int, limit_bytes: int) -> list[Manifest]:

@@ -6,7 +6,7 @@ import asyncio
 import os
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -18,9 +18,10 @@ from depalma.backup.errors import DirectoryOccupied, converted_errors
 from depalma.backup.secrets_removal import NO_STATE_HASH
 from depalma.backup.snapshot_inspection import Loaded, load, owners_of
 from depalma.blob_files.chunked_files import manifest_path
+from depalma.blob_files.errors import NoRoom
 from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at
 from depalma.blobs.backup import CHUNK_BYTES, BlobFile, BlobWriter, chunks_of
-from depalma.blobs.store import BlobStore
+from depalma.blobs.store import BlobStore, blob_path
 from depalma.config import ClusterConfig
 from depalma.consensus import recovery
 from depalma.consensus.disk import FileDisk
@@ -55,7 +56,7 @@ class RestoreResult(Struct, frozen=True, kw_only=True):
     term: int
     requeued: int  #: attempts that were running when the snapshot was taken
     next_job: int
-    only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts have
+    only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts had, and were not restored
 
 
 class RecoverResult(Struct, frozen=True, kw_only=True):
@@ -78,7 +79,7 @@ class Additions(Struct, frozen=True):
     blobs: dict[str, BlobFile] = {}
     newest_version: int = 0  #: the highest version of the state in any backup, which may be from after other restores
     amend: Callable[[ClusterState], None] | None = None  #: called when nothing runs in the state any more
-    blobs_on_hosts: tuple[str, ...] = ()
+    blobs_on_hosts: tuple[str, ...] = ()  #: these are left out if a disk has no room for them
 
 
 _NO_ADDITIONS = Additions()
@@ -224,15 +225,21 @@ def _found(
         founding = recovery.new_cluster_header(founding, cluster=config.cluster, sequence=machine.state.version)
     if additions.amend is not None:
         additions.amend(machine.state)
+    on_hosts = set(additions.blobs_on_hosts)
+    prepared = [_prepare(config, master_id, founding, machine, suffix, blobs, on_hosts) for master_id in ids]
+    left_out = on_hosts.intersection(*(master.blobs_missing for master in prepared))
+    store = config.master(ids[0]).directory / _BLOBS
+    owners = owners_of(machine.state, left_out, lambda digest: table_at(blob_path(store, digest)))
     return RestoreResult(
         masters=tuple(
-            _prepare(config, master_id, founding, machine, suffix, blobs, additions.blobs_on_hosts) for master_id in ids
+            structs.replace(master, blobs_missing=tuple(one for one in master.blobs_missing if one not in on_hosts))
+            for master in prepared
         ),
         index=founding.index,
         term=founding.term,
         requeued=requeued,
         next_job=machine.state.next_job,
-        only_on_hosts=owners_of(machine.state, additions.blobs_on_hosts),
+        only_on_hosts=tuple(owner.name for owner in owners),
     )
 
 
@@ -269,12 +276,12 @@ def _prepare(
     machine: ClusterStateMachine,
     suffix: str,
     blobs: Iterable[BlobFile],
-    on_hosts: Iterable[str],
+    on_hosts: Container[str],
 ) -> PreparedDirectory:
     """Creates one master's directory. The blobs are stored first, so that the state never refers to missing ones."""
     directory = config.master(master_id).directory
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    missing = asyncio.run(_store(directory / _BLOBS, blobs, machine)).difference(on_hosts)
+    missing = asyncio.run(_store(directory / _BLOBS, blobs, machine, on_hosts))
     with _held(directory / _RAFT), converted_errors():
         aside = recovery.create_directory(
             directory / _RAFT,
@@ -288,16 +295,25 @@ def _prepare(
     )
 
 
-async def _store(directory: Path, blobs: Iterable[BlobFile], machine: ClusterStateMachine) -> set[str]:
-    """Copies blobs into a master's directory; returns the referenced ones that are still missing."""
+async def _store(
+    directory: Path, blobs: Iterable[BlobFile], machine: ClusterStateMachine, on_hosts: Container[str]
+) -> set[str]:
+    """Copies blobs into a master's directory; returns the referenced ones that are still missing.
+
+    Those that were `on_hosts` are left out if there is no room, since the masters may never have had room for them.
+    """
     store = BlobStore(directory)
     try:
         for path, blob in blobs:
             with path.open("rb") as file:
                 if is_chunked(blob.digest):
                     manifest = Manifest(blob.manifest, blob.digest)
-                    await store.chunked.begin(manifest, (), partial(_read_chunk, file.fileno(), blob.offset))
-                    await store.chunked.finish(blob.digest)
+                    try:
+                        await store.chunked.begin(manifest, (), partial(_read_chunk, file.fileno(), blob.offset))
+                        await store.chunked.finish(blob.digest)
+                    except NoRoom:
+                        if blob.digest not in on_hosts:
+                            raise
                 elif store.size(blob.digest) is None:
                     await store.put(_stream(chunks_of(file, blob)), blob.digest, _BLOB_LIMIT_BYTES)
         return {digest for digest in _named(machine, store) if store.size(digest) is None}

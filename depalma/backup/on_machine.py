@@ -20,6 +20,7 @@ from depalma.backup.choice import Choice
 from depalma.backup.manifest import Manifest
 from depalma.backup.master_directories import RestoreResult, has_state, set_aside
 from depalma.backup.restoring import restore_masters
+from depalma.blobs.store import reserve_of
 from depalma.config import ClusterConfig
 from depalma.errors import DepalmaError
 
@@ -82,8 +83,18 @@ def _restore(order: Order, stream: IO[bytes], warnings: list[str]) -> RestoreRes
     """Receives the backup's files into a temporary directory, and restores the master's directory from them."""
     incoming = order.config.master(order.master).directory / "restoring"
     incoming.mkdir(parents=True, exist_ok=True)
+    hosted = order.manifest.hosted_files if order.manifest else set()
+    # Each file takes its room twice, here and in the store. Those that only hosts had may not fit, and are left out.
+    room_bytes = (shutil.disk_usage(incoming).free - reserve_of(incoming)) // 2
+    room_bytes -= sum(size_bytes for name, size_bytes in order.sizes.items() if name not in hosted)
     try:
-        files = {name: _receive(stream, size_bytes, incoming / name) for name, size_bytes in order.sizes.items()}
+        files = {}
+        for name, size_bytes in order.sizes.items():
+            if name in hosted and size_bytes > room_bytes:
+                _receive(stream, size_bytes, Path(os.devnull))
+            else:
+                files[name] = _receive(stream, size_bytes, incoming / name)
+                room_bytes -= size_bytes if name in hosted else 0
         snapshot = files[_SNAPSHOT]
         choice = Choice(snapshot, snapshot, order.access, order.manifest, files, newest_version=order.newest_version)
         return restore_masters(choice, order.config, [order.master], warnings.append, force=True)

@@ -15,7 +15,7 @@ from depalma.backup.access import access_of
 from depalma.backup.databases import DatabaseFailed, export_archive, export_history
 from depalma.backup.directory import BackupDirectory
 from depalma.backup.manifest import ChunkedBlob, Manifest
-from depalma.backup.snapshot_inspection import load
+from depalma.backup.snapshot_inspection import load, owners_of
 from depalma.blob_files.chunked_files import manifest_path, verify_file
 from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at
 from depalma.blobs.store import blob_path
@@ -38,11 +38,12 @@ class NewBackup:
         self._directory = config.master(master_id).directory
         self._secrets = secrets
         self._chunked: dict[str, ChunkedBlob] = {}
-        self._on_hosts: set[str] = set()
         self._previous = next(iter(directory.manifests()), None)
+        self._was_on_hosts = set(self._previous.blobs_on_hosts if self._previous else ())
+        self.unread: set[str] = set()  #: blobs that may name attachments, and have yet to be fetched
 
     def save(self, snapshot: IO[bytes], at: float) -> Manifest:
-        """Saves a backup of the snapshot and of the master's other files, and returns its manifest.
+        """Stores the snapshot and the master's other files, and returns the manifest, which is not yet committed.
 
         The stored snapshot is loaded first, which proves that it can be restored. Errors: Damaged, OSError.
         """
@@ -50,7 +51,8 @@ class NewBackup:
         snapshot.seek(0)
         digest = directory.add(snapshot)
         state = load(directory.path(digest)).machine.state
-        blobs = self._blobs(state)
+        blobs, absent = self._blobs(state)
+        owners = owners_of(state, absent, self._table)
         made = Manifest(
             name=f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime(at))}-{state.version}",
             cluster=self._config.cluster,
@@ -62,7 +64,8 @@ class NewBackup:
             access=access_of(state),
             blobs=blobs,
             chunked_blobs=self._chunked,
-            blobs_on_hosts=tuple(sorted(self._on_hosts)),
+            blobs_on_hosts=tuple(dict.fromkeys(one for owner in owners for one in owner.blobs if is_chunked(one))),
+            owners=owners,
             archive=self._archive(),
             audit=self._audit(),
             history=self._history(),
@@ -70,41 +73,44 @@ class NewBackup:
             cluster_file=directory.add_bytes(self._cluster_file(state)),
         )
         named = (*made.archive.values(), *made.audit.values(), *made.secrets.values())
-        chunked = (file for blob in self._chunked.values() for file in (blob.data, blob.manifest))
+        chunked = (file for blob in self._chunked.values() for file in blob.files)
         files = filter(None, (digest, made.history, made.cluster_file, *named, *made.blobs, *chunked))
-        made = replace(made, sizes={file: directory.path(file).stat().st_size for file in files})
-        directory.commit(made)
-        return made
+        return replace(made, sizes={file: directory.path(file).stat().st_size for file in files})
 
-    def _blobs(self, state: ClusterState) -> tuple[str, ...]:
-        """Adds the blobs that the state refers to, and their attachments. Returns the digests of the unchunked ones."""
+    def _blobs(self, state: ClusterState) -> tuple[tuple[str, ...], set[str]]:
+        """Adds the blobs that the state refers to, and their attachments.
 
-        def table(digest: str) -> Table:
-            return table_at(self._backups.path(self._chunked[digest].data if digest in self._chunked else digest))
-
+        Returns the digests of the unchunked ones, and of all that this master does not have.
+        """
         named = durable_blobs_of(state)
         found = set(filter(self._add_blob, named))
-        attached = attachments_of(state, table)
+        attached = attachments_of(state, self._table)
         found.update(filter(self._add_blob, attached - named))
-        if missing := (named | attached) - found - self._on_hosts:
-            self.lacks.append(f"{len(missing)} of its blobs, which are missing or damaged on this master")
-        return tuple(sorted(found - self._chunked.keys()))
+        absent = (named | attached) - found
+        if missing := sum(not is_chunked(digest) for digest in absent):
+            self.lacks.append(f"{missing} of its blobs, which are missing or damaged on this master")
+        return tuple(sorted(found - self._chunked.keys())), absent
+
+    def _table(self, digest: str) -> Table:
+        """Returns the attachments that a blob names, if this backup or the previous one has the blob."""
+        blob = self._chunked.get(digest) or (self._previous.chunked_blobs.get(digest) if self._previous else None)
+        path = self._backups.path(blob.data if blob else digest)
+        if not path.exists():
+            self.unread.add(digest)
+        return table_at(path)
 
     def _add_blob(self, digest: str) -> bool:
-        """Adds one blob to the backup, and returns whether that succeeded.
+        """Adds one blob of this master to the backup, and returns whether that succeeded.
 
-        A chunked blob is reused from the previous backup if possible. One that this master does not have is noted as
-        being only on hosts.
+        A chunked blob is reused from the previous backup if possible.
         """
         backups, path = self._backups, blob_path(self._directory / "blobs", digest)
         if not is_chunked(digest):
             return backups.link(path, digest)
         known = self._previous.chunked_blobs.get(digest) if self._previous else None
-        if known and backups.size(known.data) is not None and backups.size(known.manifest) is not None:
+        if known and digest not in self._was_on_hosts and all(backups.size(file) is not None for file in known.files):
             self._chunked[digest] = known
-        elif not manifest_path(path).exists():
-            self._on_hosts.add(digest)
-        else:
+        elif manifest_path(path).exists():
             with contextlib.suppress(BadBlob, FileNotFoundError):
                 data = backups.link_new(path)
                 verify_file(path, backups.progress)

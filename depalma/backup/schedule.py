@@ -8,6 +8,7 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from math import inf
 from pathlib import Path
 
 import msgspec
@@ -37,6 +38,12 @@ class _Place(Struct):
     newest: Outcome = Outcome()
     runs: int = 0
     problem: str = ""
+    announced: str = ""  #: the problem after the last worker; `problem` also changes while one runs
+
+    @property
+    def gap_failure(self) -> str:
+        """What the newest backup lacks, if that makes it a failure."""
+        return self.newest.gap.text if self.newest.gap and self.newest.gap.is_failure else ""
 
     def tell(self, problem: str) -> None:
         """Records the current problem of this place, or "" for none, and logs it if it has changed."""
@@ -61,7 +68,10 @@ class _Place(Struct):
 
 
 class BackupSchedule:
-    """One master's backups. `snapshot` returns a file with all that is acknowledged, or raises why there is none."""
+    """One master's backups. `snapshot` returns a file with all that is acknowledged, or raises why there is none.
+
+    `announce` is told the place and the problem when a backup fails for another reason than the last one.
+    """
 
     def __init__(
         self,
@@ -71,7 +81,9 @@ class BackupSchedule:
         state: Callable[[], ClusterState],
         snapshot: Callable[[], Awaitable[Path]],
         holding_blobs: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext,
+        announce: Callable[[str, str], Awaitable[None]] | None = None,
     ) -> None:
+        self._announce = announce
         self._holding_blobs = holding_blobs  #: the blobs that a snapshot names must not be freed before they are saved
         self._config = config
         self._master_id = master_id
@@ -98,6 +110,8 @@ class BackupSchedule:
             copy_to=self._second.folder,
             copy_age_s=self._second.age_s(),
             copy_problem=self._second.problem,
+            gap=self._own.newest.gap,
+            copy_gap=self._second.newest.gap,
         )
 
     async def run(self) -> None:
@@ -118,8 +132,8 @@ class BackupSchedule:
             own.tell(str(error))
             return
         try:
-            request = SaveRequest(self._config, self._master_id, own.runs, descriptor, str(self._secrets), at)
-            outcome = await run_worker(request, own.tell)
+            request = SaveRequest(self._config, self._master_id, own.runs, str(self._secrets), descriptor, at)
+            outcome = await self._run_worker(request, own)
         finally:
             # If the file was replaced meanwhile, closing it frees its blocks, which is slow.
             await asyncio.to_thread(os.close, descriptor)
@@ -130,8 +144,17 @@ class BackupSchedule:
     async def copy(self) -> None:
         """Copies the newest backup to `settings.backup_dir` now, in a worker process. Calls must not overlap."""
         second = self._second
-        request = CopyRequest(self._config, self._master_id, second.runs, self._own.newest.name, second.newest.mount)
-        await self._note(second, await run_worker(request, second.tell))
+        name, mount = self._own.newest.name, second.newest.mount
+        request = CopyRequest(self._config, self._master_id, second.runs, str(self._secrets), name, mount)
+        await self._note(second, await self._run_worker(request, second))
+
+    async def _run_worker(self, request: SaveRequest | CopyRequest, place: _Place) -> Outcome:
+        """Runs a worker. It stops fetching from hosts if access changes, since the next backup is then urgent."""
+        changed = asyncio.create_task(self._wait(inf, await self._access()))
+        try:
+            return await run_worker(request, place.tell, changed.done)
+        finally:
+            changed.cancel()
 
     async def _keep_saving(self) -> None:
         """Saves a backup at each interval, and sooner after a failure or a change of access."""
@@ -189,8 +212,14 @@ class BackupSchedule:
     async def _note(self, place: _Place, outcome: Outcome) -> None:
         """Records the outcome of a worker for its place, and saves the state of both places to disk."""
         place.runs += 1
+        before = place.newest.gap
         place.newest = outcome if outcome.name else place.newest
-        place.tell(outcome.problem)
+        place.tell("; ".join(filter(None, (place.gap_failure, outcome.problem))))
+        if (gap := place.newest.gap) and gap != before and not gap.is_failure:
+            log.warning("backups in %s: %s", place.folder, gap.text)
+        is_new, place.announced = place.problem != place.announced, place.problem
+        if place.problem and is_new and self._announce:
+            await self._announce("own" if place is self._own else "copy", place.problem)
         async with self._noting:
             await asyncio.to_thread(self._remember, msgspec.json.encode([self._own, self._second]))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from types import MappingProxyType
@@ -13,7 +13,15 @@ from typing import BinaryIO
 from msgspec import Struct
 
 from depalma.backup.errors import Damaged
-from depalma.blobs.attached import attachments_of, durable_blobs_of, table_at, table_in_file
+from depalma.backup.manifest import Owner
+from depalma.blobs.attached import (
+    attachments_in,
+    attachments_of,
+    durable_blobs_of,
+    payloads_of_job,
+    table_at,
+    table_in_file,
+)
 from depalma.blobs.backup import BackupDamaged, BlobFile, StoredBlob, check, read_blobs
 from depalma.consensus import SnapshotDamaged, SnapshotTooNew
 from depalma.consensus.recovery import SavedSnapshot, read_file
@@ -21,7 +29,9 @@ from depalma.errors import DepalmaError
 from depalma.model.attachments import Table
 from depalma.state.cluster_state import ClusterState
 from depalma.state.machine import ClusterStateMachine
+from depalma.state.queries.lasting_jobs import kept_with_sources
 from depalma.state.snapshot.new_cluster import blobs_of_job
+from depalma.state.steps import at_once
 
 _TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost")
 
@@ -47,7 +57,8 @@ class Inspection(Struct, frozen=True, kw_only=True):
     blobs_included: int
     blob_bytes: int  #: of those included
     blobs_missing: tuple[str, ...]  #: referenced, but neither included nor known to be on hosts
-    only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts have
+    only_on_hosts: tuple[str, ...] = ()  #: the data sets and jobs with blobs that only hosts had, and that it lacks
+    lacks: tuple[Owner, ...] = ()  #: the owners of all blobs that are not included, kept jobs first
 
 
 class Loaded(Struct):
@@ -89,8 +100,9 @@ def inspect(
                 return table_at(beside[digest].path)
             return table_in_file(file, offsets[digest]) if digest in offsets else ()
 
-        attached = attachments_of(state, table)
-    named, included = durable_blobs_of(state) | attached, {*offsets, *beside}
+        named, included = durable_blobs_of(state) | attachments_of(state, table), {*offsets, *beside}
+        lacks = owners_of(state, named - included, table)
+    hosted = set(on_hosts)
     return Inspection(
         file=str(path),
         size_bytes=os.stat(path).st_size,
@@ -111,23 +123,31 @@ def inspect(
         blob_bytes=sum(blob.size_bytes for blob in loaded.blobs)
         + sum(each.blob.size_bytes for each in beside.values()),
         blobs_missing=tuple(sorted(named.difference(included, on_hosts))),
-        only_on_hosts=owners_of(state, on_hosts),
+        only_on_hosts=tuple(owner.name for owner in lacks if hosted.intersection(owner.blobs)),
+        lacks=lacks,
     )
 
 
-def owners_of(state: ClusterState, digests: Collection[str]) -> tuple[str, ...]:
-    """Returns in words what these blobs belong to, such as `data set images` and `job 42`."""
-    wanted, named, owners = set(digests), set[str](), []
-    for name, data_set in state.data_sets.items():
-        if data_set.tree.digest in wanted:
-            named.add(data_set.tree.digest)
-            owners.append(f"data set {name}")
-    wanted -= named
-    for job in state.jobs.values() if wanted else ():
-        if own := wanted.intersection(blobs_of_job(job)):
-            named |= own
-            owners.append(f"job {job.id}")
-    return (*owners, *(f"blob {digest[:12]}" for digest in sorted(wanted - named)))
+def owners_of(state: ClusterState, digests: Collection[str], table: Callable[[str], Table]) -> tuple[Owner, ...]:
+    """Returns what these blobs belong to: first kept jobs, then data sets, then the other jobs.
+
+    Among jobs, unfinished ones come first, whose checkpoints are soon replaced, and then the newest. `table` gives the
+    attachments that a blob names.
+    """
+    wanted = set(digests)
+    if not wanted:
+        return ()
+    kept = at_once(kept_with_sources(state))
+    owners = [Owner(f"data set {name}", (each.tree.digest,)) for name, each in state.data_sets.items()]
+    owners = [owner for owner in owners if owner.blobs[0] in wanted]
+    of_data_sets = {owner.blobs[0] for owner in owners}
+    for job in sorted(state.jobs.values(), key=lambda job: (job.is_final, -job.id)):
+        own = wanted.intersection(blobs_of_job(job)) | wanted & attachments_in(payloads_of_job(job), table)
+        if own := own if job.id in kept else own - of_data_sets:
+            owners.append(Owner(f"job {job.id}", tuple(sorted(own)), job.id in kept))
+    if rest := wanted.difference(*(owner.blobs for owner in owners)):
+        owners.append(Owner("the code log or a schedule", tuple(sorted(rest))))
+    return tuple(sorted(owners, key=lambda owner: not owner.is_kept))
 
 
 def _sorted(counts: Counter[str]) -> dict[str, int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -16,6 +17,7 @@ from msgspec import Struct
 
 import depalma
 from depalma.config import ClusterConfig
+from depalma.model.views import BackupGap
 
 #: A worker without progress is reported after STALLED_S, and killed after GIVE_UP_S.
 STALLED_S, GIVE_UP_S = 60.0, 900.0
@@ -28,11 +30,11 @@ class Request(Struct, frozen=True, tag=True):
     config: ClusterConfig
     master: str
     number: int  #: counts the runs
+    secrets: str  #: their directory
 
 
 class SaveRequest(Request, frozen=True):
     snapshot: int  #: an open descriptor, which stays readable when the master replaces the file
-    secrets: str
     at: float
 
 
@@ -46,10 +48,15 @@ class Outcome(Struct, frozen=True):
     saved_at: float | None = None
     problem: str = ""
     mount: str = ""  #: the mount point of the second place
+    gap: BackupGap | None = None
 
 
-async def run_worker(request: SaveRequest | CopyRequest, on_stall: Callable[[str], None]) -> Outcome:
+async def run_worker(
+    request: SaveRequest | CopyRequest, on_stall: Callable[[str], None], must_hurry: Callable[[], bool]
+) -> Outcome:
     """Runs a request in a worker process, and returns its outcome. `on_stall` is called while it makes no progress.
+
+    Once `must_hurry()`, the worker fetches no more from hosts.
 
     It returns only when the worker has exited. A worker that hangs in the kernel may survive SIGKILL, and such workers
     must not pile up.
@@ -68,6 +75,8 @@ async def run_worker(request: SaveRequest | CopyRequest, on_stall: Callable[[str
             await asyncio.sleep(_LOOK_S)
             data = process.stdout.read() or b""
             answer, silent_s = answer + data, 0.0 if data else silent_s + _LOOK_S
+            if answer and must_hurry():  # Before its first output, the worker would die of the signal.
+                process.send_signal(signal.SIGUSR1)
             if silent_s > STALLED_S:
                 on_stall(stalled)
             if silent_s > GIVE_UP_S:

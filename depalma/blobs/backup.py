@@ -57,19 +57,29 @@ class BlobWriter:
         self._count = 0
         file.write(MAGIC)
 
-    def add(self, digest: str, size_bytes: int, chunks: Iterable[bytes], manifest: bytes = b"") -> None:
-        """Appends a blob. Errors: BackupDamaged if the bytes do not match the digest; the file is unusable then."""
+    def add(self, digest: str, size_bytes: int, chunks: Iterable[bytes], manifest: bytes = b"") -> int:
+        """Appends a blob, and returns the offset of its bytes. After an error, the file is as it was before.
+
+        Errors: BackupDamaged if the bytes do not match the digest; those of `chunks`.
+        """
+        begin = self._file.tell()
         if is_chunked(digest):
             self._file.write(_ENTRY.pack(bytes.fromhex(digest), len(manifest)) + manifest)
         self._file.write(_ENTRY.pack(bytes.fromhex(digest), size_bytes))
+        offset = self._file.tell()
 
         def written() -> Iterator[bytes]:
             for chunk in chunks:
                 self._file.write(chunk)
                 yield chunk
 
-        _verify(StoredBlob(digest, 0, size_bytes, manifest), written())
+        try:
+            _verify(StoredBlob(digest, offset, size_bytes, manifest), written())
+        except Exception:
+            self._file.truncate(self._file.seek(begin))
+            raise
         self._count += 1
+        return offset
 
     def finish(self) -> None:
         """Writes the end mark."""

@@ -33,6 +33,11 @@ _UNWRITTEN_BYTES = 16 * CHUNK_BYTES
 _CHUNKED = "chunked"
 
 
+def reserve_of(directory: Path) -> int:
+    """Returns the bytes of a master's disk that large blobs leave free, for small ones and the log."""
+    return min(shutil.disk_usage(directory).total // _RESERVE_PART, _RESERVE_BYTES)
+
+
 def blob_path(directory: Path, digest: str) -> Path:
     """Returns where a store in this directory has a blob."""
     if is_chunked(digest):
@@ -55,7 +60,7 @@ class BlobStore:
         self._directories: set[Path] = set()  #: the subdirectories whose names are synced to disk
         self._number = 0
         self.chunked = ChunkedFiles(directory / _CHUNKED, synced=True)
-        self.chunked.reserve_bytes = min(shutil.disk_usage(directory).total // _RESERVE_PART, _RESERVE_BYTES)
+        self.chunked.reserve_bytes = reserve_of(directory)
         self._prepare()
         self._executor = ThreadPoolExecutor(4, thread_name_prefix="blobs")
 

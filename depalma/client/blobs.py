@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import IO
 
 import msgspec
 
-from depalma.client.api_call import ApiCall
+from depalma.client.api_call import ApiCall, run
 from depalma.client.chunk_transfers import Download, Upload
-from depalma.client.http.transport import BYTES, UPLOAD_BYTES_PER_S, Request
+from depalma.client.http.transport import BYTES, UPLOAD_BYTES_PER_S, Request, Response
 from depalma.client.routes import blobs as blob_routes
 from depalma.errors import DepalmaError, Rejected
 from depalma.files.buffers import new_buffer
@@ -26,6 +26,8 @@ Progress = Callable[[int, int], object]
 
 #: How often in a row an upload may be interrupted without having made progress.
 _MOST_INTERRUPTIONS = 10
+#: `pieces` holds so much in memory, and asks the leader for a holder once for each such part.
+_PART_BYTES = 64 * 1024 * 1024
 
 
 def upload(
@@ -128,6 +130,15 @@ def download(payload: Payload, write: Callable[[Bytes], object], progress: Progr
     write(data)
     if progress is not None:
         progress(len(data), len(data))
+
+
+def pieces(chunks: Manifest, send: Callable[[Request], Response]) -> Iterator[bytes]:
+    """Yields the verified bytes of a chunked blob in order, and blocks in `send` to get them. Errors: as `download`."""
+    part: list[bytes] = []
+    for numbers in chunks.batches(range(len(chunks)), _PART_BYTES):
+        run(download_chunks(chunks, numbers, lambda _, data: part.append(bytes(data))), send)
+        yield from part
+        part.clear()
 
 
 def download_whole(payload: Payload) -> ApiCall[bytearray | memoryview]:

@@ -254,6 +254,14 @@ class HostView(Struct, frozen=True, kw_only=True):
     limit_methods: dict[str, str] = {}  #: how each limit of tasks is enforced there
 
 
+class BackupGap(Struct, frozen=True, kw_only=True):
+    """The data of jobs and data sets that the newest backup in one place lacks."""
+
+    text: str  #: whose data it is, and why it is lacking
+    blobs: int
+    is_failure: bool  #: some of it belongs to a kept job
+
+
 class BackupView(Struct, frozen=True, kw_only=True):
     """The backups that a master saves by itself."""
 
@@ -263,6 +271,8 @@ class BackupView(Struct, frozen=True, kw_only=True):
     copy_to: str = ""  #: the second place; empty = there is none
     copy_age_s: float | None = None
     copy_problem: str = ""
+    gap: BackupGap | None = None  #: if that is a failure, `problem` is set too
+    copy_gap: BackupGap | None = None
 
 
 class MasterView(Struct, frozen=True, kw_only=True):

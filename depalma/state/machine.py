@@ -101,6 +101,7 @@ _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.AddCode: code.add_code,
     commands.AckCode: code.ack_code,
     commands.ChangeMasters: masters.change_masters,
+    commands.NoteFailedBackup: masters.note_failed_backup,
     commands.RecomputeResult: lost_results.recompute_result,
     commands.RequeueTasks: requeuing.requeue_tasks,
     commands.CommitCheckpoint: checkpoints.commit_checkpoint,

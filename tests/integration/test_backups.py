@@ -7,6 +7,7 @@ import io
 import os
 import random
 import shutil
+import socket
 import subprocess
 import time
 from collections.abc import AsyncIterator, Iterator
@@ -25,7 +26,8 @@ from depalma.backup.copying import mount_point
 from depalma.backup.databases import export_archive
 from depalma.backup.directory import BackupDirectory, read_manifest
 from depalma.backup.errors import Damaged
-from depalma.backup.manifest import Manifest, kept
+from depalma.backup.hosted_blobs import commit_with_hosted
+from depalma.backup.manifest import ChunkedBlob, Manifest, kept
 from depalma.backup.restoring import restore_cluster_file, restore_masters, restore_secrets
 from depalma.backup.snapshot_inspection import inspect
 from depalma.backup.worker import SCRUB_PARTS, carry_out
@@ -64,19 +66,20 @@ class Lab:
     async def save(self) -> Outcome:
         await self.master.audit.write()
         with (await self.master.replica.snapshot()).open("rb") as file:
-            request = SaveRequest(self.config, "m1", 0, file.fileno(), str(self.master.secrets.folder), time.time())
-            outcome = carry_out(request, lambda: None)
+            request = SaveRequest(self.config, "m1", 0, str(self.master.secrets.folder), file.fileno(), time.time())
+            outcome = await asyncio.to_thread(carry_out, request, lambda: None)
         self.name = outcome.name or self.name
         return outcome
 
     def copy(self, number: int = 0) -> str:
-        outcome = carry_out(CopyRequest(self.config, "m1", number, self.name, self.mount), lambda: None)
+        request = CopyRequest(self.config, "m1", number, str(self.master.secrets.folder), self.name, self.mount)
+        outcome = carry_out(request, lambda: None)
         self.mount = outcome.mount or self.mount
         return outcome.problem
 
     async def back_up(self) -> Path:
         assert not (await self.save()).problem
-        assert not self.copy()
+        assert not await asyncio.to_thread(self.copy)
         return self.second.root / f"{self.name}.backup"
 
 
@@ -351,6 +354,11 @@ async def test_a_revocation_is_saved_at_once_while_the_second_place_hangs(
         ({}, [("ok", "no snapshot yet")]),
         ({"age_s": 200}, [("ok", "is 3m20s old, of m1")]),
         ({"age_s": DAY_S}, [("warn", "is 1d00h old")]),
+        (
+            {"age_s": 20, "problem": "it lacks", "gap": {"text": "it lacks", "is_failure": True}},
+            [("ok", "20s"), ("warn", "m1: it lacks"), ("fail", "lack data of a kept job")],
+        ),
+        ({"age_s": 20, "gap": {"text": "it lacks", "is_failure": False}}, [("ok", "20s"), ("warn", "m1: it lacks")]),
         ({"every_s": 0}, [("warn", "backup_every_s")]),
         (
             {"age_s": 20, "copy_to": "/nas", "copy_problem": "it hangs"},
@@ -380,6 +388,69 @@ async def test_a_backup_holds_chunked_blobs_and_names_what_is_only_on_hosts(lab:
     assert (found.blob_bytes, found.blobs_missing, found.only_on_hosts) == (len(data), (), (f"job {on_hosts}",))
     async with restored(lab.place, tmp_path / "new") as (master, _):
         assert await master.blobs.read(manifest.digest) == data
+
+
+async def backup_with_hosted_blob(lab: Lab, data: bytes) -> tuple[int, Manifest]:
+    """Returns a kept job whose input no master has, and a backup that has got that input as if from a host."""
+    chunks = manifest_of(data)
+    job = await submit(lab.master, replace(COMMAND, stdin=chunks.payload, keep=True))
+    assert (await lab.save()).gap.is_failure
+
+    def from_host(digest: str, directory: BackupDirectory, room_bytes: int) -> ChunkedBlob:
+        return ChunkedBlob(directory.add_bytes(data), directory.add_bytes(chunks.encoded))
+
+    return job, commit_with_hosted(lab.own.manifests()[0], lab.own, from_host)[0]
+
+
+async def test_a_restore_takes_what_a_failed_backup_lacks_from_another(lab: Lab, tmp_path: Path) -> None:
+    data = os.urandom(2_000_000)
+    _, whole = await backup_with_hosted_blob(lab, data)
+    lab.own.commit(replace(whole.without_hosted(), name="newer", version=whole.version + 1))
+
+    async with restored(lab.own.root, tmp_path / "new") as (master, said):
+        assert await master.blobs.read(manifest_of(data).digest) == data
+        assert "lacks" not in said
+
+
+async def test_a_fetched_blob_takes_no_second_room_once_the_master_has_it(lab: Lab) -> None:
+    data = os.urandom(2_000_000)
+    chunks, files = manifest_of(data), lab.master.blobs.store.chunked
+    await backup_with_hosted_blob(lab, data)
+    assert (await lab.save()).gap is None, "no host has it any more, but the earlier backup does"
+    await files.write(chunks.digest, await files.begin(chunks), data)
+    await files.finish(chunks.digest)
+    await submit(lab.master)
+
+    await lab.save()
+
+    assert lab.own.path(lab.own.manifests()[0].chunked_blobs[chunks.digest].data).samefile(files.path(chunks.digest))
+
+
+@pytest.mark.parametrize("over_ssh", [False, True])
+async def test_data_of_hosts_that_does_not_fit_on_a_master_stops_no_restore(
+    lab: Lab, tmp_path: Path, over_ssh: bool
+) -> None:
+    job, _ = await backup_with_hosted_blob(lab, os.urandom(12_000_000))
+    choice, stream = choose(lab.own.root, "", pytest.fail), io.BytesIO()
+    config = replace(lab.config, masters=(replace(lab.config.masters[0], dir=str(lab.place / "m1")),))
+    with mounted(lab.place, "10m"):
+        if over_ssh:
+            on_machine.send(on_machine.Order("restore", config, "m1"), choice, stream)
+            done = (await asyncio.to_thread(on_machine.carry_out, io.BytesIO(stream.getvalue()))).restored
+        else:
+            done = await asyncio.to_thread(restore_masters, choice, config, ["m1"], pytest.fail, force=False)
+    assert (done.only_on_hosts, done.masters[0].blobs_missing) == ((f"job {job}",), ())
+
+
+async def test_a_worker_that_must_hurry_saves_the_state_and_stops_fetching(lab: Lab) -> None:
+    for number in range(5):
+        await submit(lab.master, replace(COMMAND, stdin=manifest_of(bytes([number])).payload))
+    with socket.create_server(("127.0.0.1", 0)) as silent, (await lab.master.replica.snapshot()).open("rb") as file:
+        config = replace(lab.config, masters=(replace(lab.config.masters[0], port=silent.getsockname()[1]),))
+        request = SaveRequest(config, "m1", 0, str(lab.master.secrets.folder), file.fileno(), time.time())
+        outcome = await worker_process.run_worker(request, pytest.fail, lambda: True)
+    assert outcome.name
+    assert "a change of access had to be saved first" in outcome.gap.text
 
 
 def test_an_archive_that_is_just_being_made_counts_as_empty(tmp_path: Path) -> None:

@@ -174,7 +174,6 @@ def test_in_a_full_store_tasks_wait_and_say_so_until_removed_data_gives_way(
     report = ctl("doctor", code=1).stdout
     assert "the store is full" in report
     assert "stored by bob" in report
-    assert "in no automatic backup: 1 blob, the largest of data set on-hosts" in report
     given_up.cancel()
     assert given_up.wait(60).state == "cancelled"
 

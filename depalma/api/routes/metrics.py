@@ -90,13 +90,16 @@ def _add_health(lines: list[str], api: Api) -> None:
 
 
 def _add_backups(lines: list[str], backup: BackupView) -> None:
-    """Appends the Prometheus metrics of this master's backup and of its copy elsewhere: age, and failure."""
+    """Appends the Prometheus metrics of this master's backup and of its copy elsewhere: age, failure, gaps."""
     places = [("own", backup.age_s, backup.problem)]
     places += [("copy", backup.copy_age_s, backup.copy_problem)] if backup.copy_to else []
     ages = {place: int(age_s) for place, age_s, _ in places if age_s is not None}
     _add_many(lines, "depalma_backup_age_seconds", "gauge", "Age of the newest saved snapshot", "place", ages)
     failing = {place: int(bool(problem)) for place, _, problem in places}
     _add_many(lines, "depalma_backup_failing", "gauge", "1 if the last backup had a problem", "place", failing)
+    gaps = {"own": backup.gap, "copy": backup.copy_gap}
+    lacking = {place: gap.blobs if (gap := gaps[place]) else 0 for place in failing}
+    _add_many(lines, "depalma_backup_lacking_blobs", "gauge", "Blobs that the newest backup lacks", "place", lacking)
 
 
 def _add_stalls(lines: list[str], lag: EventLoopLag) -> None:

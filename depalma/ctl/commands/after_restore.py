@@ -20,12 +20,12 @@ _ROOM_ADVICE = "; no command frees held blobs, so remove other data, or raise ma
 def advise_on_hosts(session: CliSession, only_on_hosts: Sequence[str]) -> None:
     """Tells the user what a restore means for the hosts and their data.
 
-    `only_on_hosts` names the data sets and jobs whose data the backup lacks.
+    `only_on_hosts` names the data sets and jobs whose data is not restored.
     """
     if only_on_hosts:
         session.warn(
-            f"the backup does not hold the data of {listed(only_on_hosts, limit=_MOST_NAMED)}; "
-            "it was only on hosts, and is lost unless one of them still has it"
+            f"the data of {listed(only_on_hosts, limit=_MOST_NAMED)} is not restored, because the backup lacks it or "
+            "the master's disk has no room for it; it was only on hosts, and is lost unless one of them still has it"
         )
     session.narrate(
         "tasks go on from the newest checkpoints that are found on hosts; other data that is newer than the backup "

@@ -24,7 +24,7 @@ _LATE_S = 600.0
 
 
 def storage_findings(session: CliSession) -> Iterator[Finding]:
-    """Yields the use of budgets and quotas, and the data that is in no backup or has too few copies."""
+    """Yields the use of budgets and quotas, and the data that has too few copies."""
     storage = session.run(storage_routes.storage())
     yield from room_findings(storage)
     yield from hold_findings(storage["held_after_restore"], lacks_room=bool(storage["awaiting_room"]))
@@ -35,7 +35,7 @@ def storage_findings(session: CliSession) -> Iterator[Finding]:
 
 
 def room_findings(storage: StorageViewJson) -> Iterator[Finding]:
-    """Yields findings about how full the blob store is, who fills it, and which data is in no automatic backup."""
+    """Yields findings about how full the blob store is, who fills it, and what the masters have yet to fetch."""
     budgets = _of_budgets(storage)
     yield budgets
     if waiting := storage["awaiting_room"]:  # A budget may have much room left, and yet too little for a result.
@@ -48,36 +48,23 @@ def room_findings(storage: StorageViewJson) -> Iterator[Finding]:
         if user["quota_bytes"] is not None and user["stored_bytes"] > (1 - _NEARLY_FULL) * user["quota_bytes"]:
             used = f"{user['user']} stores {size(user['stored_bytes'])} of {size(user['quota_bytes'])}"
             yield Finding("warn", "quota", f"{used}; past that, uploads and submissions are refused, and tasks wait")
-    yield from _only_on_hosts(storage)
+    yield from _backlog(storage)
 
 
-def _only_on_hosts(storage: StorageViewJson) -> Iterator[Finding]:
-    """Yields findings about the blobs that no master has, and that are therefore in no automatic backup.
-
-    Some of them stay on hosts for good. The others are the backlog that the masters are still fetching, which is worth
-    a warning only when it is old.
-    """
-
-    def described(number: int, *, awaits_masters: bool) -> str:
-        """Returns a count of blobs, with the data sets and jobs that own the largest ones."""
-        largest = [blob for blob in storage["only_on_hosts"] if blob["awaits_masters"] == awaits_masters]
+def _backlog(storage: StorageViewJson) -> Iterator[Finding]:
+    """Yields a finding about the blobs that the masters are still fetching. It is a warning only if they are late."""
+    if backlog := storage["backlog_blobs"]:
+        largest = [blob for blob in storage["only_on_hosts"] if blob["awaits_masters"]]
         names = [f"data set {name}" for blob in largest for name in blob["data_sets"]]
         names += [f"job {job}" for blob in largest if not blob["data_sets"] for job in blob["jobs"]]
         owners = f", the largest of {listed(dict.fromkeys(names), limit=_MOST_NAMED)}" if names else ""
-        return count(number, "blob") + owners
-
-    backlog = storage["backlog_blobs"]
-    if staying := storage["blobs_on_hosts"] - backlog:
-        what, advice = described(staying, awaits_masters=False), "`depalmactl snapshot save --blobs` saves all"
-        yield Finding("warn", "backup", f"only on hosts, and in no automatic backup: {what}; {advice}")
-    if backlog:
-        what = described(backlog, awaits_masters=True)
+        what = count(backlog, "blob") + owners
         text = f"{size(storage['backlog_bytes'])} is still only on hosts, and on its way to the masters: {what}"
         if storage["backlog_age_s"] < _LATE_S:
             yield Finding("ok", "backlog", text)
         else:
             waited = count(int(storage["backlog_age_s"] // 60), "minute")
-            yield Finding("warn", "backlog", f"{text}; they and their backups have been behind for {waited}")
+            yield Finding("warn", "backlog", f"{text}; they have been behind for {waited}")
 
 
 def _of_budgets(storage: StorageViewJson) -> Finding:

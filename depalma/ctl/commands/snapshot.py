@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -25,11 +26,14 @@ from depalma.files.durable import sync_to_disk
 if TYPE_CHECKING:
     from depalma.backup.master_directories import RestoreResult
     from depalma.backup.snapshot_inspection import Inspection
+    from depalma.blobs.backup import BlobWriter
     from depalma.client.http.transport import Request
     from depalma.config import ClusterConfig
 
 #: The timeout of each read during a download.
 _READ_S = 60.0
+#: Large blobs leave so much of the disk free, for the small ones that follow them.
+_RESERVE_BYTES = 256 * 1024 * 1024
 
 _FILE = click.Path(dir_okay=False, path_type=Path)
 _FILE_OR_DIRECTORY = click.Path(path_type=Path)
@@ -39,6 +43,8 @@ _BACKUP_COLUMNS: Sequence[Column[Row]] = (
     Column("MASTER", lambda row: row["master"]),
     Column("COMMANDS", lambda row: row["commands"], right=True),
     Column("SIZE", lambda row: size(row["size_bytes"]), right=True),
+    Column("STATE", lambda row: "failed" if row["has_failed"] else "partial" if row["lacking_blobs"] else "whole"),
+    Column("LACKS", lambda row: listed(row["lacks"], limit=3)),
     Column("FILE", lambda row: row["file"]),
 )
 _MASTER_COLUMNS: Sequence[Column[Row]] = (
@@ -77,6 +83,9 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
 
     FILE appears when it is complete and checked. Only you can read it, because it contains the arguments and variables
     of jobs. Without --blobs, a restore also needs a master's `blobs` directory.
+
+    With --blobs, it names what it could not save. If that belongs to a kept job, the exit code is 1, and an existing
+    FILE is not replaced.
     """
     if file.exists() and not force:
         raise failures.Failure(f"{file} exists; --force replaces it", code="exists")
@@ -87,38 +96,42 @@ def save(session: CliSession, file: Path, blobs: bool, for_others: bool, force: 
 
     # This quick request fails early if there is no leader. The download has a long timeout.
     session.run(code_routes.status())
-    unknown: list[str] = []
-    with _replacing(file) as temporary:
+    reasons: list[str] = []
+    with _temporary(file) as temporary:
         with temporary.open("r+b") as opened:
             _download(session, snapshot_routes.download_request(), opened)
         if for_others:
             remove_secrets(temporary)
         found = inspect(temporary)
         if blobs and found.blobs_missing:
-            _append_blobs(session, temporary, found.blobs_missing)
+            reasons = _append_blobs(session, temporary, [digest for owner in found.lacks for digest in owner.blobs])
             found = inspect(temporary)
-            unknown = list(found.blobs_missing)
+        has_failed = blobs and any(owner.is_kept for owner in found.lacks)
+        if has_failed and file.exists():
+            file = file.with_name(f"{file.name}.failed")
+        sync_to_disk(temporary)
+        temporary.rename(file)
+        sync_to_disk(file.parent)
     value = {**_fields(found), "file": str(file)}
     show_value(session, value, _lines(value), key="file")
     if not (blobs or for_others):
         _tell_blobs(session, value)
-    if unknown:
-        raise failures.Failure(
-            f"no master has blob {listed(unknown, limit=5)}; all the rest is in {file}", code="blobs_missing"
-        )
+    if blobs and found.lacks:
+        owners = listed(["kept " * owner.is_kept + owner.name for owner in found.lacks], limit=10)
+        message = f"{file} lacks data of {owners}, and has all the rest: {'; '.join(reasons[:3])}"
+        if has_failed:
+            raise failures.Failure(message, code="blobs_missing")
+        session.warn(message)
 
 
 @contextmanager
-def _replacing(file: Path) -> Iterator[Path]:
-    """Yields a temporary file of mode 0600, which replaces `file` atomically and durably if the block succeeds."""
+def _temporary(file: Path) -> Iterator[Path]:
+    """Yields a temporary file of mode 0600 beside `file`, and deletes it unless the block has renamed it."""
     descriptor, name = tempfile.mkstemp(dir=file.parent, prefix=f".{file.name}-")
     os.close(descriptor)
     temporary = Path(name)
     try:
         yield temporary
-        sync_to_disk(temporary)
-        temporary.rename(file)
-        sync_to_disk(file.parent)
     finally:
         temporary.unlink(missing_ok=True)
 
@@ -144,38 +157,51 @@ def _download(session: CliSession, request: Request, into: BinaryIO) -> int:
     return got
 
 
-def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> None:
+def _append_blobs(session: CliSession, file: Path, digests: Sequence[str]) -> list[str]:
     """Downloads blobs, and the further blobs (attachments) that they refer to, and appends all to a snapshot file.
 
-    A blob that the cluster does not have is skipped.
+    A blob that cannot be read, or for which the disk has no room, is skipped. Returns the reasons for that.
     """
     from depalma.blobs.attached import table_in_file
     from depalma.blobs.backup import BlobWriter
+    from depalma.errors import HoldersSilent, Rejected
+    from depalma.model.attachments import digests_in
+
+    wanted, seen, reasons = list(dict.fromkeys(digests))[::-1], set(digests), []
+    with file.open("r+b") as snapshot_file:
+        snapshot_file.seek(0, os.SEEK_END)
+        writer = BlobWriter(snapshot_file)
+        while wanted:
+            try:
+                offset = _append_blob(session, writer, wanted.pop(), file.parent)
+            except (Rejected, HoldersSilent) as error:
+                if isinstance(error, Rejected) and error.code not in ("unknown_blob", "too_large"):
+                    raise
+                reasons.append(str(error))
+                continue
+            snapshot_file.flush()
+            attached = digests_in(table_in_file(snapshot_file, offset)) - seen
+            seen |= attached
+            wanted += sorted(attached)
+        writer.finish()
+    return list(dict.fromkeys(reasons))
+
+
+def _append_blob(session: CliSession, writer: BlobWriter, digest: str, directory: Path) -> int:
+    """Downloads one blob into a file of this directory, and returns its offset there. Errors: Rejected, NoLeader."""
     from depalma.client import blobs
     from depalma.errors import Rejected
-    from depalma.model.attachments import digests_in
     from depalma.model.digests import is_chunked
 
-    wanted, seen = list(digests), set(digests)
-    with file.open("ab") as snapshot_file:
-        writer = BlobWriter(snapshot_file)
-        # `wanted` grows during the loop, as attachments are found.
-        for digest in wanted:
-            with tempfile.TemporaryFile(dir=file.parent) as blob:
-                try:
-                    manifest = session.run(blobs.manifest(digest)).encoded if is_chunked(digest) else b""
-                    length = _download(session, snapshot_routes.blob_request(digest, _READ_S), blob)
-                except Rejected as refusal:
-                    if refusal.code != "unknown_blob":
-                        raise
-                    continue
-                blob.seek(0)
-                writer.add(digest, length, iter(lambda: blob.read(1 << 20), b""), manifest)
-                blob.flush()
-                attached = digests_in(table_in_file(blob)) - seen
-                seen |= attached
-                wanted += sorted(attached)
-        writer.finish()
+    if not is_chunked(digest):
+        with tempfile.TemporaryFile(dir=directory) as blob:
+            length = _download(session, snapshot_routes.blob_request(digest, _READ_S), blob)
+            blob.seek(0)
+            return writer.add(digest, length, iter(lambda: blob.read(1 << 20), b""))
+    chunks = session.run(blobs.manifest(digest))
+    if chunks.size_bytes > shutil.disk_usage(directory).free - _RESERVE_BYTES:
+        raise Rejected(f"the disk of {directory.resolve()} has no room", code="too_large")
+    return writer.add(digest, chunks.size_bytes, blobs.pieces(chunks, session.call), chunks.encoded)
 
 
 # ---------------------------------------------------------------- inspect
@@ -226,6 +252,9 @@ def list_command(session: CliSession, folder: Path) -> None:
             "master": backup.master,
             "commands": backup.version,
             "size_bytes": sum(backup.sizes.values()),
+            "has_failed": backup.has_failed,
+            "lacking_blobs": len(backup.lacking_blobs),
+            "lacks": [owner.name for owner in backup.lacks],
             "file": str(path),
         }
         for path, backup in backups_in(folder, session.warn)
@@ -245,7 +274,7 @@ def _lines(value: dict[str, Any]) -> list[tuple[str, object]]:
     """Returns the lines that describe a snapshot to a human, given the fields of its `Inspection`."""
     blobs = f"{value['blobs_named']} named, {value['blobs_included']} included ({size(value['blob_bytes'])})"
     if value["only_on_hosts"]:
-        blobs += f"; only on hosts: {listed(value['only_on_hosts'], limit=10)}"
+        blobs += f"; lacks what was only on hosts: {listed(value['only_on_hosts'], limit=10)}"
     return [
         ("File", f"{value['file']} ({size(value['size_bytes'])})"),
         ("Format", f"{value['format']}, written by release {value['release'] or 'of the first format'}"),

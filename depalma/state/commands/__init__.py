@@ -55,7 +55,7 @@ from depalma.state.commands.jobs import (
     SubmitJob,
     SuspendJobs,
 )
-from depalma.state.commands.masters import ChangeMasters
+from depalma.state.commands.masters import ChangeMasters, NoteFailedBackup
 from depalma.state.commands.origin import Origin
 from depalma.state.commands.outcomes import Applied, AssignOutcome, FinishOutcome, LogCommandRejected
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
@@ -144,6 +144,7 @@ __all__ = [
     "NoteCards",
     "NoteCopies",
     "NoteEnvironments",
+    "NoteFailedBackup",
     "NoteOwner",
     "NoteTokenUses",
     "PassTime",
@@ -240,6 +241,7 @@ AnyLogCommand = (
     | AddToGroup
     | RemoveGroup
     | ChangeMasters
+    | NoteFailedBackup
     | RecomputeResult
     | RequeueTasks
     | CommitCheckpoint

@@ -1,4 +1,4 @@
-"""Who the masters are. [pure]"""
+"""Who the masters are, and what they report. [pure]"""
 
 from __future__ import annotations
 
@@ -13,3 +13,12 @@ class ChangeMasters(LogCommand, frozen=True, tag="master.change"):
     masters: tuple[MasterAddress, ...]
     at: float
     by: str = ""
+
+
+class NoteFailedBackup(LogCommand, frozen=True, tag="master.backup_failed"):
+    """A backup of this master has failed. It only makes an event."""
+
+    master: str
+    place: str  #: `own` or `copy`
+    problem: str
+    at: float

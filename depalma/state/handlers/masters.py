@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from depalma.model import MasterAddress
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, ChangeMasters, LogCommandRejected
+from depalma.state.commands import Applied, ChangeMasters, LogCommandRejected, NoteFailedBackup
 from depalma.state.event_log import Detail
+
+_PROBLEM_CHARACTERS = 500
 
 
 def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | LogCommandRejected:
@@ -26,6 +28,13 @@ def change_masters(state: ClusterState, command: ChangeMasters) -> Applied | Log
         for master in masters:
             state.events.add(kind, command.at, detail=_detail(master, command.by))
     state.changes.masters = True
+    return Applied(None, state.version)
+
+
+def note_failed_backup(state: ClusterState, command: NoteFailedBackup) -> Applied:
+    """Adds the event `backup.failed`."""
+    detail = {"master": command.master, "place": command.place, "problem": command.problem[:_PROBLEM_CHARACTERS]}
+    state.events.add("backup.failed", command.at, detail=detail)
     return Applied(None, state.version)
 
 

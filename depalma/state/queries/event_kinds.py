@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 KINDS: Final = (
+    "backup.failed",
     "cluster.restored",
     "code.acknowledged", "code.added", "code.caught_up", "code.kicked", "code.lagging",
     "data.added", "data.removed",

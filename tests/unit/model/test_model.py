@@ -107,6 +107,7 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.FailCode("h", "i", 1, "why", 1.0, 2, "out"),
         commands.LagCode("h", "i", 1, "why", True, 1.0),
         commands.ForgetJobs((1,), 1.0),
+        commands.NoteFailedBackup("m1", "own", "the disk is full", 1.0),
         commands.ChangeMasters("r", (MasterAddress("m1", "a", 1, 2),), 1.0, "ann"),
         commands.SetHost("r", "h", 1.0, ("g",), 1, 2, 3, {"k": "v"}, ("old",)),
         commands.RemoveHost("r", "h", True, 1.0, "ann"),

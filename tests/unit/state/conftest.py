@@ -478,6 +478,8 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         return c.CommitCheckpoint(attempt.host, ref, attempt.fence - (rng.random() < 0.1), checkpoint, now)
 
     def change_masters(self) -> c.AnyLogCommand:
+        if self.rng.random() < 0.2:
+            return c.NoteFailedBackup("m1", "own", "the disk is full", self.bench.now)
         names = self.rng.sample(["m1", "m2", "m3"], self.rng.randint(1, 3))
         masters = tuple(MasterAddress(name, self.rng.choice(["a", "b"]), 1, 2) for name in names)
         return c.ChangeMasters(self.request(), masters, self.bench.now, "fuzz")

@@ -138,6 +138,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.ChangeMasters: lambda b: c.ChangeMasters(
         AGAIN, (MasterAddress("m1", "b", 1, 2), MasterAddress("m2", "a", 1, 2)), b.now
     ),
+    c.NoteFailedBackup: lambda b: c.NoteFailedBackup("m1", "own", "the disk is full", b.now),
     c.SetLimit: lambda b: c.SetLimit(AGAIN, "user", "ann", 2, b.now),
     c.SetShare: lambda b: c.SetShare(AGAIN, "ann", 3.0, b.now),
     c.SetSchedulingPolicy: lambda b: c.SetSchedulingPolicy(AGAIN, b.now, 60.0, 100.0),
@@ -241,7 +242,9 @@ REFUSED: dict[type[Any], Maker] = {
 }
 
 #: Kinds that hold whatever they name: only their time and request id can be wrong.
-NEVER_REFUSED: frozenset[type[Any]] = frozenset({c.ForgetJobs, c.PassTime, c.ChangeMasters, c.DeliverWebhooks})
+NEVER_REFUSED: frozenset[type[Any]] = frozenset(
+    {c.ForgetJobs, c.PassTime, c.ChangeMasters, c.NoteFailedBackup, c.DeliverWebhooks}
+)
 
 #: What makes each kind of event that no accepted command above makes at once; the last command does.
 EVENTS: dict[str, tuple[Maker, ...]] = {

@@ -39,7 +39,7 @@ function byUser({ users = [] }) {
   const columns = [
     { title: "User", cell: (row) => html`<b>${userName(row)}</b>` },
     { title: "Stored", class: "fill named", cell: stored },
-    { title: "In no backup", class: "figure named", cell: (row) => sizeIfAny(row.on_hosts_bytes) },
+    { title: "Only on hosts", class: "figure named", cell: (row) => sizeIfAny(row.on_hosts_bytes) },
     users.some((row) => row.old_bytes) && { title: "Old results", class: "figure named", cell: (row) => sizeIfAny(row.old_bytes) },
     { title: "Left on hosts", class: "figure named", cell: (row) => sizeIfAny(row.left_bytes) },
     { title: "Homes", class: "figure named", cell: (row) => sizeIfAny(row.home_bytes) },

@@ -52,8 +52,13 @@ const BACKUPS = [
   {
     title: "Note",
     class: "fill prose muted",
-    cell: ({ problem, copy_problem, copy_to }) =>
-      capital(problem || copy_problem || (copy_to ? `copies go to ${copy_to}` : "set backup_dir for a copy elsewhere")),
+    cell: ({ problem, copy_problem, gap, copy_gap, copy_to }) =>
+      capital(
+        problem ||
+          copy_problem ||
+          (gap ?? copy_gap)?.text ||
+          (copy_to ? `copies go to ${copy_to}` : "set backup_dir for a copy elsewhere"),
+      ),
   },
 ];
 
