@@ -188,7 +188,7 @@ def test_tags_of_commands_stay():
         "host.undrain", "host.unpause", "host.up",
         "job.add_tasks", "job.cancel", "job.close", "job.forget", "job.hold",
         "job.release", "job.remove", "job.resume", "job.retry", "job.set", "job.submit",
-        "job.submit_graph", "job.suspend", "mail.queue", "master.change",
+        "job.submit_graph", "job.suspend", "mail.queue", "master.backup_failed", "master.change",
         "order.hold_for_storage", "order.limit", "order.quota", "order.set", "order.share", "schedule.add",
         "schedule.remove", "schedule.tick", "task.adopt_checkpoints",
         "task.assign", "task.assign_gang", "task.await_room",
