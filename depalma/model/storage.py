@@ -80,7 +80,7 @@ class UserStorage(Struct, frozen=True, kw_only=True):
 
     user: str  #: empty for the data sets that were added with the shared token
     stored_bytes: int  #: counts towards the quota; each blob once, however many copies it has
-    on_hosts_bytes: int  #: the part of that which stays on hosts, and so gets into no automatic backup
+    on_hosts_bytes: int  #: the part of that which stays on hosts
     quota_bytes: int | None  #: None = no limit at present
     left_bytes: int  #: the files that the user's tasks have left on the connected hosts
     home_bytes: int  #: the user's home directories on the connected hosts

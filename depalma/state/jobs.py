@@ -125,6 +125,7 @@ class Job:
         "held",
         "histories",
         "id",
+        "keeps_arguments",
         "login",
         "masks",
         "open",
@@ -172,6 +173,8 @@ class Job:
         self.cancelled = False  #: intent: tasks that still live are to be killed
         self.cancelled_by = ""
         self.removed = False  #: `rm` has freed its files, results and checkpoints, and only its record is left
+        #: It has had `keep` since before any call succeeded, so none of its large arguments was ever given up.
+        self.keeps_arguments = False
         self.cancel_reason = ""  #: set if no user cancelled it, but a failed dependency or a deadline
         self.unmet_need: UnmetNeed | None = None  #: what it has waited for in vain
         #: by index, why single tasks on hosts are to be killed; a new dict whenever some are added

@@ -22,7 +22,7 @@ from urllib.parse import quote, urlencode
 
 from depalma.back_off import pauses
 from depalma.client.credentials import expiry_warning, log_warning, logins
-from depalma.errors import DepalmaError, NoLeader, Rejected
+from depalma.errors import DepalmaError, HoldersSilent, NoLeader, Rejected
 from depalma.model.credential_headers import LOGIN_HEADER
 from depalma.model.version_headers import USER_AGENT
 from depalma.upgrades.previous_masters import is_earlier_master, with_versions
@@ -283,6 +283,7 @@ class Exchange:
         self._timeouts = 0
         self._misdirected = 0  #: attempts that a proxy has passed to a follower
         self._errors: dict[str, str] = {}
+        self._silent_holders: dict[str, str] = {}  #: by URL, a master's last answer that a blob is out of reach
         self._maybe_done = request.maybe_done  #: some attempt may have reached a leader
 
     @property
@@ -313,7 +314,8 @@ class Exchange:
         One attempt is made in any case: a process that was stopped until the deadline has not tried any master yet.
         """
         if now >= self._deadline and self._errors:
-            raise NoLeader(self._failure())
+            said = next(iter(self._silent_holders.values()), "")
+            raise HoldersSilent(said) if said else NoLeader(self._failure())
         if now < self._resume_at:
             return Wait(min(self._resume_at, self._deadline) - now)
         for url in self._endpoints.order(now):
@@ -339,6 +341,9 @@ class Exchange:
         if status == 421 or status in _RETRY_STATUS:
             problem = answer.problem()
             self._errors[attempt.url] = f"{status} {problem.get('code') or problem.get('title', '')}"
+            self._silent_holders.pop(attempt.url, None)
+            if problem.get("code") == "blob_unreachable" and self.request.method not in _WRITES:
+                self._silent_holders[attempt.url] = str(problem.get("detail", ""))
             self._maybe_done |= status != 421 and problem.get("code") != "no_leader"
             if status == 429:
                 self._resume_at = now + min(float(problem.get("retry_after_s") or 0.0), BACKOFF_S[1])
@@ -371,6 +376,8 @@ class Exchange:
     def failed(self, attempt: SendTo, error: BaseException, now: float) -> None:
         """Notes that an attempt has failed to connect, or has timed out, so that `next` chooses another master."""
         self._errors[attempt.url] = _describe(error)
+        if now < self._deadline:  # An attempt that the deadline has cut short says nothing about its master.
+            self._silent_holders.pop(attempt.url, None)
         self._maybe_done |= getattr(error, "errno", None) not in _NEVER_SENT
         self._timeouts += isinstance(error, TimeoutError)
         self._endpoints.unreachable(attempt.url, now)

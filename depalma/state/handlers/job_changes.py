@@ -58,6 +58,8 @@ def change_job(state: ClusterState, job: Job, changes: dict[str, Any], at: float
     if memory_changes and job.resumption is not None:
         job.resumption.memory_steps.clear()
         job.resumption.memory_step = 0
+    if "keep" in changes and not state.replays_before(7):  # Old rule: `keep` does not cover large arguments.
+        job.keeps_arguments = spec.keep and (job.keeps_arguments or not job.counts().succeeded)
     job.spec = spec
     job.request = job.request_at(job.memory_step)
     state.counted_requests.pop(job.id, None)
