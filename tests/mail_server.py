@@ -9,6 +9,9 @@ import ssl
 import threading
 from collections.abc import Iterator
 from email.message import EmailMessage
+from typing import Any
+
+import trustme
 
 
 class MailServer(socketserver.TCPServer):
@@ -18,11 +21,12 @@ class MailServer(socketserver.TCPServer):
         super().__init__(address, _Conversation)
         self.setting = f"{address[0]}:{self.server_address[1]}"  #: for `smtp` in the cluster file
         self.is_open = True
-        self.tls: ssl.SSLContext | None = None  #: if set, mail is taken only after STARTTLS
-        #: The next answers to a recipient's address, or to `DATA`. When they are used up, it accepts.
+        self.tls: ssl.SSLContext | None = None  #: if set, STARTTLS is offered
+        #: The next answers to a recipient's address, to `DATA` or to `STARTTLS`. When they are used up, it accepts.
         self.refusals: dict[str, list[str]] = {}
         self.mails: dict[str, EmailMessage] = {}  #: by Message-ID
         self.delivered_to: list[str] = []
+        self.plain_mails = 0  #: how many came without TLS
         self.greeted_by = ""
 
 
@@ -37,7 +41,10 @@ class _Conversation(socketserver.StreamRequestHandler):
             if answer.startswith("421"):
                 return
             if answer == "220 start TLS":
-                self._start_tls()
+                try:
+                    self._start_tls()
+                except OSError:  # The client has refused the certificate.
+                    return
             line = self.rfile.readline().decode().strip()
             if not line:
                 return
@@ -55,15 +62,15 @@ class _Conversation(socketserver.StreamRequestHandler):
 
     def _answer(self, line: str) -> str:
         verb, _, argument = line.partition(" ")
-        needs_tls = self.server.tls is not None and not isinstance(self.request, ssl.SSLSocket)
+        is_plain = not isinstance(self.request, ssl.SSLSocket)
         match verb.upper():
             case "EHLO":
                 self.server.greeted_by = argument
-                return "250-hello\r\n250 STARTTLS" if needs_tls else "250 hello"
+                return "250-hello\r\n250 STARTTLS" if self.server.tls and is_plain else "250 hello"
             case "STARTTLS":
-                return "220 start TLS"
-            case "MAIL" if needs_tls:
-                return "530 STARTTLS first"
+                return (
+                    self.server.refusals["STARTTLS"].pop(0) if self.server.refusals.get("STARTTLS") else "220 start TLS"
+                )
             case "RCPT":
                 recipient = argument.partition("<")[2].rstrip(">")
                 if self.server.refusals.get(recipient):
@@ -76,8 +83,16 @@ class _Conversation(socketserver.StreamRequestHandler):
                     return self.server.refusals["DATA"].pop(0)
                 message = email.message_from_bytes(data, policy=email.policy.default)
                 self.server.mails[message["Message-ID"]] = message
+                self.server.plain_mails += is_plain
                 self.server.delivered_to += self.recipients
         return "250 ok"
+
+
+def tls_for(name: str, ca: trustme.CA, **options: Any) -> ssl.SSLContext:
+    """Returns the context of a server whose certificate is for this name or address."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    ca.issue_cert(name, **options).configure_cert(context)
+    return context
 
 
 @contextlib.contextmanager

@@ -10,9 +10,11 @@ import smtplib
 import socket
 import ssl
 import threading
+from collections.abc import Callable
 from concurrent.futures import Future
 from email.message import EmailMessage
 from email.utils import formatdate
+from functools import partial
 from typing import NamedTuple
 
 from depalma.consensus import NotLeader, OutcomeUnknown
@@ -32,6 +34,7 @@ _LOOK_S = 1.0
 _ANSWER_S = 30.0
 #: A recipient whom the server defers holds up the mail of all others, but not for longer than this.
 _DEFERRAL_S = 1800.0
+_WITHOUT_TLS = "mend its TLS, or set smtp_tls: false to send plain text"
 
 
 class Refusal(NamedTuple):
@@ -110,7 +113,8 @@ class MailSender:
         else:
             recipients = [address.addr_spec for address in message["To"].addresses]
             permanent = {}
-        self._refusals = permanent | await _in_own_thread(server, message, recipients)
+        hand_over = partial(_hand_over, server, message, recipients, uses_tls=self._context.config.settings.smtp_tls)
+        self._refusals = permanent | await _in_own_thread(hand_over)
         self._number = number
 
 
@@ -168,7 +172,7 @@ async def _ending(context: LeaderContext, event: EventView, index: int) -> list[
     return lines
 
 
-async def _in_own_thread(server: tuple[str, int], message: EmailMessage, recipients: list[str]) -> dict[str, Refusal]:
+async def _in_own_thread(hand_over: Callable[[], dict[str, Refusal]]) -> dict[str, Refusal]:
     """Sends a mail from a daemon thread, and returns the refusals by recipient. Errors: OSError.
 
     A master that stops would wait for a thread of the event loop's pool, and so for a mail server that hangs.
@@ -178,7 +182,7 @@ async def _in_own_thread(server: tuple[str, int], message: EmailMessage, recipie
 
     def run() -> None:
         try:
-            done.set_result(_hand_over(server, message, recipients))
+            done.set_result(hand_over())
         except Exception as error:  # whatever a foreign server does to the library must not stop the master
             done.set_exception(OSError(str(error) or type(error).__name__))
 
@@ -186,14 +190,14 @@ async def _in_own_thread(server: tuple[str, int], message: EmailMessage, recipie
     return await asyncio.wrap_future(done)
 
 
-def _hand_over(server: tuple[str, int], message: EmailMessage, recipients: list[str]) -> dict[str, Refusal]:
+def _hand_over(
+    server: tuple[str, int], message: EmailMessage, recipients: list[str], *, uses_tls: bool
+) -> dict[str, Refusal]:
     """Sends a mail by SMTP, and returns the refusal for each recipient who has not got it. Blocks."""
     with contextlib.closing(smtplib.SMTP(*server, timeout=_ANSWER_S)) as smtp:
         smtp.ehlo_or_helo_if_needed()
-        if smtp.has_extn("starttls"):
-            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE  # as between mail servers: better than plain
-            smtp.starttls(context=tls)
+        if uses_tls:
+            _start_tls(smtp)
         try:
             refused = smtp.send_message(message, to_addrs=recipients)
         except smtplib.SMTPRecipientsRefused as error:
@@ -204,3 +208,16 @@ def _hand_over(server: tuple[str, int], message: EmailMessage, recipients: list[
         with contextlib.suppress(OSError):
             smtp.quit()
         return {recipient: Refusal(*answer) for recipient, answer in refused.items()}
+
+
+def _start_tls(smtp: smtplib.SMTP) -> None:
+    """Encrypts the connection, and checks the server's certificate. Errors: OSError, which names the remedy.
+
+    Going on in plain text after a failure would let anybody on the path read the mail, by causing that failure.
+    """
+    try:
+        smtp.starttls(context=ssl.create_default_context())
+    except ssl.SSLCertVerificationError as error:
+        raise OSError(f"its certificate is not accepted ({plain(error.verify_message, 60)}); {_WITHOUT_TLS}") from error
+    except OSError as error:
+        raise OSError(f"STARTTLS has failed ({plain(str(error), 70)}); {_WITHOUT_TLS}") from error

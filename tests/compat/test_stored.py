@@ -67,7 +67,8 @@ def opened(
     unpack(stored, condition, tmp_path)
     file = tmp_path / CLUSTER_FILE
     config = json.loads(file.read_text())
-    file.write_text(json.dumps(config | {"settings": config["settings"] | CALM}))
+    upgraded = {"smtp_tls": False}  # as the changelog says for a mail server without TLS
+    file.write_text(json.dumps(config | {"settings": config["settings"] | CALM | upgraded}))
     code, said = run(["cluster", "init", "-f", str(file), "--renew"])  # certificates end after two years
     assert code == 0, said
     with alone(), StoredCluster(tmp_path, fork_server) as cluster:

@@ -2,26 +2,39 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import AsyncIterator, Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import msgspec
 import pytest
+import trustme
 
 from depalma.leader import mail, webhook_requests
 from depalma.master import Master
 from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.commands import CancelJobs
-from tests.mail_server import MailServer, running_mail_server
+from tests.mail_server import MailServer, running_mail_server, tls_for
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 
 ANN, BOB = "ann@lab.example", "bob@lab.example"
 
 
 @pytest.fixture
-def server() -> Iterator[MailServer]:
+def ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> trustme.CA:
+    """The CA that the master trusts."""
+    made = trustme.CA()
+    made.cert_pem.write_to_path(tmp_path / "mail-ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "mail-ca.pem"))
+    return made
+
+
+@pytest.fixture
+def server(ca: trustme.CA) -> Iterator[MailServer]:
     with running_mail_server() as running:
+        running.tls = tls_for("127.0.0.1", ca)
         yield running
 
 
@@ -39,6 +52,46 @@ async def send_mail(master: Master, *, age_s: float = 0.0) -> str:
     await master.execute(CancelJobs("", (job,), master.wall() - age_s, "ann"))
     await eventually(lambda: master.state.webhooks.undelivered(MAIL_WEBHOOK) == 0)
     return master.state.webhooks.by_name[MAIL_WEBHOOK].error
+
+
+@pytest.mark.parametrize(
+    ("fault", "words"),
+    [
+        ("another CA", "unable to get local issuer"),
+        ("another name", "mismatch"),
+        ("expired", "expired"),
+        ("not offered", "not supported"),
+        ("refused", "454"),
+    ],
+)
+async def test_mail_waits_until_the_tls_of_the_server_is_mended(
+    master: Master, server: MailServer, ca: trustme.CA, fault: str, words: str
+) -> None:
+    good = server.tls
+    if fault == "refused":
+        server.refusals["STARTTLS"] = ["454 4.7.0 TLS not available due to local problem"] * 100_000
+    server.tls = {
+        "another CA": tls_for("127.0.0.1", trustme.CA()),
+        "another name": tls_for("mail.example.org", ca),
+        "expired": tls_for("127.0.0.1", ca, not_after=datetime(2020, 1, 1, tzinfo=UTC)),
+        "not offered": None,
+    }.get(fault, good)
+    sending = asyncio.create_task(send_mail(master))
+    await eventually(lambda: words in master.state.webhooks.by_name[MAIL_WEBHOOK].error)
+    assert master.state.webhooks.by_name[MAIL_WEBHOOK].error.endswith("set smtp_tls: false to send plain text")
+    assert not server.mails
+
+    server.tls, server.refusals = good, {}
+    assert await sending == ""
+    assert (server.delivered_to, server.plain_mails) == ([ANN, BOB], 0)
+
+
+async def test_the_administrator_may_choose_plain_text(server: MailServer, tmp_path: Path) -> None:
+    server.refusals["STARTTLS"] = ["454 4.7.0 TLS not available due to local problem"]
+    async with running_master(tmp_path, smtp=server.setting, smtp_tls=False) as master:
+        await eventually(lambda: MAIL_WEBHOOK in master.state.webhooks.by_name)
+        assert await send_mail(master) == ""
+    assert server.plain_mails == 1
 
 
 async def test_each_recipient_gets_a_deferred_mail_once(master: Master, server: MailServer) -> None:

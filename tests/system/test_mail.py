@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+import trustme
 
 from depalma import LocalCluster
-from depalma.security.certificates import CertificateAuthority
 from tests.compat.command_surface import run
-from tests.mail_server import MailServer, running_mail_server
+from tests.mail_server import MailServer, running_mail_server, tls_for
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[MailServer]:
-    (tmp_path / "pem").write_bytes(CertificateAuthority.make("lab").issue("lab", "mail"))
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MailServer]:
+    ca = trustme.CA()
+    ca.cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
     with running_mail_server() as running:
-        running.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        running.tls.load_cert_chain(tmp_path / "pem")
+        running.tls = tls_for("127.0.0.1", ca)
         yield running
 
 
