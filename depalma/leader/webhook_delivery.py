@@ -23,7 +23,16 @@ from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.leader.context import LeaderContext
 from depalma.leader.dns_resolver import DnsResolver
 from depalma.leader.task_failures import with_failures
-from depalma.leader.webhook_requests import Outcome, body_of, headers_of, missing_before, pause_s, plain, retry_after_s
+from depalma.leader.webhook_requests import (
+    Outcome,
+    body_of,
+    headers_of,
+    missing_before,
+    pause_s,
+    plain,
+    retry_after_s,
+    url_of,
+)
 from depalma.model import EventView
 from depalma.model.mail import MAIL_WEBHOOK
 from depalma.state.commands import DeliverWebhooks
@@ -201,8 +210,8 @@ class WebhookDelivery:
         headers = headers_of(webhook, number, event.kind, body, now)
         try:
             async with asyncio.timeout(REQUEST_S) as limit:
-                # The URL is used as it was given, without encoding it again.
-                url = URL(webhook.url, encoded=True)
+                # The URL is not encoded again.
+                url = URL(url_of(webhook), encoded=True)
                 proxy = _proxy_for(url)
                 async with http.post(url, data=body, headers=headers, allow_redirects=False, proxy=proxy) as answer:
                     limit.reschedule(None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 from collections.abc import Mapping
 from datetime import UTC
 from email.utils import parsedate_to_datetime
@@ -33,6 +34,14 @@ class Outcome(NamedTuple):
     error: str = ""  #: empty if it was delivered
     retry_after_s: float = 0.0  #: as the receiver asks
     is_dropped: bool = False  #: it is not tried again, despite the error
+
+
+def url_of(webhook: Webhook) -> str:
+    """Returns the URL to which a webhook's events are posted: its own, with a version of the API if it is Discord's.
+
+    Discord hands out URLs without a version. These get its API 6, whose `Retry-After` counts milliseconds.
+    """
+    return re.sub(r"^(https://(?:\w+\.)?discord(?:app)?\.com/api)/webhooks/", r"\1/v10/webhooks/", webhook.url)
 
 
 def body_of(

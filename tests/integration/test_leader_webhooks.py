@@ -413,6 +413,20 @@ def test_what_a_receiver_asks_for(text: str, seconds: float) -> None:
     assert webhook_requests.retry_after_s({"Retry-After": text}, now) == seconds
 
 
+@pytest.mark.parametrize(
+    ("given", "posted_to"),
+    [
+        ("https://discord.com/api/webhooks/1/t?thread_id=2", "https://discord.com/api/v10/webhooks/1/t?thread_id=2"),
+        ("https://ptb.discordapp.com/api/webhooks/1/t", "https://ptb.discordapp.com/api/v10/webhooks/1/t"),
+        ("https://discord.com/api/v9/webhooks/1/t", ""),
+        ("https://chat.example.org/api/webhooks/1/t", ""),
+    ],
+)
+def test_discord_is_asked_for_an_api_whose_retry_after_counts_seconds(given: str, posted_to: str) -> None:
+    webhook = Webhook("chat", given, (), (), (), (), "", 10, 0.0, "", 0)
+    assert webhook_requests.url_of(webhook) == (posted_to or given)
+
+
 def test_a_signature_that_others_can_compute() -> None:
     """`printf '1.{}' | openssl dgst -sha256 -hmac secret` says the same."""
     assert webhook_requests.signature("secret", "1", b"{}") == (
