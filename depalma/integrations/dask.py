@@ -64,7 +64,8 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
     `options` are those of each worker's job: it has a thread for each of its `cpus`, and spills to disk before it
     reaches its `memory`. All jobs run in the project as it was at this call. The scheduler takes one CPU, on
     `scheduler_host` if that is given. `worker_options` are arguments of `distributed.Worker`. The default for `client`
-    is the newest open one, or else the current context.
+    is the newest open one, or else the current context. With `dashboard`, the scheduler serves Dask's dashboard, which
+    has no login: everybody on its host or on this machine can then read it.
 
     The scheduler and each worker get `dask.config` as it is at their start, and the user's modules as of this call.
     A worker that crashes starts again, with a warning. If all fail to start three times in a row, the cluster closes.
@@ -81,6 +82,7 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         client: Client | None = None,
         scheduler_host: str = "",
         worker_options: Mapping[str, Any] | None = None,
+        dashboard: bool = False,
         asynchronous: bool = False,
         **options: Unpack[FunctionOptions],
     ) -> None:
@@ -89,7 +91,9 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
             raise TypeError(f"{refused!r} is no option of Dask's workers, which are jobs of one task each")
         if "preload" in options:  # That of a job imports before a fork, and a nanny's process is none.
             raise TypeError("'preload' is no option of a DepalmaCluster; give Dask's own in worker_options")
-        fields = specs.function_fields(options, ("n_workers", "client", "scheduler_host", "worker_options"))
+        fields = specs.function_fields(
+            options, ("n_workers", "client", "scheduler_host", "worker_options", "dashboard")
+        )
         for idle in sorted(of_workers.keys() & _IDLE_OPTIONS):
             if of_workers.pop(idle):
                 raise TypeError(f"{idle!r} is no option of a DepalmaCluster: {_IDLE_OPTIONS[idle]}")
@@ -101,6 +105,7 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
         common = {option: of_workers.pop(option) for option in _COMMON_OPTIONS if option in of_workers}
         security = MutualTls.temporary()
         common |= {"name": f"{options.get('name', 'dask')}-scheduler", "on_host": scheduler_host}
+        common["ports"] = ("scheduler", "dashboard") if dashboard else ("scheduler",)
         scheduler = _SchedulerJob(self, client, security, common, size | dict(worker_options or {}), n_workers)
         if not asynchronous:
             scheduler.submit()  # in this thread, so that Ctrl-C ends the wait for a host
@@ -118,8 +123,8 @@ class DepalmaCluster(SpecCluster):  # type: ignore[misc]
 
     @property
     def dashboard_link(self) -> str:
-        """Dask's dashboard, on this machine's loopback. It needs `bokeh` in the project."""
-        return f"{self.scheduler.dashboard_url}status" if self.scheduler else ""
+        """Dask's dashboard, on this machine's loopback. Empty without `dashboard`. The project needs `bokeh`."""
+        return self.scheduler.dashboard_link if self.scheduler else ""
 
     def _give_up_if_none_starts(self, reason: str) -> None:
         """Closes the cluster if every worker has failed `_STARTS` times in a row to start.
@@ -190,7 +195,7 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         super().__init__()
         self._resources = contextlib.ExitStack()
         self.client = client or newest_open_client() or self._resources.enter_context(Client())
-        self.address = self.dashboard_url = ""
+        self.address = self.dashboard_link = ""
         self._owner = cluster
         self._security = security
         self.job_options = job_options
@@ -214,14 +219,18 @@ class _SchedulerJob(ProcessInterface):  # type: ignore[misc]
         }
         self._settings = dask_caller.changed_settings()
         # With `hosts` it is told its address. It is not restartable, since a second attempt would know no graphs.
-        options |= {"hosts": 1, "ports": ("scheduler", "dashboard"), "restartable": False}
+        options |= {"hosts": 1, "restartable": False}
         try:
-            options["env"][SCHEDULER] = json.dumps({"n_workers": self._n_workers, "is_local": _is_local(self.client)})
+            dashboard = "dashboard" in options["ports"]
+            arguments = {"n_workers": self._n_workers, "is_local": _is_local(self.client), "dashboard": dashboard}
+            options["env"][SCHEDULER] = json.dumps(arguments)
             main = dask_caller.job_function(self._worker_options)
             self.job = self.client.map(main, [self._worker_options], **options)
             self._resources.callback(self.job.cancel)
             host, port = self._forward("scheduler").address
-            self.address, self.dashboard_url = f"tls://{host}:{port}", self._forward("dashboard").url
+            self.address = f"tls://{host}:{port}"
+            if dashboard:
+                self.dashboard_link = f"{self._forward('dashboard').url}status"
         except BaseException:
             self._resources.close()
             raise

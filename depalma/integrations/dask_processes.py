@@ -220,13 +220,17 @@ def _refuse_shuffle() -> None:
     )
 
 
-async def _schedule(security: Security, n_workers: int, is_local: bool) -> None:
+async def _schedule(security: Security, n_workers: int, is_local: bool, dashboard: bool) -> None:
     """Runs the scheduler until it is closed, or the calling program's HOLD connection ends or is not opened in time."""
     port = int(os.environ["DEPALMA_PORT_SCHEDULER"])
-    # Dask's HTTP servers ask nobody who they are, so they stay on the loopback.
-    dashboard = f"127.0.0.1:{os.environ['DEPALMA_PORT_DASHBOARD']}"
+    # Dask's HTTP servers ask nobody who they are, so they stay on the loopback, and run only on request.
+    http = f"127.0.0.1:{os.environ['DEPALMA_PORT_DASHBOARD'] if dashboard else 0}"
     host = "127.0.0.1" if is_local else None
-    scheduler = Scheduler(protocol="tls", host=host, port=port, security=security, dashboard_address=dashboard)
+    scheduler = Scheduler(
+        protocol="tls", host=host, port=port, security=security, dashboard=dashboard, dashboard_address=http
+    )
+    if not dashboard:
+        scheduler.http_server.stop()  # No option turns it off, and it shows tasks and logs even without a dashboard.
     news = _News(scheduler, n_workers)
     scheduler.add_plugin(news)
     abandoned = asyncio.Event()
@@ -279,7 +283,7 @@ async def _work(
     options = {"silence_logs": logging.WARNING} | options
     of_nanny = {key: options.pop(key) for key in _FOR_NANNY if key in options}
     # The plain pickle with which a nanny starts its process could not take a lambda among the options.
-    make_worker = partial(_make_worker, cloudpickle.dumps({"dashboard_address": "127.0.0.1:0"} | options), has_cwd)
+    make_worker = partial(_make_worker, cloudpickle.dumps(options), has_cwd)
     nanny = _Nanny(address, name=name, security=security, worker_class=make_worker, **of_nanny)
     if has_hash_seed:  # The user has given one in `env`, which the nanny would replace by its own.
         nanny.env["PYTHONHASHSEED"] = nanny.pre_spawn_env["PYTHONHASHSEED"] = os.environ["PYTHONHASHSEED"]
@@ -328,17 +332,26 @@ class _Nanny(Nanny):  # type: ignore[misc]
         await super()._on_worker_exit(exitcode)
 
 
+class _WorkerWithoutHttp(Worker):  # type: ignore[misc]
+    """Closes the HTTP server, for which Dask has no option, before it can answer a request."""
+
+    def start_http_server(self, *arguments: Any, **keywords: Any) -> None:
+        super().start_http_server(*arguments, **keywords)
+        self.http_server.stop()
+
+
 def _make_worker(pickled_options: bytes, has_cwd: bool, /, **from_nanny: Any) -> Worker:
     """Creates the worker inside the process that the nanny has started, and makes it survive the SIGTERM of an
     eviction.
     """
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
-    options = from_nanny | pickle.loads(pickled_options)
+    given = pickle.loads(pickled_options)
+    options = from_nanny | {"dashboard_address": "127.0.0.1:0"} | given
     if not (options["host"] or options["interface"]):
         options["host"] = get_address_host(options["nanny"])  # or it would listen on all addresses
     if not has_cwd:
         options["plugins"] = (*options.get("plugins", ()), _NewFiles())
-    worker = Worker(**options)
+    worker = (Worker if given.get("dashboard") or given.get("dashboard_address") else _WorkerWithoutHttp)(**options)
 
     async def end_unless_evicted() -> None:
         """Dies of SIGTERM as usual, unless the job is being evicted.

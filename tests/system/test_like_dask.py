@@ -173,6 +173,27 @@ def test_a_local_cluster_listens_on_loopback_and_shows_no_setting(python) -> Non
     assert "mine.large is not passed on" in done.stderr
 
 
+HTTP_PAGES = """
+import distributed, urllib.request
+def answers(port):
+    try:
+        return urllib.request.urlopen(f"http://127.0.0.1:{port}/health").status == 200
+    except OSError:
+        return False
+for options in ({}, {"dashboard": True}, {"worker_options": {"dashboard": True}}):
+    with DepalmaCluster(1, **options) as cluster, distributed.Client(cluster) as client:
+        assert client.submit(abs, -1).result() == 1
+        of_scheduler = client.run_on_scheduler(lambda dask_scheduler: dask_scheduler.http_server.port)
+        (of_worker,) = client.run(lambda dask_worker: dask_worker.http_server.port).values()
+        link = client.dashboard_link
+        print(answers(of_scheduler), answers(of_worker), bool(link) and urllib.request.urlopen(link).status)
+"""
+
+
+def test_no_page_is_served_unless_it_is_asked_for(python) -> None:
+    assert python(HTTP_PAGES).stdout.splitlines() == ["False False False", "True False 200", "False True False"]
+
+
 def test_no_port_is_opened_for_the_probes_of_a_job_on_one_host(client) -> None:
     """Dask's scheduler is such a job, but it mostly starts too slowly for the test above to see these ports."""
     sockets = client.command(["ss", "--listening", "--tcp", "--numeric"], hosts=1).wait(WITHIN_S).logs()

@@ -34,7 +34,7 @@ def scaled(block, block_id=None):
 GATE = sys.argv[1]
 Path("factor.py").write_text("FACTOR = 2")
 client = Client(project=".", python=sys.executable, deadline_s=60)
-with DepalmaCluster(memory="1G") as cluster, distributed.Client(cluster) as dask:
+with DepalmaCluster(memory="1G", dashboard=True) as cluster, distributed.Client(cluster) as dask:
     Path("factor.py").write_text("FACTOR = 3")  # too late for this cluster
     cluster.scale(2)
     dask.wait_for_workers(2, timeout=120)
