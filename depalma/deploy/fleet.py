@@ -32,7 +32,8 @@ from depalma.deploy.release_upload import RemotePython, Uploads
 from depalma.deploy.ssh import ControlSockets, HostFailed, Ssh, SshResult
 from depalma.errors import DepalmaError
 
-AT_ONCE = 16
+#: All logins may pass through one jump host, whose sshd by default drops some once ten are pending (`MaxStartups`).
+AT_ONCE = 8
 LOOK_S = 90.0
 #: How much longer than its own timeouts the remote helper may take.
 SPARE_S = 60.0

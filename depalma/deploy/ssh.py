@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import random
+import re
 import shlex
 import subprocess
 import tempfile
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
@@ -22,10 +25,18 @@ _LONGEST_DIRECTORY = 30
 _NOT_CONNECTED = 255
 #: Printed on both streams before a script: what comes earlier is from login scripts.
 _BEGIN = "depalma-begin"
+#: What ssh says if a server hangs up before the login, as sshd does while too many others are pending.
+_HUNG_UP = re.compile(r"kex_exchange_identification|Connection (closed|reset) by \S+ port")
+#: The longest pause before each further try of such a login.
+_PAUSES_S = (1.0, 2.0, 4.0, 8.0)
 
 
 class HostFailed(DepalmaError):
     """The operation failed on a machine; the message says why."""
+
+
+class _LoginDropped(HostFailed):
+    """The machine or its jump host has hung up before the login, so nothing has run."""
 
 
 class SshResult(Struct, frozen=True):
@@ -61,6 +72,7 @@ class Ssh:
     def __init__(self, target: str, sockets: Path, options: Sequence[str] = ()) -> None:
         """Prepares the `ssh` command line: no prompts, no forwarding, and a shared connection below `sockets`."""
         self.target = target
+        self._has_logged_in = False
         settings = {
             "BatchMode": "yes",  # nobody could answer a prompt
             "ConnectTimeout": CONNECT_S,
@@ -86,6 +98,15 @@ class Ssh:
         if any(character in script for character in "'\\!\n"):
             raise ValueError(f"login shells might change this script: {script}")
         command = shlex.join(["sh", "-c", f"echo {_BEGIN}; echo {_BEGIN} >&2; {script}", "depalma", *arguments])
+        for pause_s in _PAUSES_S:
+            try:
+                return self._run(command, stdin, timeout_s)
+            except _LoginDropped:
+                time.sleep(random.uniform(pause_s / 2, pause_s))  # Logins that were dropped together part ways.
+        return self._run(command, stdin, timeout_s)
+
+    def _run(self, command: str, stdin: bytes | IO[bytes], timeout_s: float) -> SshResult:
+        """Tries once to run a command line that prints `_BEGIN`. Errors: HostFailed."""
         given: dict[str, object] = {"input": stdin} if isinstance(stdin, bytes) else {"stdin": stdin}
         try:
             done = subprocess.run(  # type: ignore[call-overload]
@@ -97,19 +118,24 @@ class Ssh:
             raise HostFailed("ssh is missing on this machine: install the OpenSSH client") from None
         _, began, output = done.stdout.partition(f"{_BEGIN}\n".encode())
         result = SshResult(done.returncode, output, done.stderr.decode("utf-8", "replace").split(f"{_BEGIN}\n", 1)[-1])
+        self._has_logged_in |= bool(began)
         if result.code == _NOT_CONNECTED:
+            lines = result.errors.strip().splitlines()
             why = result.last_error()
             # If a jump host is gone before ssh has written to it, ssh says nothing at all.
-            if "connection closed" in why.lower() or not result.errors.strip():
-                why = self._why_closed() or why
-            raise HostFailed(f"ssh: {why.removeprefix('ssh: ')}")
+            if "connection closed" in why.lower() or not lines:
+                lines = self._why_closed()
+                why = "; ".join(lines[-4:])[:600] or why
+            # Later commands use the shared connection, and may have begun when that breaks.
+            is_dropped = not self._has_logged_in and all(map(_HUNG_UP.search, lines))
+            raise (_LoginDropped if is_dropped else HostFailed)(f"ssh: {why.removeprefix('ssh: ')}")
         if not began:
             said = SshResult(result.code, b"", done.stdout.decode("utf-8", "replace") + result.errors).last_error()
             raise HostFailed(f"its login shell runs no command ({said}): `ssh {self.target} echo ok` must print ok")
         return result
 
-    def _why_closed(self) -> str:
-        """Connects again without connection sharing, and returns ssh's error messages, or "".
+    def _why_closed(self) -> list[str]:
+        """Connects again without connection sharing, and returns the lines of ssh's error messages, if it fails.
 
         With ControlPersist, ssh discards the messages of a failing jump host.
         """
@@ -118,9 +144,8 @@ class Ssh:
         try:
             done = subprocess.run(words, input=b"", capture_output=True, timeout=2 * CONNECT_S, check=False)
         except subprocess.TimeoutExpired:
-            return ""
-        lines = done.stderr.decode("utf-8", "replace").strip().splitlines()
-        return "; ".join(lines[-4:])[:600] if done.returncode == _NOT_CONNECTED else ""
+            return [f"no answer within {2 * CONNECT_S} s"]
+        return done.stderr.decode("utf-8", "replace").strip().splitlines() if done.returncode == _NOT_CONNECTED else []
 
     def close(self) -> None:
         """Closes the shared connection."""
