@@ -137,6 +137,8 @@ class HostHealth:
 
     def _is_grave(self, session: AgentSession, problem: HostProblem) -> bool:
         """Returns whether a problem takes the host out of service."""
+        if problem.check == "groups":  # Only a device is out of reach.
+            return False
         if problem.check == "clock":
             if not abs(session.clock_ahead_s) > CLOCK_WRONG_S:
                 return False

@@ -21,7 +21,7 @@ HELD_LEFT = "held"
 class HostProblem(Struct, frozen=True, gc=False):
     """One thing that is wrong with a host. Everybody may read it, so it quotes nothing of a task."""
 
-    #: disk, python, mount, gpu, clock, script, tasks, job, agent, data or held
+    #: disk, python, mount, gpu, groups, clock, script, tasks, job, agent, data or held
     check: Annotated[str, Meta(pattern="^[a-z]{1,20}$")]
     text: str
     quarantine_s: int = 0  #: of the check `tasks`: after so long the host is tried again

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import grp
 import logging
 import os
+import pwd
 import shlex
 import sys
 import time
@@ -39,6 +41,21 @@ def directory_check(directory: str) -> str:
     """Returns the command that checks a mount. It asks for a name that is in no cache, so the server has to answer."""
     is_filled = 'test -n "$(ls -A | head -1)" || ! echo it is empty, so it seems not to be mounted'
     return f"cd {shlex.quote(os.path.expanduser(directory))} || exit; test -e .depalma-$$; {is_filled}"
+
+
+def groups_problem() -> str:
+    """Says if this process lacks a group for devices that its account has joined; else empty. May block.
+
+    A lingering systemd keeps the groups of its start, and passes those on to each agent that it starts.
+    """
+    held = {os.getegid(), *os.getgroups()}
+    for name in ("input", "render", "video"):
+        with contextlib.suppress(KeyError):
+            group, account = grp.getgrnam(name), pwd.getpwuid(os.getuid()).pw_name
+            if account in group.gr_mem and group.gr_gid not in held:
+                remedy = f"reboot, or run `sudo systemctl restart user@{os.getuid()}`, which ends its tasks"
+                return f"{account} has joined the group {name}, but the agent was started without it; {remedy}"
+    return ""
 
 
 async def _wait(event: asyncio.Event, timeout_s: float) -> None:
@@ -86,6 +103,7 @@ class HealthChecks:
     async def start(self, spawn: Callable[[Coroutine[None, None, None]], object]) -> None:
         """Starts the check programs, and briefly awaits their first results, so that a bad host gets no task at all."""
         self._note(_LAYOUT, layout_problem(self._root))
+        self._note(("groups", ""), await asyncio.to_thread(groups_problem))
         self._look(writes=True)
         for key in self._programs:
             spawn(self._watch_program(key))

@@ -199,6 +199,14 @@ async def test_a_task_that_fills_every_disk_ends() -> None:
 
 
 @virtual
+async def test_a_missing_group_costs_a_host_no_work() -> None:
+    lab = Lab(3, lambda *_: good(0.1))
+    lab.hosts["h1"].problems = (HostProblem("groups", "it lacks input"),)
+    await lab.advance(10)
+    assert lab.suspected() == []
+
+
+@virtual
 async def test_clocks_and_gpus_take_no_majority_down_and_a_drain_ends() -> None:
     lab = Lab(3, lambda *_: good(0.1))
     for host in lab.hosts.values():
