@@ -1,19 +1,21 @@
-"""Removes all that may be secret from a snapshot file, so that it can be given to others. Its structure stays."""
+"""Removes secrets from a snapshot: the variables of jobs for a backup, or all that may be secret for other people."""
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from depalma.backup.snapshot_inspection import load
-from depalma.consensus import recovery
+from depalma.consensus import recovery, snapshot_format
 from depalma.model import JobSpec, OutputTail, Payload
 from depalma.model.jobs import Dependency
+from depalma.model.lost_variables import LOST
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import Audience, audience_of
 from depalma.model.working_directory import DirectoryReport
@@ -40,6 +42,21 @@ _TEXTS = frozenset(
         "url",
     }
 )
+
+
+def without_variables(snapshot: IO[bytes]) -> IO[bytes]:
+    """Returns a snapshot file's contents with `LOST` for the value of each variable of its jobs and schedules.
+
+    Unlike the result of `remove_secrets`, it can be restored. Errors: Damaged, OSError.
+    """
+    loaded = load(Path(f"/proc/self/fd/{snapshot.fileno()}"))  # The master may have deleted the file by now.
+    state = loaded.machine.state
+    for job in state.jobs.values():
+        if job.spec.env:
+            job.change_spec({"env": dict.fromkeys(job.spec.env, LOST)})
+    for schedule in state.schedules.values():
+        schedule.spec = replace(schedule.spec, env=dict.fromkeys(schedule.spec.env, LOST))
+    return io.BytesIO(snapshot_format.encode(loaded.saved.header, loaded.machine.snapshot()))
 
 
 def remove_secrets(path: Path) -> None:

@@ -107,7 +107,10 @@ class FailureReview:
         if job is None or report.outcome == "succeeded":
             return report
         if report.outcome in ("returned", "moved") and ref in session.faults:
-            return replace(report, fault=session.faults[ref])
+            report = replace(report, fault=session.faults[ref])
+            return (
+                replace(report, outcome="failed", error_code="bad_inputs") if session.faults[ref].is_final else report
+            )
         if report.outcome != "returned":
             return report
         return await self.missing_data.reviewed(job, report, available)

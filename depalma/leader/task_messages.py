@@ -23,6 +23,7 @@ from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload, faults
 from depalma.model.attachments import NOTHING, Attached, Table, attached_to
 from depalma.model.code_tree import CodeEntry
 from depalma.model.faults import Fault
+from depalma.model.lost_variables import LOST, lost_variables_problem
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
 from depalma.model.sources import Source
 from depalma.scheduler.data_locality import data_of
@@ -146,7 +147,7 @@ class TaskMessages:
     def take_back(
         self, session: AgentSession, ref: AttemptRef, fault: Fault, reason: str, outcome: str = "returned"
     ) -> None:
-        """Tells an agent to end an attempt so that its task is queued again.
+        """Tells an agent to end an attempt so that its task is queued again, or fails if the fault is final.
 
         `fault` is remembered, and put into the attempt's report when that arrives.
         """
@@ -198,11 +199,21 @@ class TaskMessages:
         self._send(session, templates, live)
 
     def _send(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
-        """Sends templates and assignments in one frame, and allows the host to fetch the blobs that they name."""
+        """Sends templates and assignments in one frame, and allows the host to fetch the blobs that they name.
+
+        The tasks of a job that has lost its variables are failed instead.
+        """
         if session.is_outdated:  # It could not read them. They were assigned before the upgrade, but never reached it.
             refs = [(task.job, task.task, task.attempt) for task in tasks]
             self.kill(session, refs, outcome="returned", reason="its agent is of the previous release")
             return
+        # Such a job never counts as sent, so each of its tasks comes here with the template.
+        for job in [job for job, template in templates.items() if LOST in template.spec.env.values()]:
+            problem = lost_variables_problem(templates.pop(job).spec.env)
+            for task in tasks:
+                if task.job == job:
+                    self.take_back(session, (job, task.task, task.attempt), Fault(is_final=True), problem)
+            tasks = [task for task in tasks if task.job != job]
         # The jobs' references would allow these reads too, but only after the next scan of those jobs.
         for digest in blobs_named([template.spec for template in templates.values()], tasks):
             self.data_locations.allow(session.host, digest)

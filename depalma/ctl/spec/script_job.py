@@ -77,8 +77,11 @@ def script_spec(
         spec = script.slurm.warning_fields(spec.get("timeout_s", 0)) | spec
         named, others = exported(script.slurm.values, os.environ, image)
         taken = others | named
-        for name in [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:  # a spec holds only UTF-8
-            lines.append("export " + shlex.quote(f"{name}={taken.pop(name)}"))
+        if odd := [name for name in taken if re.search("[\ud800-\udfff]", taken[name])]:
+            # A spec holds only UTF-8. The values must not go into the start file, which every backup has.
+            export = os.fsencode(shlex.join(["export", *(f"{name}={taken.pop(name)}" for name in odd)]))
+            taken["_d_export"] = re.sub(rb"[\\\x80-\xff]", lambda byte: b"\\0%03o" % byte[0][0], export).decode()
+            lines.append('eval "$(printf %b "${_d_export-}")"; unset _d_export')
         stated = variables(script.slurm, spec) | spec.get("env", {})
         spec["env"] = taken | stated
         spec["slurm_script"] = {"path": _path_of(script), "submit_dir": spec["env"]["SLURM_SUBMIT_DIR"]}

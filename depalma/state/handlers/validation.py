@@ -24,6 +24,7 @@ from depalma.model.gpu_fractions import parts_of
 from depalma.model.hub import ADDRESS_FORMS, is_hub_address, readings_of, repository_of
 from depalma.model.images import IMAGE_COMMAND, image_problem
 from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, DataVersion, wants_gpus
+from depalma.model.lost_variables import lost_variables_problem
 from depalma.model.ports import MAX_GUESTS, unmet_rule
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import LogCommandRejected
@@ -324,6 +325,8 @@ def _texts_problem(spec: JobSpec) -> LogCommandRejected | None:
     for key in spec.env:
         if not key or "=" in key:
             return bad_field("env", key and key.partition("=")[0] + "=...", "names that are not empty and have no '='")
+    if problem := lost_variables_problem(spec.env):  # The next check refuses it too, in less helpful words.
+        return LogCommandRejected("bad_field", f"env: {problem}")
     if spec.env and _too_long([*spec.env.keys(), *spec.env.values()]):
         return bad_field("env", sorted(spec.env), f"at most {_MAX_TEXT_BYTES} characters together, no NUL")
     return None
