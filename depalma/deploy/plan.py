@@ -94,10 +94,11 @@ def _master(config: ClusterConfig, master: MasterConfig, secrets: Path, release:
     files["cluster.yaml"] = _config_file(config)
     # Other masters and hosts are in the replicated state: a change of them needs no restart.
     own = msgspec.structs.replace(master, ssh="")
+    unsandboxed = sorted(host.name for host in config.hosts if host.allow_no_sandbox)  # Only the file has these.
     return DaemonSpec(
         role="master",
         id=master.id,
-        fingerprint=_fingerprint(release, config.cluster, own, config.settings.stated(), *start),
+        fingerprint=_fingerprint(release, config.cluster, own, config.settings.stated(), unsandboxed, *start),
         files=files,
         files_digest=digest(files),
         url=config.url(master),
@@ -115,11 +116,11 @@ def _agent(config: ClusterConfig, host: HostConfig, secrets: Path, release: str)
     files = {"secrets/agent.token": token, "cluster.yaml": _config_file(alone)}
     if config.settings.api_tls != "off":
         files[f"secrets/{CA_FILE}"] = _read(secrets / CA_FILE)
-    # Only masters use groups, labels, priority and owner policy: a change must not restart the agent and its tasks.
+    # Only masters use what is left out here, so a change of it must not restart the agent and its tasks.
     # Agents learn from the masters while they run whether to use https, and a new token.
     settings = msgspec.structs.asdict(config.settings)
-    settings = {name: value for name, value in settings.items() if not name.startswith(("api_tls", "backup_"))}
-    reads = msgspec.structs.replace(own, groups=(), labels={}, priority=0, owner=OwnerPolicy())
+    settings = {name: value for name, value in settings.items() if not name.startswith(("api_tls", "backup_", "smtp"))}
+    reads = msgspec.structs.replace(own, groups=(), labels={}, priority=0, owner=OwnerPolicy(), allow_no_sandbox=False)
     return DaemonSpec(
         role="agent",
         id=host.name,

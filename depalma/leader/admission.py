@@ -275,7 +275,7 @@ class Admission:
             await context.barrier()
 
     def _facts_to_record(self, hello: Hello, host: Host, *, anew: bool) -> HostFacts:
-        """Returns the facts of an agent's hello, with the length of its lease and the time of its last change of key.
+        """Returns the facts of an agent's hello, with what the leader knows besides.
 
         The lease is recorded because a later leader, whose cluster file may name a shorter one, has to wait for this
         one. `anew`: a new incarnation is being recorded.
@@ -289,4 +289,10 @@ class Admission:
         known, said = host.identity, hello.facts.identity
         changed_at = known.key_changed_at if known.key_hash in ("", said.key_hash) else self._context.wall()
         identity = replace(said, key_changed_at=changed_at)
-        return replace(hello.facts, lease_s=lease_s, has_long_leases=has_long_leases, identity=identity)
+        # The leader's cluster file decides, since a host that joined keeps the copy that it got then.
+        is_allowed = any(each.name == host.name and each.allow_no_sandbox for each in self._context.config.hosts)
+        refuses = hello.facts.isolation.method == "none" and not is_allowed
+        isolation = replace(hello.facts.isolation, refuses_personal_jobs=refuses)
+        return replace(
+            hello.facts, lease_s=lease_s, has_long_leases=has_long_leases, identity=identity, isolation=isolation
+        )

@@ -22,6 +22,7 @@ from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.dependencies import doomed
 from depalma.state.queue.eligibility import misfit
 from depalma.state.queue.quotas import holders_of
+from depalma.state.queue.resource_requests import request_of
 from depalma.state.queue.storage_holds import follow_holds
 from depalma.state.steps import Steps, without_pauses
 from depalma.state.task_states import BLOCKED, FINAL_CODES, QUEUED
@@ -40,8 +41,10 @@ def trial_in_steps(
     spec: JobSpec,
     now: float,
     quotes: Quotes = NO_QUOTES,
+    *,
+    is_personal: bool = False,
 ) -> Steps[TrialView]:
-    """Returns what the dispatcher would do with a job if it were submitted now.
+    """Returns what the dispatcher would do with a job if it were submitted now, with a personal token or not.
 
     The job is put into the state for the planning and removed afterwards, so nobody else may use the state between the
     steps. The jobs that it depends on must exist.
@@ -50,6 +53,7 @@ def trial_in_steps(
         why = f"{never}, so it would be cancelled at once"
         return TrialView(tasks=spec.count, starting={}, waiting=0, starts_by=None, lines=[], forecast=why)
     job = Job(state.next_job, spec, state.code_index_for(spec), now)
+    job.request = request_of(spec, job.code_index, is_personal=is_personal)
     known = spec.user in state.shares.by_user
     job.unmet = dict.fromkeys(one for one in spec.after if not end_of(state.jobs[one.job], one.task))
     job.states = yield from first_states(state, spec)

@@ -29,7 +29,7 @@ async def choose_directory(
     state: ClusterState, queries: AgentQueries, spec: JobSpec, directory: SubmitDirectory, user: str
 ) -> DirectoryChoice:
     """Returns where an executor's calls are to run. `user` names the sandbox of its tasks, if they have one."""
-    asked, ready = _hosts_for(state, spec)
+    asked, ready = _hosts_for(state, spec, user)
     return _choice(asked, ready, await queries.shared_directory(asked, directory, user, enough=ready))
 
 
@@ -40,7 +40,7 @@ async def settled_directories(
 
     All get the same kind of directory, since the steps of a graph pass files through it.
     """
-    hosts = [_hosts_for(state, spec) for spec in specs]
+    hosts = [_hosts_for(state, spec, user) for spec in specs]
     asked, ready = ({name for pair in hosts for name in pair[side]} for side in (0, 1))
     answers = await queries.shared_directory(asked, directory, user, enough=ready, within_s=_SUBMISSION_WAITS_S)
     sharing = tuple(sorted(host for host in answers if answers[host]))
@@ -62,9 +62,9 @@ async def settled_directories(
     return [replace(directory, is_shared=True, hosts=sharing if lacking & suitable else ()) for suitable, _ in hosts]
 
 
-def _hosts_for(state: ClusterState, spec: JobSpec) -> tuple[set[str], set[str]]:
+def _hosts_for(state: ClusterState, spec: JobSpec, user: str) -> tuple[set[str], set[str]]:
     """Returns the hosts that could run a job, and those of them that take work now."""
-    request = request_of(replace(spec, submit_directory=None), 0)
+    request = request_of(replace(spec, submit_directory=None), 0, is_personal=bool(user))
     # An agent of the previous release knows no such question.
     hosts = [host for host in state.hosts.values() if host.state == "up" and not host.is_outdated]
     hosts = [host for host in hosts if suits(request, host)]

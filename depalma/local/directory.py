@@ -65,7 +65,8 @@ def make(
     Errors: ConfigError; nothing is changed then.
     """
     chosen = _settings(settings or {})
-    known = _known_masters(directory, masters)
+    earlier = load(directory / CLUSTER_FILE) if (directory / CLUSTER_FILE).exists() else ClusterConfig(masters=())
+    known = _known_masters(directory, earlier, masters)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     (directory / "log").mkdir(mode=0o700, exist_ok=True)
     while len(known) < masters:
@@ -74,8 +75,14 @@ def make(
         cluster="local",
         masters=tuple(known),
         hosts=tuple(
-            HostConfig(name=f"h{n + 1}", host=LOOPBACK, slots=slots, dir=str(directory / f"h{n + 1}"))
-            for n in range(agents)
+            HostConfig(
+                name=name,
+                host=LOOPBACK,
+                slots=slots,
+                dir=str(directory / name),
+                allow_no_sandbox=earlier.host(name).allow_no_sandbox,  # Only an edit of the file can set it.
+            )
+            for name in (f"h{n + 1}" for n in range(agents))
         ),
         secrets=str(directory / "secrets"),
         settings=chosen,
@@ -99,15 +106,15 @@ def new_master(directory: Path, taken: Iterable[str]) -> MasterConfig:
     return on_free_ports(MasterConfig(id=name, host=LOOPBACK, dir=str(directory / name)))
 
 
-def _known_masters(directory: Path, count: int) -> list[MasterConfig]:
+def _known_masters(directory: Path, earlier: ClusterConfig, count: int) -> list[MasterConfig]:
     """Returns the masters of the cluster that the directory held before, if any. Errors: ConfigError.
 
     A single master gets other ports if another program has taken its own. Several masters know each other by the
     addresses in their log, which only a majority can change, so a majority must be able to start on its old ports.
     """
-    if not (directory / CLUSTER_FILE).exists():
+    if not earlier.masters:
         return []
-    known = [replace(one, dir=str(directory / one.id)) for one in load(directory / CLUSTER_FILE).masters]
+    known = [replace(one, dir=str(directory / one.id)) for one in earlier.masters]
     if len(known) != count:
         raise ConfigError(f"{directory} holds the state of {len(known)} masters, not {count}; take another directory")
     taken = displaced(known)
@@ -152,8 +159,6 @@ def _without_defaults(config: ClusterConfig) -> dict[str, Any]:
     """Returns the configuration as plain values for YAML, without the hosts' fields that have their defaults."""
     raw: dict[str, Any] = msgspec.to_builtins(config)
     raw["settings"] = config.settings.stated()
-    plain = msgspec.to_builtins(HostConfig(name=""))
-    raw["hosts"] = [{k: v for k, v in host.items() if k == "name" or v != plain[k]} for host in raw["hosts"]]
     return raw
 
 

@@ -4,6 +4,12 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+#: Said of a host whose `Isolation.refuses_personal_jobs` is set.
+NO_SANDBOX = (
+    "has no sandbox, and so takes no job of a personal token; "
+    "allow user namespaces there, or set `allow_no_sandbox: true` in its entry of the masters' cluster file"
+)
+
 
 class Isolation(Struct, frozen=True, gc=False):
     """An agent's report of how its host isolates users."""
@@ -13,6 +19,9 @@ class Isolation(Struct, frozen=True, gc=False):
     keys: tuple[str, ...] = ()  #: those that its account can read and that no agent needs
     #: what the method would be without `accounts`, if that is not `namespaces`
     weaker_method: str = ""
+    #: It has no sandbox, and the cluster file does not allow that. The leader fills this in, so the facts in logs of
+    #: earlier releases refuse nothing.
+    refuses_personal_jobs: bool = False
 
     @property
     def denies_namespaces(self) -> bool:

@@ -56,7 +56,8 @@ class FirstTasks:
             if spec.hold or spec.after or spec.sources or spec.start_at > command.at:
                 return []
             job_id, first, count, running = state.next_job, spec.first_index, spec.count, 0
-            request = request_of(spec, state.code_index_for(spec), environment_key(spec, authenticated=authenticated))
+            environment = environment_key(spec, authenticated=authenticated)
+            request = request_of(spec, state.code_index_for(spec), environment, is_personal=authenticated)
         else:
             job = state.jobs.get(command.job)
             if job is None or command.sources or job.queued or job.held or job.suspension or job.waits:

@@ -319,6 +319,11 @@ class Host:
         """Whether its agent may make the user namespaces that container images need."""
         return self.facts is not None and not self.facts.isolation.denies_namespaces
 
+    @property
+    def refuses_personal_jobs(self) -> bool:
+        """Whether it has no sandbox, and is not allowed to run the jobs of personal tokens without one."""
+        return self.facts is not None and self.facts.isolation.refuses_personal_jobs
+
     def lacks(self, request: ResourceRequest) -> str:
         """Returns a message about the first resource of which even the empty host has too little; empty if there is
         none.

@@ -436,7 +436,8 @@ class Job:
 
     def request_at(self, memory_step: int) -> ResourceRequest:
         """Returns what a task takes at a step of the job's range of memory."""
-        return request_of(spec_as(self.spec, memory_step), self.code_index, self.request.environment)
+        spec = spec_as(self.spec, memory_step)
+        return request_of(spec, self.code_index, self.request.environment, is_personal=self.request.is_personal)
 
     @property
     def memory_step(self) -> int:
@@ -481,11 +482,11 @@ class Job:
     # ------------------------------------------------------------ the whole job
 
     def set_submitter(self, name: str) -> None:
-        """Records whose token has submitted a new job. That decides whose environment its tasks need."""
+        """Records whose token has submitted a new job. That decides whose sandbox and environment its tasks need."""
         self.submitted_by = name
-        if self.spec.project is not None or self.spec.image is not None:
+        if name or self.spec.project is not None or self.spec.image is not None:
             environment = environment_key(self.spec, authenticated=bool(name))
-            self.request = request_of(self.spec, self.code_index, environment)
+            self.request = request_of(self.spec, self.code_index, environment, is_personal=bool(name))
 
     def change_spec(self, changes: Mapping[str, object]) -> None:
         """Replaces fields of the spec.

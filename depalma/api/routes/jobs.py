@@ -170,7 +170,9 @@ async def try_spec(
     if wrong := jobs_after_problem(api.state, spec):
         raise Problem(wrong.code, wrong.message)
     quotes = Quotes(job=True, code_log=api.caller.reads_all)
-    work = trial_in_steps(api.state, services.free_capacity(), services.rates.mean_s, spec, now(), quotes)
+    work = trial_in_steps(
+        api.state, services.free_capacity(), services.rates.mean_s, spec, now(), quotes, is_personal=api.caller.proven
+    )
     trial = await services.compute(work)
     lines = [*trial.lines, warning] if warning else [*trial.lines]
     if spec.submit_directory is not None and (statement := statement_of(spec)):

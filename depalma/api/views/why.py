@@ -85,7 +85,7 @@ def _tried(job: Job, request: web.Request) -> Job:
     tried.spec = changed_spec(job.spec, changes)
     if wrong := spec_problem(tried.spec):
         raise Problem(wrong.code, wrong.message)
-    tried.request, tried.queue = request_of(tried.spec, job.code_index), None
+    tried.request, tried.queue = request_of(tried.spec, job.code_index, is_personal=job.request.is_personal), None
     tried.asleep = tried.spec.start_at > now()
     return tried
 

@@ -41,6 +41,7 @@ _PROBE_S = 2.0
 #: A larger clock skew is reported. The `Date` header has a resolution of only one second.
 _SKEW_S = 3.0
 _LOOPBACK = ("127.0.0.1", "localhost", "::1")
+_NOT_APART = "users are not kept apart, since it has no sandbox; allow user namespaces there"
 _OWN_ACCOUNT = (
     "move them or, beside a master, give the agent another account by `ssh: ACCOUNT@MACHINE` in its entry of the "
     "cluster file"
@@ -201,7 +202,7 @@ def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local:
     """
     import msgspec
 
-    from depalma.model.isolation import Isolation
+    from depalma.model.isolation import NO_SANDBOX, Isolation
 
     if is_local and not has_people:
         return
@@ -214,7 +215,8 @@ def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local:
     ]
     if has_people:
         checks += [
-            (lambda one: one.method == "none", "fail", "users are not kept apart; allow user namespaces there"),
+            (lambda one: one.refuses_personal_jobs, "fail", NO_SANDBOX),
+            (lambda one: one.method == "none" and not one.refuses_personal_jobs, "warn", _NOT_APART),
             (lambda one: one.method == "landlock", "warn", "only Landlock keeps users apart; allow user namespaces"),
         ]
     found = [

@@ -96,6 +96,7 @@ def _suits(request: ResourceRequest, host: Host) -> bool:
         request.allows(host.name)
         and (not request.group or request.group in host.groups)
         and not broken(request.labels, host.labels)
+        and not (request.is_personal and host.refuses_personal_jobs)
         and host.slots >= request.slots
         and not host.lacks(request)
     )

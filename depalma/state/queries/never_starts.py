@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from depalma.model.amounts import counted
+from depalma.model.isolation import NO_SANDBOX
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
@@ -138,4 +139,6 @@ def _shortfalls(request: ResourceRequest, host: Host) -> list[_Shortfall]:
             # A host with other cards is nearer than one without any.
             distance = 1 - (capacity + min(needed, host.capacity(name))) / 2 / needed
             found.append(_Shortfall(request.need_in_words(name), f"has {host.has_in_words(request, name)}", distance))
+    if request.is_personal and host.refuses_personal_jobs:  # last, since its words end with the remedy
+        found.append(_Shortfall("a sandbox", NO_SANDBOX, distance=0.0))
     return found

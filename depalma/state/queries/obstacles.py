@@ -27,6 +27,7 @@ OBSTACLES = {
     "code": "do not have the job's code yet",
     "release": "run an agent of the previous release",
     "namespaces": "deny the user namespaces that images need",
+    "sandbox": "have no sandbox, which jobs of personal tokens need",
     "drained": "are drained",
     "down": "are not connected",
     "driver": "have a GPU driver that the job's image does not accept",
@@ -99,6 +100,8 @@ def _first(request: ResourceRequest, host: Host, slots: float) -> str:
         return "group"
     if broken(request.labels, host.labels):
         return "label"
+    if request.is_personal and host.refuses_personal_jobs:
+        return "sandbox"
     if not host.takes_work:
         return "unhealthy" if host.failed_check else _OF_STATE.get(host.shown_state, "down")
     if host.is_outdated:

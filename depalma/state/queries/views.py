@@ -21,7 +21,7 @@ from depalma.model import (
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
 from depalma.model.exit_words import status_in_words
-from depalma.model.isolation import Isolation
+from depalma.model.isolation import NO_SANDBOX, Isolation
 from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.model.typed_commands import command_line
 from depalma.model.working_directory import left_files
@@ -360,6 +360,7 @@ def _indices(job: Job, state_filter: TaskState | None, after: int) -> Iterator[i
 def host_view(state: ClusterState, host: Host, load: Load, last_seen_s: float | None) -> HostView:
     """Returns the host; `load` and `last_seen_s` are what the leader knows besides the state."""
     facts = host.facts
+    refusal = NO_SANDBOX if host.refuses_personal_jobs and state.users.by_name else ""
     return HostView(
         name=host.name,
         state=host.shown_state,
@@ -373,7 +374,7 @@ def host_view(state: ClusterState, host: Host, load: Load, last_seen_s: float | 
         memory_bytes=facts.memory_bytes if facts else 0,
         load=load,
         last_seen_s=last_seen_s,
-        reason=host.shown_reason,
+        reason=host.shown_reason or refusal,
         version=facts.version if facts else "",
         python=facts.python if facts else "",
         address=facts.address if facts else "",

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 
 from depalma.model.amounts import counted
 from depalma.model.environments import is_image
+from depalma.model.isolation import NO_SANDBOX
 from depalma.state.hosts import Host
 from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.resource_requests import ResourceRequest
@@ -28,6 +29,8 @@ def misfit(request: ResourceRequest, host: Host, slots: float, *, any_software: 
         return f"not in group {request.group}"
     if request.labels and (wrong := broken(request.labels, host.labels)):
         return wrong
+    if request.is_personal and host.refuses_personal_jobs:
+        return NO_SANDBOX
     if request.python and not any_software and host.facts is not None and host.facts.python != request.python:
         return f"runs Python {host.facts.python}, the job needs {request.python}"
     if host.state != "up":
@@ -77,6 +80,7 @@ def suits(request: ResourceRequest, host: Host) -> bool:
         request.allows(host.name)
         and (not request.group or request.group in host.groups)
         and not broken(request.labels, host.labels)
+        and not (request.is_personal and host.refuses_personal_jobs)
         and any(host.slots >= each.slots and not host.lacks(each) for each in request.variants)
     )
 

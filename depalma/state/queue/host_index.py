@@ -109,6 +109,8 @@ class HostIndex:
             asked.append(_ANYTHING._replace(sharing_hosts=request.sharing_hosts))
         if request.group:
             asked.append(_ANYTHING._replace(group=request.group))
+        if request.is_personal:
+            asked.append(_ANYTHING._replace(is_personal=True))
         if request.code_index:
             asked.append(_ANYTHING._replace(code_index=request.code_index))
         if request.environment:

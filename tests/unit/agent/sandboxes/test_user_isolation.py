@@ -52,7 +52,8 @@ else:
         (Isolation("accounts", True, ()), "fail", ["warn"], "ws1: the agent runs as root"),
         (Isolation("namespaces", False, ("token", "ca.key")), "fail", ["warn"], "ca.key"),
         (Isolation("landlock", False, ()), "warn", [], "only Landlock"),
-        (Isolation("none", False, ()), "fail", [], "not kept apart"),
+        (Isolation("none", False, ()), "warn", [], "not kept apart"),
+        (Isolation("none", refuses_personal_jobs=True), "fail", [], "allow_no_sandbox"),
     ],
 )
 def test_what_doctor_says_of_a_host(host: Isolation, with_people: str, without: list[str], words: str) -> None:
