@@ -65,8 +65,8 @@ class MasterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
         return Path(self.dir).expanduser()
 
 
-class HostConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One workstation."""
+class HostConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """One workstation. Defaults are not written, since the previous release refuses a file with a new key."""
 
     name: str
     host: str = ""  #: address, for starting it over ssh
@@ -79,6 +79,7 @@ class HostConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     owner: OwnerPolicy = OwnerPolicy()  #: when tasks may run there, and what happens to them when its owner needs it
     ssh: str = ""  #: how `ssh` reaches its machine; empty = host
     resources: dict[str, int] = {}  #: amounts of custom resources, such as licences
+    allow_no_sandbox: bool = False  #: it takes jobs of personal tokens even if it has no sandbox
 
     @property
     def directory(self) -> Path:
@@ -120,6 +121,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     run_as: str = "agent"  #: `agent` or `person`: under whose account tasks run
     shared_folders: tuple[str, ...] = ()  #: in the home directory of the agent's account, and not hidden from tasks
     smtp: str = ""  #: HOST[:PORT] of a mail server that relays for the masters; empty = no mail
+    smtp_tls: bool = True  #: whether mail needs STARTTLS and a valid certificate; otherwise it goes in plain text
     mail_from: str = ""  #: the sender; its domain is also that of recipients without one
     slurm: dict[str, str] = {}  #: `partition=gpu` or `qos` → the options of `submit` that this directive means
     health: str = ""  #: a command of the shell on each host; one where it fails gets no work
@@ -129,7 +131,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     backup_dir: str = ""  #: a second place for them, on the masters' machines; empty = none
     backup_days: int = 7  #: one backup of each of so many days is kept, besides the newest three
     backup_bytes: int = 4 * 1024**3  #: what the older backups may add to the size of the newest
-    backup_secrets: bool = True  #: whether backups hold the master's tokens and keys
+    backup_secrets: bool = True  #: whether backups hold the master's tokens and keys, and the variables of jobs
     hide_gpus: bool | None = (
         None  #: tasks that ask for no GPU see none; None = in clusters that began with 0.4 or later
     )

@@ -24,6 +24,7 @@ from depalma.backup.directory import DIRECTORY, ENDING, BackupDirectory, copy_na
 from depalma.backup.hosted_blobs import Downloads, Source, commit_with_hosted
 from depalma.backup.manifest import Manifest, indispensable, kept
 from depalma.backup.saving import NewBackup
+from depalma.backup.secrets_removal import without_variables
 from depalma.backup.worker_process import CopyRequest, Outcome, Request, SaveRequest
 from depalma.errors import DepalmaError
 from depalma.model.views import BackupGap
@@ -62,7 +63,10 @@ def _save(request: SaveRequest, own: BackupDirectory, download: Source) -> Outco
         lacks[:] = backup.lacks
         return made, reasons
 
-    with os.fdopen(request.snapshot, "rb", closefd=False) as snapshot:
+    with os.fdopen(request.snapshot, "rb", closefd=False) as file:
+        snapshot = file if request.config.settings.backup_secrets else without_variables(file)
+        gc.collect()  # Two copies of a large state may not fit into memory.
+        own.progress()
         made, gap = _add(request, own, lambda: make(snapshot))
     return Outcome(made.name, made.saved_at, f"the newest backup lacks {' and '.join(lacks)}" if lacks else "", gap=gap)
 

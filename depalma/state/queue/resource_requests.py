@@ -57,6 +57,7 @@ class ResourceRequest(NamedTuple):
 
     one_per_host: bool = False  #: no two members of a gang share a host
     sharing_hosts: tuple[str, ...] = ()  #: the only ones that have the job's directory; empty = any will do
+    is_personal: bool = False  #: a personal token has submitted the job, so its tasks run in their user's sandbox
 
     def allows(self, host: str) -> bool:
         """Returns whether tasks may run on a host of this name."""
@@ -73,20 +74,21 @@ class ResourceRequest(NamedTuple):
         return max(each.slots for each in self.variants) if self.alternatives else self.slots
 
 
-def request_of(spec: JobSpec, code_index: int, environment: str = "") -> ResourceRequest:
+def request_of(spec: JobSpec, code_index: int, environment: str = "", *, is_personal: bool = False) -> ResourceRequest:
     """Returns the request of a job that runs `spec` with the code of `code_index`."""
     needs = needs_of(spec) if spec.memory_bytes or wants_gpus(spec) or spec.resources else ()
     ends_within_s = within(spec.timeout_s + spec.grace_s) if spec.timeout_s else 0.0
     own_slots = slots_of(spec.cpus)
     alternatives: tuple[ResourceRequest, ...] = ()
     for number in range(len(spec.alternatives)):
-        alternatives += (request_of(spec_as(spec, number + 1), code_index, environment)._replace(pool=""),)
+        other = request_of(spec_as(spec, number + 1), code_index, environment, is_personal=is_personal)
+        alternatives += (other._replace(pool=""),)
     return ResourceRequest(
         spec.group, spec.on_host, code_index, own_slots, needs, spec.labels, spec.prefer, spec.pack, spec.preempt,
         ends_within_s, gang_size(spec), alternatives, spec.python if spec.kind == "function" else "",
         environment, cards=_card_filter(spec), one_per_host=spec.hosts > 0,
         pool=pool_of(spec, code_index) if needs else "",
-        sharing_hosts=spec.submit_directory.hosts if spec.submit_directory else (),
+        sharing_hosts=spec.submit_directory.hosts if spec.submit_directory else (), is_personal=is_personal,
     )  # fmt: skip
 
 
