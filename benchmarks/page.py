@@ -438,6 +438,7 @@ def main() -> int:
     if unknown := set(options.only.split(",")) - MEASURES.keys():
         parser.error(f"--only: {', '.join(sorted(unknown))} given; allowed: {', '.join(MEASURES)}")
     settings = {"output_limit_bytes": 4_000 * MB, "lease_s": Settings().lease_s, "heartbeat_s": Settings().heartbeat_s}
+    settings["others"] = "read"  # the crowd watches the output of one user's jobs
     settings["election_s"] = [2.0, 3.0]  # the browser takes both cores at times; a killed leader is noticed at once
     with ExitStack() as ends:
         directory = Path(ends.enter_context(tempfile.TemporaryDirectory(prefix="depalma-page-", dir=options.dir)))

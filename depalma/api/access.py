@@ -134,6 +134,8 @@ class Access:
         if permission in _OF_A_JOB:
             if (job := self.job_in_path(request)) is not None:
                 check_job(CALLER.get(), permission, job)
+                if permission is Permission.OUTPUT:
+                    SERVED.get().read_job = job.id
         elif permission is Permission.HOST:
             check_host(CALLER.get(), self._api.state, request.match_info["host"])
 
@@ -173,13 +175,15 @@ class Access:
             raise Problem("rights_changed", "your permissions were changed while the request was open; ask again")
 
     def confirm_open(self, caller: Caller, served: ServedRequest) -> None:
-        """Checks that an open request may go on: its token is valid, and the caller may still reach the streamed job.
+        """Checks that an open request may go on: its token is valid, and the caller may still reach or read its job.
 
         Errors: those of `confirm`, Problem not_authorised.
         """
         self.confirm(caller, served.token)
         if (job := self._api.state.jobs.get(served.streamed_job)) is not None:
             check_job(caller, Permission.FORWARD, job)
+        if (job := self._api.state.jobs.get(served.read_job)) is not None:
+            check_job(caller, Permission.OUTPUT, job)
 
     async def _catch_up(self) -> None:
         """Waits until this master has applied every acknowledged change of tokens and roles.

@@ -200,7 +200,9 @@ class Authentication:
             if all(each.expires_at <= now for each in submitter.tokens.values()):
                 raise UnknownToken(advice)
             role = "viewer" if submitter.role == "viewer" else "user"
-        return Caller(role, "task", f"job/{job.id}", user, proven, self._others, job=job.id)
+        # Without users, everybody has the shared token and reads all jobs, so nothing is kept from their tasks either.
+        others = "read" if self._others == "list" and not state.users.by_name else self._others
+        return Caller(role, "task", f"job/{job.id}", user, proven, others, job=job.id)
 
     # ------------------------------------------------------------ hosts
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Literal
 from msgspec import Struct
 
 from depalma.api.route_permissions import Permission, Role
-from depalma.model.ports import ALL_USERS
+from depalma.model.data_sets import is_among
 from depalma.model.quotes import Quotes
 
 if TYPE_CHECKING:
@@ -60,9 +60,20 @@ class Caller(Struct, frozen=True, gc=False):
             return self.role == "admin"
         return user == self.name or (submitted_by == self.name and user in self.submits_for)
 
-    def is_reader(self, user: str, submitted_by: str = "") -> bool:
-        """Returns whether the caller may see command line, output and results of a job of this user and submitter."""
-        return self.reads_all or self.is_owner(user, submitted_by)
+    def is_reader(self, user: str, submitted_by: str = "", readers: tuple[str, ...] = ()) -> bool:
+        """Returns whether the caller may read a job of this user and submitter, which has these `readers`."""
+        return self.reads_all or self.is_owner(user, submitted_by) or self._is_among(readers)
+
+    def reads_data(self, user: str, readers: tuple[str, ...]) -> bool:
+        """Returns whether the caller may read a data set of this user, which has these `readers`.
+
+        The shared token's data sets have no user. Its own tasks read them, so that they can submit jobs on them.
+        """
+        return self.is_reader(user, readers=readers) or (not user and self.kind == "task" and not self.proven)
+
+    def _is_among(self, names: tuple[str, ...]) -> bool:
+        """Returns whether these names, or `all`, admit the caller. They never admit a viewer."""
+        return self.role == "user" and is_among(self.name, names)
 
     @property
     def reads_all(self) -> bool:
@@ -75,7 +86,7 @@ class Caller(Struct, frozen=True, gc=False):
 
     def may_read(self, job: Job) -> bool:
         """Returns whether the caller may see the job's command line, output and results."""
-        return self.reads_all or self.owns(job)
+        return self.is_reader(job.spec.user, job.submitted_by, job.spec.readers)
 
     def quotes(self, job: Job) -> Quotes:
         """Returns what sentences about the job may quote to the caller."""
@@ -83,7 +94,7 @@ class Caller(Struct, frozen=True, gc=False):
 
     def may_forward(self, job: Job) -> bool:
         """Returns whether the caller may connect to the ports that the job has declared."""
-        return self.owns(job) or (self.role == "user" and not {self.name, ALL_USERS}.isdisjoint(job.spec.share))
+        return self.owns(job) or self._is_among(job.spec.share)
 
     def stream_key(self, job: Job, key: str) -> str:
         """Returns the key of an exec session or a tunnel into a job, prefixed with the caller's name.
@@ -119,6 +130,7 @@ class ServedRequest(Struct):
     token: str
     archived: Job | None = None  #: the job in its path, if that came from the archive
     streamed_job: int = 0  #: the id of the job into which the request relays a stream
+    read_job: int = 0  #: the id of the job in its path, if the request needs the right to read that
     answering: bool = False  #: the response has begun
     ended_by: Problem | None = None  #: why `Access` has cancelled the handler
 

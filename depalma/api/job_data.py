@@ -7,13 +7,12 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from depalma.api.caller import Caller
-from depalma.api.permissions import refusal
+from depalma.api.permissions import not_a_reader
 from depalma.api.problems import Problem, bad_field
 from depalma.api.submission import prepare_payload
 from depalma.event_loop import Slices
 from depalma.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
-from depalma.model.data_sets import DataSet
+from depalma.model.data_sets import DataSet, readers_of
 from depalma.model.jobs import DataVersion, Dependency, JobSpec, checkpoint_dependency, takes_job_outputs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
@@ -33,13 +32,11 @@ def find_data_set(state: ClusterState, name: str) -> DataSet:
     return data_set
 
 
-def check_reader(caller: Caller, data: DataSet | DataVersion) -> None:
-    """Refuses a caller who may not read a data set. A data set without an owner is open to everybody.
-
-    Errors: Problem not_authorised.
-    """
-    if data.user and not caller.is_reader(data.user):
-        raise refusal(f"data set {data.name} is not yours, so you may not read it; ask its user or an administrator")
+def check_reader(api: Api, data: DataSet | DataVersion) -> None:
+    """Refuses a caller who may not read a data set now. Errors: Problem not_authorised."""
+    readers = readers_of(api.state.data_sets, data.name, data.user)
+    if not api.caller.reads_data(data.user, readers):
+        raise not_a_reader(api.caller, f"data set {data.name[:80]}", f"data set {data.name[:80]}", readers)
 
 
 async def with_data_versions(api: Api, command: AnyLogCommand) -> AnyLogCommand:
@@ -129,6 +126,7 @@ async def _version_of(api: Api, wanted: DataVersion) -> DataVersion:
             raise bad_field("data.version", wanted.version, f"the newest one ({newest.version}), or leave it out")
         tree = newest.tree
         wanted = replace(wanted, version=newest.version, user=newest.user)
-    check_reader(api.caller, wanted)
+    if wanted.tree is None or wanted.hub is None:  # Files from the hub have no owner, and are checked as a blob.
+        check_reader(api, wanted)
     # This also keeps the blob from being collected if the data set is removed before the job is in the log.
     return replace(wanted, tree=await prepare_payload(tree, f"data set {wanted.name}", api.services.blobs))

@@ -122,4 +122,4 @@ def _newer_version(api: Api, data: DataVersion) -> int:
     newest = api.state.data_sets.get(data.name)
     if newest is None or data.tree is None or newest.tree.digest == data.tree.digest:
         return 0
-    return newest.version if not newest.user or api.caller.is_reader(newest.user) else 0
+    return newest.version if api.caller.reads_data(newest.user, newest.readers) else 0

@@ -13,11 +13,12 @@ from urllib.parse import unquote
 from aiohttp import web
 from msgspec.structs import replace
 
-from depalma.api.caller import Caller
+from depalma.api.caller import SERVED, Caller
 from depalma.api.problems import Problem
 from depalma.api.route_permissions import Permission
 from depalma.model import JobSpec
 from depalma.model.credential_headers import LOGIN_HEADER
+from depalma.model.job_changes import JobChanges
 from depalma.model.names import normalised
 from depalma.model.ports import ALL_USERS
 from depalma.model.sources import jobs_read_by, source_jobs
@@ -25,16 +26,28 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, AnyLogCommand, ExecTask, RemoveSchedule, RetryJobs, SetJobs, SubmitJob
 from depalma.state.jobs import Job
 
-_DEEDS = {
-    Permission.OUTPUT: "read its output and results",
-    Permission.CONTROL: "change it",
-    Permission.ENTER: "run anything in it",
-}
+_NO_CHANGES = JobChanges()
 
 
 def refusal(detail: str) -> Problem:
     """Returns the problem (403) for an authenticated caller who lacks a permission."""
     return Problem("not_authorised", detail)
+
+
+def not_a_reader(caller: Caller, what: str, command: str, readers: tuple[str, ...]) -> Problem:
+    """Returns the refusal to read a job or a data set, with the `depalmactl` command by which its owner allows it.
+
+    The command repeats the present readers, since it replaces them.
+    """
+    names = ",".join((*readers, caller.name if caller.proven else ALL_USERS))
+    return refusal(
+        f"{what} is not yours, so you may not read it; ask its owner to run: depalmactl {command} --readers {names}"
+    )
+
+
+def not_a_reader_of_archived(job: int) -> Problem:
+    """Returns the refusal to read an archived job, whose readers can no longer be changed."""
+    return refusal(f"job {job} is not yours, so you may not read it; it is archived, so ask its owner about it")
 
 
 def check_role(caller: Caller, permission: Permission, request: web.Request) -> None:
@@ -55,17 +68,15 @@ def check_job(caller: Caller, permission: Permission, job: Job) -> None:
         if not caller.may_forward(job):
             advice = f"its user can let you in with: depalmactl set {job.id} --share {caller.name}"
             raise refusal(f"job {job.id} is not yours, and its ports are not shared with you; {advice}")
-        return
-    if permission is Permission.OUTPUT:
-        may = caller.may_read
-    elif permission is Permission.CONTROL:
-        may = caller.may_control
-    else:
-        may = caller.owns
-    if not may(job):
-        raise refusal(
-            f"job {job.id} is not yours, so you may not {_DEEDS[permission]}; ask its user or an administrator"
-        )
+    elif permission is Permission.OUTPUT:
+        if caller.may_read(job):
+            return
+        if (served := SERVED.get(None)) is not None and served.archived is job:
+            raise not_a_reader_of_archived(job.id)
+        raise not_a_reader(caller, f"job {job.id}", f"set {job.id}", job.spec.readers)
+    elif not (caller.may_control(job) if permission is Permission.CONTROL else caller.owns(job)):
+        deed = "change it" if permission is Permission.CONTROL else "run anything in it"
+        raise refusal(f"job {job.id} is not yours, so you may not {deed}; ask its user or an administrator")
 
 
 def check_host(caller: Caller, state: ClusterState, name: str) -> None:
@@ -98,7 +109,7 @@ def permitted(command: AnyLogCommand, caller: Caller, state: ClusterState, reque
     Errors: Problem not_authorised, unknown_job.
     """
     _check_jobs_read(command, caller, state)
-    _check_guests(command.spec.share if type(command) is SubmitJob else _changed_share(command) or (), state)
+    _check_guests(command.spec.share if type(command) is SubmitJob else _changes_of(command).share or (), state)
     if type(command) is SubmitJob:
         return replace(command, spec=permitted_spec(command.spec, caller, request))
     given: Any = command
@@ -140,23 +151,25 @@ def permitted_spec(spec: JobSpec, caller: Caller, request: web.Request) -> JobSp
 def _check_jobs(command: AnyLogCommand, caller: Caller, state: ClusterState) -> None:
     """Refuses a log command that changes, enters, shares or prioritises a job without the caller's right to do so."""
     permission = Permission.ENTER if isinstance(command, AddTasks | ExecTask) else Permission.CONTROL
+    changes = _changes_of(command)
+    changes_access = changes.share is not None or changes.readers is not None
     for job_id in _jobs_of(command):
         job = state.jobs.get(job_id)
         # The state must not decide this: by the time it applies the log command, the id may be another user's job.
         if job is None:
             raise Problem("unknown_job", f"there is no job {job_id}", job=job_id)
         check_job(caller, permission, job)
-        if _changed_share(command) is not None and not caller.owns(job):  # whatever `others` allows
+        if changes_access and not caller.owns(job):  # whatever `others` allows
             raise refusal(f"job {job.id} is not yours, so you may not share it; ask its user or an administrator")
         if isinstance(command, SetJobs) and command.priority is not None:
             _check_priority(caller, command.priority, max(0, job.spec.priority))
-        if isinstance(command, SetJobs | RetryJobs) and command.changes and command.changes.priority is not None:
-            _check_priority(caller, command.changes.priority, max(0, job.spec.priority))
+        if changes.priority is not None:
+            _check_priority(caller, changes.priority, max(0, job.spec.priority))
 
 
-def _changed_share(command: AnyLogCommand) -> tuple[str, ...] | None:
-    """Returns the users with whom a log command shares the ports of jobs; None if it leaves that list alone."""
-    return command.changes.share if isinstance(command, SetJobs | RetryJobs) and command.changes else None
+def _changes_of(command: AnyLogCommand) -> JobChanges:
+    """Returns the options that a log command changes in jobs."""
+    return command.changes if isinstance(command, SetJobs | RetryJobs) and command.changes else _NO_CHANGES
 
 
 def _check_guests(names: Iterable[str], state: ClusterState) -> None:

@@ -75,10 +75,10 @@ class Redaction:
         return self._audience(None)
 
     def _audience_of_spec(self, spec: JobSpec, submitted_by: str = "") -> Audience:
-        """Returns whether the caller sees a job's spec as its owner, as a reader of all jobs, or as everybody does."""
+        """Returns whether the caller sees a job's spec as its owner, as a reader, or as everybody does."""
         if self._caller.is_owner(spec.user, submitted_by):
             return Audience.OWNER
-        return Audience.READERS if self._caller.reads_all else Audience.EVERYBODY
+        return Audience.READERS if self._caller.is_reader(spec.user, readers=spec.readers) else Audience.EVERYBODY
 
     def _of_job_in_path(self, view: Struct) -> Struct:
         """Redacts a view by the caller's rights to the job in the request's path. This is the default rule."""
@@ -94,7 +94,7 @@ class Redaction:
 
     def _job(self, view: JobView) -> JobView:
         """Hides the private fields of a job's view, unless the caller may read that job."""
-        is_reader = self._caller.is_reader(view.user, view.submitted_by)
+        is_reader = self._caller.is_reader(view.user, view.submitted_by, view.readers)
         if view.archived and not is_reader:  # The archive keeps the sentence for readers, with the error in it.
             view = replace(view, reason=_hidden(view.reason))
         return shown_to(Audience.READERS if is_reader else Audience.EVERYBODY, view)

@@ -19,7 +19,7 @@ class Permission(enum.Enum):
     SELF = "each user for themselves, and administrators", ("viewer", "user", "admin")
     SUBMIT = "users and administrators", ("user", "admin")
     BLOBS = "users, administrators and agents", ("user", "admin", "agent")
-    OUTPUT = "the job's user and administrators; other users unless `others` is `list`", ("user", "admin")
+    OUTPUT = "the job's user, its `readers` and administrators; all users unless `others` is `list`", ("user", "admin")
     CONTROL = "the job's user and administrators; other users if `others` is `change`", ("user", "admin")
     ENTER = "the job's user and administrators", ("user", "admin")
     FORWARD = "the job's user and administrators; for its declared ports, those in its `share`", ("user", "admin")

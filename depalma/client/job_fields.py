@@ -239,6 +239,11 @@ def _mail_user(name: str, given: Any) -> tuple[str, ...]:
     return tuple(_named(name, recipients_of, text)) if text else ()
 
 
+def user_names(name: str, given: Any) -> tuple[str, ...]:
+    """Reads names of users: a list, or a text with commas. An empty text names nobody. Errors: ValueError."""
+    return tuple(dict.fromkeys(filter(None, map(str.strip, ",".join(texts(name, given)).split(",")))))
+
+
 def _hosts(name: str, given: Any) -> int:
     if type(given) is not int or not 1 <= given <= MAX_HOSTS:
         raise bad_option(name, given, f"a number of hosts, 1 to {MAX_HOSTS}")
@@ -322,6 +327,6 @@ _BY_KEYWORD: dict[str, Callable[[str, Any], Any]] = {
     "data": lambda name, given: tuple(dict.fromkeys(map(data_version, texts(name, given)))),
     "env": lambda name, given: {str(key): str(value) for key, value in _mapping(name, given).items()},
     "ports": lambda name, given: tuple(dict.fromkeys(texts(name, given))),
-    "preload": _preload,
+    "preload": _preload, "readers": user_names,
     "terminal": lambda _, given: "detached" if given else "",
 }  # fmt: skip

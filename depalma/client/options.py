@@ -29,6 +29,9 @@ class ChangeOptions(TypedDict, total=False):
     taken back, after the job has ended. Default: False."""
     share: Sequence[str]
     """The users who may `forward` the job's `ports`, or `["all"]`. Default: nobody else."""
+    readers: str | Sequence[str]
+    """The users who may read the job's command, output, results and files, such as `["ann", "bob"]` or `"all"`. This
+    can also be set, and taken back with `[]`, after the job has ended. Default: nobody else."""
     resources: Mapping[str, int]
     """Countable resources of the host, such as `{"licence": 1}`. Default: none."""
     timeout_s: float

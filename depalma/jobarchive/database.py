@@ -207,10 +207,6 @@ class Database(Connection):
         """Returns the number of jobs; scans an index."""
         return int(self._db.execute("SELECT count(*) FROM jobs").fetchone()[0])
 
-    def ended(self, jobs: Sequence[int]) -> dict[int, float]:
-        """Returns job → end time, for those of the jobs that are in the file."""
-        return dict(self._with_ids("SELECT id, finished FROM jobs", jobs))
-
     def gaps(self, first: int, last: int) -> list[tuple[int, int]]:
         """Returns the ranges of ids from `first` to `last` that are missing."""
         sql = """

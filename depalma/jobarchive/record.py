@@ -77,6 +77,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     cause: str = ""
     removed: bool = False
     is_cancelled: bool | None = None  #: None in the records of releases before 0.7
+    readers: tuple[str, ...] = ()
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -152,7 +153,7 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
         spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tuple(job.tally[code] for code in _TALLIED),
         job.exit_code, job_reason(job, ALL_QUOTES)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
-        job.paused_s, job_cause(job), job.removed, job.cancelled,
+        job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers,
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     stored.spec = replace(spec, **_NOT_ARCHIVED)
@@ -313,6 +314,7 @@ def view(record: Record) -> JobView:
         cause=head.cause,
         removed=head.removed,
         is_cancelled=says_cancelled(head.reason) if head.is_cancelled is None else head.is_cancelled,
+        readers=head.readers,
     )
 
 

@@ -40,6 +40,8 @@ class JobResults(Struct, frozen=True, array_like=True, gc=False):
     has_values: bool
     packed_command: bytes
     packed_tasks: list[bytes]
+    readers: tuple[str, ...] = ()
+    finished_at: float | None = None
 
     def command(self) -> JobSpec:
         """Returns a specification that has only the command, which names the parameters. Errors: DAMAGE."""
@@ -60,7 +62,7 @@ def results_of(job: Job, packed_tasks: list[bytes]) -> JobResults:
     command = JobSpec(kind=spec.kind, argv=spec.argv, line=spec.line, script=spec.script, columns=spec.columns)
     return JobResults(
         spec.name, spec.user, job.submitted_by, spec.kind, job.first, job.done.has_values, packed(command),
-        packed_tasks,
+        packed_tasks, spec.readers, job.finished_at,
     )  # fmt: skip
 
 

@@ -7,6 +7,8 @@ import logging
 from datetime import UTC, tzinfo
 from zoneinfo import ZoneInfo
 
+from msgspec.structs import replace
+
 from depalma.consensus import NotLeader, OutcomeUnknown
 from depalma.errors import Rejected
 from depalma.event_loop import IDLE_PERIOD_S, until_multiple_s
@@ -44,7 +46,7 @@ async def keep_time(context: LeaderContext) -> None:
                 failed[schedule.name] = schedule.next_at
                 log.error("schedule %s stands still while this master leads: %s", schedule.name, error)
                 continue
-            await _propose(context, tick)
+            await _propose(context, replace(tick, is_private=context.config.settings.others == "list"))
 
 
 def _pause_s(due: float | None, wall: float) -> float:

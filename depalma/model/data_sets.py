@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec import Struct
 
 from depalma.model.jobs import Payload
+from depalma.model.ports import ALL_USERS
 
 #: The most data sets that one job may name.
 MAX_DATA_SETS_OF_JOB = 100
@@ -19,7 +22,8 @@ class DataSet(Struct, frozen=True, kw_only=True):
     files: int
     size_bytes: int  #: of its files together
     added_at: float  #: of this version
-    user: str  #: its owner; empty if it was first added with the shared token, and so is open to all users
+    user: str  #: its owner; empty if it was first added with the shared token
+    readers: tuple[str, ...] = ()  #: the users, or `all`, whom its owner lets read it
 
 
 class DataSetView(DataSet, frozen=True, kw_only=True):
@@ -37,3 +41,14 @@ class DataSetAdded(Struct, frozen=True, kw_only=True):
     size_bytes: int  #: of its files together
     sent_bytes: int  #: what had to be uploaded
     changed: bool  #: False: the files are those of the newest version, so no new one was made
+
+
+def is_among(name: str, readers: tuple[str, ...]) -> bool:
+    """Returns whether the readers of a job or a data set include a user."""
+    return name in readers or ALL_USERS in readers
+
+
+def readers_of(data_sets: Mapping[str, DataSet], name: str, user: str) -> tuple[str, ...]:
+    """Returns the present readers of a user's data set. It has none once it is removed, whoever has its name then."""
+    data_set = data_sets.get(name)
+    return data_set.readers if data_set is not None and data_set.user == user else ()

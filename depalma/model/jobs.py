@@ -394,6 +394,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     calls_per_worker: int = 0  #: an executor's `max_tasks_per_child`; 0 = any number
     unreadable_stdin: bool = False  #: without `stdin`, a read fails as under `nohup`, instead of finding nothing
     is_array: bool = False  #: of the index 0 alone, which no other field tells from a job of one task
+    readers: Annotated[tuple[str, ...], Option("--readers USER[,…]", "texts", "other", label="Readers",
+        form="Nobody", changeable=True, copied=False, nested=False,
+        help="Let these users, or `all`, read the job's command, output, results and files. '' means nobody.")] = ()
     # fmt: on
 
     def __post_init__(self) -> None:

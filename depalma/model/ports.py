@@ -9,7 +9,7 @@ from depalma.model.characters import ascii_upper, is_ascii_digits
 
 MAX_PORTS = 8
 HIGHEST_PORT = 65_535
-#: In the `share` of a job, this stands for every user.
+#: In `share` and `readers`, this stands for every user.
 ALL_USERS = "all"
 MAX_GUESTS = 100
 #: The tag of the jobs that `depalmactl notebook` starts, and the port of their JupyterLab.

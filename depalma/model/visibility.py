@@ -45,7 +45,7 @@ class Audience(IntEnum):
     """Who sees a field. Each audience also sees the fields of the lower ones."""
 
     EVERYBODY = 0  #: viewers, users and administrators
-    READERS = 1  #: those who may read the job's output
+    READERS = 1  #: the job's `readers`, and all users if the setting `others` allows it
     OWNER = 2  #: the job's user, and administrators
     NOBODY = 3
 
@@ -69,7 +69,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "retry_exit_codes timeout_retries lost_retries start_within_s start_at after gang task_start_within_s "
         "alternatives survive_s checkpoint_exit_code checkpoint_every_s warn_signal warn_before_s resume_on_timeout "
         "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
-        "keep share",
+        "keep share readers",
         readers="argv line shell script columns function cwd stdout stderr outputs checkpoint project data image "
         "entrypoint preload",
         owner="env function_pickle arguments inputs stdin",
@@ -107,7 +107,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
         "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage "
-        "is_cancelled starts_at",
+        "is_cancelled starts_at readers",
         readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),
     Asked: _seen_by(

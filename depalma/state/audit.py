@@ -6,11 +6,13 @@ files (`audit/`).
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
 from msgspec import Struct
 
+from depalma.model import JobSpec
 from depalma.state.commands import AddSchedule, AddTasks, AnyLogCommand, ChangeMasters, ExecTask, SubmitGraph, SubmitJob
 from depalma.state.commands.origin import Origin
 from depalma.state.event_secrets import program_of
@@ -51,6 +53,7 @@ def entry_of(command: AnyLogCommand, origin: Origin, answer: Any, version: int) 
         action, target, values = "job.submit", str(answer), _for(command.spec.user, origin)
         if command.spec.share:
             values["share"] = command.spec.share
+        values |= _readers([command.spec])
     elif type(command) is AddTasks:
         action, target, values = "job.add_tasks", str(command.job), {"count": command.count}
     else:
@@ -69,12 +72,18 @@ def _for(user: str, origin: Origin) -> dict[str, Any]:
     return {} if user == origin.user else {"for": user}
 
 
+def _readers(specs: Iterable[JobSpec]) -> dict[str, Any]:
+    """Returns the audit detail that names all readers of new jobs, if they have any."""
+    names = list(dict.fromkeys(name for spec in specs for name in spec.readers))
+    return {"readers": names} if names else {}
+
+
 def _described(command: AnyLogCommand, origin: Origin, answer: Any) -> tuple[str, str, dict[str, Any]]:
     """Derives an audit entry's action, target and details from a log command, copying only fields without secrets."""
     action = str(command.__struct_config__.tag)
     if isinstance(command, SubmitGraph):
         users = ",".join(dict.fromkeys(spec.user for spec in command.specs))
-        return "job.submit", ",".join(map(str, answer)), _for(users, origin)
+        return "job.submit", ",".join(map(str, answer)), _for(users, origin) | _readers(command.specs)
     fields = msgspec.structs.asdict(command)
     if isinstance(command, ExecTask):
         action, target = "task.exec", f"{answer[0]}.{answer[1]}"
@@ -93,5 +102,7 @@ def _described(command: AnyLogCommand, origin: Origin, answer: Any) -> tuple[str
     if fields.get("argv"):
         values["program"] = program_of(fields["argv"][0])
     if isinstance(command, AddSchedule):
-        values |= _for(command.spec.user, origin)
+        values |= _for(command.spec.user, origin) | _readers([command.spec])
+    if "readers" in fields:  # An empty list counts too: it closes a data set.
+        values["readers"] = fields["readers"]
     return action, target, values

@@ -767,6 +767,33 @@ def test_the_form_gives_a_job_packages_and_a_data_set(page: Page, lab: Lab, tmp_
     assert shown_job(page, lab)["name"] == "train.py"
 
 
+def test_a_job_and_a_data_set_are_opened_to_readers_and_closed(page: Page, own_page: Page, lab: Lab) -> None:
+    job = lab.submit("confidential", "echo", "patient 17")
+    sign_in(own_page, lab.url("m1"), lab.tokens["bob"])
+    for each in (page, own_page):
+        visit(each, f"/jobs/{job}")
+    closed = own_page.get_by_text(f"depalmactl set {job} --readers bob")
+    expect(closed).to_be_visible()
+    expect(own_page.locator("main")).not_to_contain_text("patient 17")
+
+    assert act(page, button(page, "Readers"), readers="bob, vera") == f"depalmactl set {job} --readers bob,vera"
+    expect(own_page.locator("[data-output]")).to_contain_text("patient 17")
+    expect(button(own_page, "Readers")).to_have_count(0)
+    button(page, "Run again").click()
+    expect(page.locator("dialog [name=readers]")).to_have_value("")
+    page.keyboard.press("Escape")
+
+    assert act(page, button(page, "Readers"), readers="") == f"depalmactl set {job} --readers ''"
+    expect(closed).to_be_visible()
+    expect(own_page.locator("main")).not_to_contain_text("patient 17")
+
+    visit(page, "/data")
+    command = act(page, button(row(page, "textures").first, "Readers"), readers="bob")
+    assert command == "depalmactl data set textures --readers bob"
+    expect(row(page, "textures").first).to_contain_text("bob")
+    assert call(lab.url("m1"), lab.tokens["bob"], "GET", "/v1/data/textures")["readers"] == ["bob"]
+
+
 def test_the_menu_fits_a_low_window_and_a_phone_folds_the_filters(page: Page) -> None:
     visit(page, "/audit")
     expect(page.get_by_role("link", name="Audit log")).to_be_visible()
@@ -1023,7 +1050,7 @@ def test_users_are_shown_and_offered_what_they_may(own_page: Page, lab: Lab) -> 
 
     visit(page, "/jobs/1")
     sign_in(page, lab.url("m3"), lab.tokens["ann"], "/jobs/1")  # a link pasted into the open tab
-    expect(offers).to_have_text(["Run again", "Retry", "Keep", "Remove files"])
+    expect(offers).to_have_text(["Run again", "Retry", "Readers", "Keep", "Remove files"])
     assert act(page, button(page, "Keep")) == "depalmactl set 1 --keep"
     expect(page.locator("main")).to_contain_text("until you remove the job")
     assert act(page, button(page, "Stop keeping")) == "depalmactl set 1 --no-keep"

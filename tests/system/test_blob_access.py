@@ -55,7 +55,7 @@ def serving_masters(cluster: LocalCluster, token: str, payload: Payload) -> int:
 
 
 @pytest.mark.parametrize("size_bytes", [PLAIN, CHUNKED])
-def test_an_upload_is_private_until_a_job_names_it(
+def test_an_upload_stays_private_when_a_job_with_readers_names_it(
     cluster: LocalCluster, tokens: dict[str, str], ada: Client, size_bytes: int
 ) -> None:
     payload = ada._run(blobs.upload(os.urandom(size_bytes)))
@@ -64,10 +64,9 @@ def test_an_upload_is_private_until_a_job_names_it(
         with pytest.raises(Rejected, match="that you may read"):
             submit_checksum(bob, payload)
 
-        submit_checksum(ada, payload, hold=True)
+        submit_checksum(ada, payload, hold=True, readers=["bob"])
 
-        assert serving_masters(cluster, tokens["bob"], payload) == 3
-        submit_checksum(bob, payload, hold=True)
+        assert serving_masters(cluster, tokens["bob"], payload) == 0
 
 
 def test_an_agent_reads_a_small_blob_only_for_a_task_of_its_own(

@@ -30,7 +30,7 @@ noise = random.Random(1).randbytes
 
 @pytest.fixture(scope="module")
 def cluster(start_cluster: Callable[..., LocalCluster], wait_until: Call) -> Iterator[LocalCluster]:
-    settings = {**STEADY, "max_blob_bytes": 10 * MIB, "others": "list"}
+    settings = {**STEADY, "max_blob_bytes": 10 * MIB}
     made = start_cluster(masters=3, agents=2, slots=2, settings=settings, start_s=START_S)
     with made:
         yield made
@@ -147,6 +147,7 @@ def test_what_a_task_without_a_sandbox_changes_reaches_no_later_task(client: Cli
 def test_users_keep_their_data_sets_to_themselves(cluster: LocalCluster, client: Client, tmp_path: Path) -> None:
     source = write_files(tmp_path / "source", {"a": b"for all"})
     client.add_data("public", source)
+    client.set_data("public", readers="all")
     with (
         Client(cluster.masters, token=client.add_user("ann").token) as ann,
         Client(cluster.masters, token=client.add_user("bob").token) as bob,
@@ -169,7 +170,7 @@ def test_users_keep_their_data_sets_to_themselves(cluster: LocalCluster, client:
                 forbidden()
         for path, body in {
             "data": by_digest,
-            "jobs": {"kind": "command", "argv": ["true"], "data": [by_digest]},
+            "jobs": {"kind": "command", "argv": ["true"], "data": [by_digest | {"user": "bob"}]},
         }.items():
             with pytest.raises(Rejected, match="blob"):
                 bob.request(Request("POST", f"/v1/{path}", json.dumps(body).encode(), "application/json"))

@@ -116,6 +116,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
             Client(cluster.masters, token=shared.add_user("ann").token, ca=cluster.ca) as ann,
         ):
             shared.add_data("images", write(directory / "images", {"label": "cat"}))
+            shared.set_data("images", readers="all")
             yield Lab(shared, ann, cluster.token_file)
         assert cluster.leftovers == []
 

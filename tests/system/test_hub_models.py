@@ -188,6 +188,7 @@ def test_a_gated_model_and_its_token_stay_with_their_user(lab, hub, ann, bob, cl
     assert hub.downloads["lab/gated", "weights"] == 1
 
     assert "hf://lab/gated: it is gated" in bob.refused("run", "--data", "hf://lab/gated", "--", *PRINT_WEIGHTS)
+    ann.ctl("set", str(job.id), "--readers", "bob")
     bob.ctl("result", str(job.id), "--output", str(bob.home / "outputs"))
     assert [file.name for file in (bob.home / "outputs").rglob("*")] == ["variables"]
     assert not [each for each in bob.client.data_sets() if "gated" in each.name]

@@ -484,6 +484,7 @@ def test_sqlite_gets_advice_that_works(cluster: LocalCluster, client: Client, ct
     def read(path: str) -> object:
         return sqlite3.connect(path, uri=True).execute("select * from t").fetchone()
 
+    client.set_data("db", readers="all")
     # In a sandbox even root cannot write to a data set.
     with Client(cluster.masters, token=client.add_user("cy").token) as user:
         assert list(user.map(read, ["file:db/a?immutable=1"], data="db").results()) == [(7,)]

@@ -9,17 +9,18 @@ from msgspec.structs import asdict, replace
 from depalma.api.context import Api, now
 from depalma.api.job_data import check_reader, find_data_set
 from depalma.api.job_packing import store_data_set
-from depalma.api.permissions import refusal
+from depalma.api.permissions import check_job, refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_choice
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
+from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_payload
 from depalma.blob_files.errors import BadBlob
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of, has_too_many_tasks
 from depalma.model import Dependency, Payload
 from depalma.model.data_sets import DataSet, DataSetView
 from depalma.state.commands import Applied
-from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
+from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
 from depalma.state.handlers.data_sets import data_set_problem
 from depalma.state.handlers.validation import name_problem
 from depalma.state.queue.awaited_ends import advice_on_parts, end_of
@@ -30,6 +31,10 @@ class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     tree: Payload
     files: int = 0
     size_bytes: int = 0
+
+
+class DataSetChange(Struct, frozen=True, forbid_unknown_fields=True):
+    readers: tuple[str, ...]  #: users, or `all`; they replace the present ones
 
 
 class JobToAdd(Struct, frozen=True, forbid_unknown_fields=True):
@@ -58,6 +63,7 @@ class DataSetList(Struct, frozen=True):
 
 _ADD = BodyDecoder(DataSetToAdd)
 _ADD_JOB = BodyDecoder(JobToAdd)
+_CHANGE = BodyDecoder(DataSetChange)
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
@@ -102,8 +108,7 @@ def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
     job = api.state.jobs.get(job_id)
     if job is None:
         raise Problem("unknown_job", f"there is no job {job_id}, or its files are no longer kept")
-    if not api.caller.may_read(job):
-        raise refusal(f"job {job_id} is not yours, so you may not read its files; ask its user or an administrator")
+    check_job(api.caller, Permission.OUTPUT, job)
     if job.removed:
         raise Problem("job_removed", f"the files of job {job_id} were removed")
     if task is not None and not job.has(task):
@@ -141,8 +146,17 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     if query_choice(request, "intent", ("add",)):
         await _check_can_add(api, name)
     data_set = find_data_set(api.state, name)
-    check_reader(api.caller, data_set)
+    check_reader(api, data_set)
     return api.reply(request, _view(api, data_set))
+
+
+async def change(api: Api, request: web.Request) -> web.StreamResponse:
+    """Replaces the readers of a data set."""
+    wanted: DataSetChange = await api.parsed(request, _CHANGE)
+    name = request.match_info["name"]
+    user = await _owner_to_change(api, name)
+    applied = await api.execute(SetDataSet(idempotency_key(request), name, user, wanted.readers, now()))
+    return api.reply(request, Empty(), version=applied.version)
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
@@ -186,9 +200,7 @@ def _view(api: Api, data_set: DataSet) -> DataSetView:
         locations = api.services.sessions.orders.data_locations
         hosts = [host for host in api.state.hosts if data_set.tree.digest in locations.of(host)]
     view = DataSetView(**asdict(data_set), hosts=tuple(sorted(hosts)))
-    if data_set.user and not api.caller.is_reader(data_set.user):
-        return replace(view, tree=Payload())
-    return view
+    return view if api.caller.reads_data(data_set.user, data_set.readers) else replace(view, tree=Payload())
 
 
 ROUTES = (
@@ -200,6 +212,8 @@ ROUTES = (
           returns=DataSetList),
     Route("GET", "/v1/data/{name}", Permission.SUBMIT, show, Mode.READ, "Show a data set that you may read",
           query=READ_QUERY | {"intent"}, returns=DataSetView),
+    Route("PATCH", "/v1/data/{name}", Permission.SUBMIT, change, Mode.WRITE, "Set who reads a data set of your own",
+          body=_CHANGE, returns=Empty),
     Route("DELETE", "/v1/data/{name}", Permission.SUBMIT, remove, Mode.WRITE, "Remove a data set of your own",
           returns=DataSetRemoved),
 )  # fmt: skip

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.context import Api
+from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_choice, query_integer
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
@@ -61,7 +62,13 @@ async def read_live(api: Api, request: web.Request) -> web.StreamResponse:
     if number != task.attempt or task.state not in ("running", "suspended"):
         raise Problem("log_unavailable", f"attempt {number} of task {task.id} is not running; ask for what it has left")
     path = quote(request.query.get("path", ""), safe="/%", errors="surrogateescape")
-    answer = await _ask_host(api, task.host, (job.id, index, number), LIVE_FILE + path if path else LIVE_INDEX, offset)
+    ref = job.id, index, number
+    # The directory also holds the task's inputs, which the job's `readers` do not get.
+    if path and not (api.caller.reads_all or api.caller.owns(job)):
+        written = _files_in((await _ask_host(api, task.host, ref, LIVE_INDEX, 0)).data, task.host)
+        if unquote_to_bytes(path) not in (unquote_to_bytes(file.path) for file in written):
+            raise refusal(f"job {job.id} is not yours, so you may read only the files that its task has written")
+    answer = await _ask_host(api, task.host, ref, LIVE_FILE + path if path else LIVE_INDEX, offset)
     response = _piece(answer, offset)
     if path:
         response.headers.update(
@@ -78,6 +85,11 @@ async def left_index(api: Api, host: str, ref: AttemptRef) -> list[LeftoverFile]
         listing += answer.data
         if not answer.data or len(listing) >= answer.size_bytes:
             break
+    return _files_in(listing, host)
+
+
+def _files_in(listing: bytes, host: str) -> list[LeftoverFile]:
+    """Decodes the list of files that a host has sent. Errors: Problem log_unavailable."""
     try:
         return msgspec.json.decode(listing, type=list[LeftoverFile])
     except msgspec.MsgspecError as error:

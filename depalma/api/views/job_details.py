@@ -36,7 +36,7 @@ from depalma.upgrades.previous_client import command_line_for_client
 #: The names of inputs are only in their archive. A view reads no more of it than this.
 _LISTED_BYTES, _LISTED_FILES = 16 * 1024 * 1024, 20
 #: `show` and the web UI have rows of their own for these fields. They list every other option by its label.
-_WITH_OWN_ROWS = {*Asked.__struct_fields__, *JobView.__struct_fields__} - {"survive_s", "checkpoint"}
+_WITH_OWN_ROWS = {*Asked.__struct_fields__, *JobView.__struct_fields__} - {"survive_s", "checkpoint", "readers"}
 _LISTED_OPTIONS = [
     option
     for option in OPTIONS.values()

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from aiohttp import web
 
 from depalma.api.context import Api
-from depalma.api.permissions import refusal
+from depalma.api.permissions import not_a_reader, not_a_reader_of_archived
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import query_flag, query_integer
 from depalma.api.route import Mode, Permission, Route
@@ -75,21 +75,20 @@ class Ranking:
     def _add_jobs(self, sources: dict[int, Job | JobResults | None]) -> Steps[None]:
         """Ranks the tasks of a batch of live or archived jobs. None stands for a job that was not found."""
         api, caller = self._api, self._api.caller
-        reads_all = caller.reads_all
         for job, source in sources.items():
             if isinstance(source, Job) and caller.may_read(source):
                 if self._with_all and not self._is_sorted:
                     yield from self._add_part_on_page(source)
                 elif self._with_all or source.done.has_values or job in api.state.samples:
                     yield from self._add_tasks(job, source, source.first, task_results(source, api.state))
-            elif isinstance(source, JobResults) and (reads_all or caller.is_owner(source.user, source.submitted_by)):
+            elif isinstance(source, JobResults) and caller.is_reader(source.user, source.submitted_by, source.readers):
                 try:
                     if self._with_all or source.has_values:
                         yield from self._add_tasks(job, source, source.first_index, source.tasks())
                 except DAMAGE as error:
                     raise ForgottenJob(job, f"its record on {api.services.master_id} is damaged ({error})") from None
             elif not self._one_per_job:
-                raise _why_not(api, job, exists=source is not None)
+                raise _why_not(api, job, source)
 
     def _add_part_on_page(self, job: Job) -> Steps[None]:
         """Adds only those tasks of a job that fall on the page of an unsorted list, and counts the others.
@@ -233,10 +232,12 @@ async def _sources(api: Api, jobs: Sequence[int]) -> AsyncIterator[dict[int, Job
         await asyncio.sleep(0)
 
 
-def _why_not(api: Api, job: int, *, exists: bool) -> Problem:
+def _why_not(api: Api, job: int, source: Job | JobResults | None) -> Problem:
     """Returns the problem for a job that cannot be ranked: it is another user's, is gone, or never existed."""
-    if exists:
-        return refusal(f"job {job} is not yours, so you may not read its results; ask its user or an administrator")
+    if isinstance(source, Job):
+        return not_a_reader(api.caller, f"job {job}", f"set {job}", source.spec.readers)
+    if source is not None:
+        return not_a_reader_of_archived(job)
     if job < api.state.next_job:
         return ForgottenJob(job, api.services.archive.why_not(job))
     return Problem("unknown_job", f"there is no job {job}")

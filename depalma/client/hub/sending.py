@@ -27,6 +27,7 @@ from depalma.model.amounts import counted, size_text
 from depalma.model.digests import is_digest
 from depalma.model.hub import JOB_REPOSITORIES, HubPin, Repository, readings_of, repository_of
 from depalma.model.jobs import DataVersion, Payload
+from depalma.model.ports import ALL_USERS
 
 Tell = Callable[[str], None]
 
@@ -130,6 +131,7 @@ def _share(name: str, tree: Payload, revision: Revision) -> ApiCall[None]:
     body = {"name": name, "tree": tree, "files": len(revision.files), "size_bytes": revision.size_bytes}
     try:
         yield from data_sets.add_stored(body)
+        yield from data_sets.set_readers(name, [ALL_USERS])
     except Rejected as error:
         if error.code not in ("name_taken", "not_authorised"):  # Either means that another user was faster.
             raise

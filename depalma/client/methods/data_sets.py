@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
 
 from depalma.client.api_call import ApiCall, api_method, file_method
 from depalma.client.decoding import decoded_rows
+from depalma.client.job_fields import user_names
 from depalma.client.job_inputs import is_job_or_task, names_job
 from depalma.client.named_jobs import find_task
 from depalma.client.routes import data_sets as routes
@@ -20,6 +22,14 @@ class DataSetMethods:
     def data_sets(self) -> ApiCall[list[DataSetView]]:
         """Returns the data sets, by name."""
         return decoded_rows((yield from routes.data_sets()), DataSetView)
+
+    @api_method
+    def set_data(self, name: str, *, readers: str | Sequence[str]) -> ApiCall[None]:
+        """Sets who else may read and use a data set of yours: users such as `["ann", "bob"]`, `"all"`, or `[]`.
+
+        They replace the present readers, and stay for later versions. Errors: Rejected.
+        """
+        yield from routes.set_readers(name, user_names("readers", readers))
 
     @api_method
     def remove_data(self, name: str) -> ApiCall[None]:

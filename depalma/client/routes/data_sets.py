@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from depalma.client.http.transport import segment
@@ -56,6 +56,11 @@ def add_from_job(name: str, job: int, task: int | None) -> ApiCall[JobAddedJson]
     """
     source = {"job": job} if task is None else {"job": job, "task": task}
     return send("POST", f"{_PATH}/{segment(name)}/from-job", source, extra_time_s=_PACKING_ANSWER_S)
+
+
+def set_readers(name: str, readers: Sequence[str]) -> ApiCall[object]:
+    """Replaces the readers of a data set."""
+    return send("PATCH", f"{_PATH}/{segment(name)}", {"readers": readers})
 
 
 def remove(name: str) -> ApiCall[DataSetRemovedJson]:

@@ -1,4 +1,4 @@
-"""`data`: adds, lists, fetches and removes data sets."""
+"""`data`: adds, lists, fetches, opens and removes data sets."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from depalma.client.job_fields import user_names
 from depalma.client.routes import data_sets as data_routes
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
@@ -27,6 +28,7 @@ _COLUMNS: Sequence[Column[DataSetViewJson]] = (
     Column("FILES", lambda row: row["files"], right=True),
     Column("SIZE", lambda row: size(row["size_bytes"]), right=True),
     Column("USER", lambda row: row["user"]),
+    Column("READERS", lambda row: listed(row["readers"])),
     Column("ADDED", lambda row: ago(row["added_at"]), right=True),
     Column("HOSTS", lambda row: listed(row["hosts"]), cut=True),
     Column("DIGEST", lambda row: row["tree"].get("digest", "")[:12], wide=True),
@@ -104,6 +106,28 @@ def data_get(session: CliSession, name: str, directory: Path | None) -> None:
     found = session.run(data_sets.get(name, target, False if session.quiet else None))
     line = f"version {found.version} of {name} is in {target}: {count(found.files, 'file')}, {size(found.size_bytes)}"
     _tell(session, msgspec.to_builtins(found) | {"directory": str(target)}, line)
+
+
+@data.command(
+    "set", examples=("depalmactl data set images --readers ann,bob", "depalmactl data set images --readers ''")
+)
+@click.argument("name", metavar="NAME")
+@click.option(
+    "--readers",
+    multiple=True,
+    required=True,
+    metavar="USER[,…]",
+    help="Let these users, or `all`, read and use the data set. '' means nobody.",
+)
+@click.pass_obj
+def data_set(session: CliSession, name: str, readers: tuple[str, ...]) -> None:
+    """Open a data set of yours to colleagues, or close it again.
+
+    The names replace the present readers, and stay for later versions.
+    """
+    names = user_names("readers", readers)
+    session.run(data_routes.set_readers(name, names))
+    _tell(session, {"name": name, "readers": names}, f"readers of data set {name}: {', '.join(names) or 'nobody else'}")
 
 
 @data.command("rm", examples=("depalmactl data rm images", "depalmactl data rm images -o json"))

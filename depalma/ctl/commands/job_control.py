@@ -111,11 +111,12 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
 @command(
     "set",
     option_groups=OPTION_GROUPS,
-    main_options=main_change_options("--share", "--name")
+    main_options=main_change_options("--readers", "--share", "--name")
     | {"--keep": "Keep its results for good, also after its end."},
     examples=(
         "depalmactl set 42 --timeout 48h",
         "depalmactl set 42 --memory 8G --cpus 4",
+        "depalmactl set 42 --readers ann,bob",
         "depalmactl set 40-45 --tag exp2 --name sweep",
     ),
 )
@@ -137,7 +138,7 @@ def set_command(
     no_keep: bool,
     **options: Any,
 ) -> None:
-    """Change jobs that wait or run, or keep ended ones.
+    """Change jobs that wait or run. --keep and --readers work for ended ones too.
 
     A new time limit holds for running tasks too. New resources hold for the tasks that start from now on.
     A value of 0 or '' lifts a limit, a repeated option replaces all earlier values, and --at can only bring a start

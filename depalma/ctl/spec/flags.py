@@ -46,6 +46,7 @@ _SHORT_TEXTS = {
     "--on-host": "Run only on this host.",
     "--port": "Give a server a free port, as {port}.",
     "--share": "Let this user, or `all`, reach the job's ports.",
+    "--readers": "Let these users, or `all`, read the job.",
     "--name": "A name that works in place of the job's id.",
     "--like": "Repeat it, changed by the other options.",
     "--wait": "Wait for the job and exit with its code.",

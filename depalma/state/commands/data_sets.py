@@ -1,4 +1,4 @@
-"""Commands that add and remove data sets. [pure]"""
+"""Commands that add, change and remove data sets. [pure]"""
 
 from __future__ import annotations
 
@@ -17,6 +17,16 @@ class AddDataSet(LogCommand, frozen=True, tag="data.add"):
     tree: Payload
     files: int
     size_bytes: int
+    at: float
+
+
+class SetDataSet(LogCommand, frozen=True, tag="data.set"):
+    """Replaces the readers of a data set."""
+
+    request: str
+    name: str
+    user: str  #: as in `AddDataSet`
+    readers: tuple[str, ...]
     at: float
 
 

@@ -39,3 +39,5 @@ class TickSchedule(LogCommand, frozen=True, tag="schedule.tick"):
     next_at: float
     run: bool
     at: float
+    #: the leader's setting `others` is `list`, so a data set is only for its owner and its readers
+    is_private: bool = False

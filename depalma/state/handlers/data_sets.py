@@ -1,4 +1,4 @@
-"""Adds and removes data sets. [pure]"""
+"""Adds, changes and removes data sets. [pure]"""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from depalma.model.data_sets import DataSet
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected
-from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
+from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
+from depalma.state.handlers.readers import readers_problem
 from depalma.state.handlers.validation import bad_field, name_problem, payload_problem, range_problem, text_problem
 
 MAX_DATA_SETS = 10_000
@@ -37,6 +38,7 @@ def add_data_set(state: ClusterState, command: AddDataSet) -> Applied | LogComma
             size_bytes=command.size_bytes,
             added_at=command.at,
             user=command.user,
+            readers=() if newest is None else newest.readers,
         )
         _update_schedules(state, newest)
         state.events.add("data.added", command.at, detail={"name": newest.name, "version": newest.version})
@@ -68,14 +70,33 @@ def _update_schedules(state: ClusterState, newest: DataSet) -> None:
                 schedule.spec = replace(schedule.spec, data=tuple(data))
 
 
+def set_data_set(state: ClusterState, command: SetDataSet) -> Applied | LogCommandRejected:
+    """Replaces the readers of a data set."""
+    if known := state.dedup.find("data.set", command.request):
+        return Applied(known.value, state.version)
+    if wrong := _unknown(state, command) or readers_problem(state, command.readers):
+        return wrong
+    state.data_sets[command.name] = replace(state.data_sets[command.name], readers=command.readers)
+    state.events.add("data.changed", command.at, detail={"name": command.name, "readers": ", ".join(command.readers)})
+    state.dedup.keep("data.set", command.request, None, command.at)
+    return Applied(None, state.version)
+
+
+def _unknown(state: ClusterState, command: SetDataSet | RemoveDataSet) -> LogCommandRejected | None:
+    """Refuses a log command whose data set is gone, or is another user's by now."""
+    data_set = state.data_sets.get(command.name)
+    if data_set is None or data_set.user != command.user:
+        return LogCommandRejected("unknown_data", f"there is no data set {command.name[:80]}")
+    return None
+
+
 def remove_data_set(state: ClusterState, command: RemoveDataSet) -> Applied | LogCommandRejected:
     """Takes a data set off the list."""
     known = state.dedup.find("data.remove", command.request)
     if known:
         return Applied(known.value, state.version)
-    data_set = state.data_sets.get(command.name)
-    if data_set is None or data_set.user != command.user:
-        return LogCommandRejected("unknown_data", f"there is no data set {command.name[:80]}")
+    if wrong := _unknown(state, command):
+        return wrong
     del state.data_sets[command.name]
     state.events.add("data.removed", command.at, detail={"name": command.name})
     state.dedup.keep("data.remove", command.request, None, command.at)

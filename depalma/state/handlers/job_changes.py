@@ -10,6 +10,7 @@ from depalma.model.job_changes import MAX_EARLIER_REQUESTS, changed_spec, reques
 from depalma.model.releases import RELEASE
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import LogCommandRejected
+from depalma.state.handlers.readers import readers_problem
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import NOTHING_ADDED, Job
 from depalma.state.queue.gangs import failed_members, members
@@ -23,7 +24,7 @@ _IS_UNSUCCESSFUL = bytes(code != SUCCEEDED for code in range(256))
 def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: float) -> LogCommandRejected | None:
     """Refuses changes that the job cannot take."""
     spec = changed_spec(job.spec, changes)
-    wrong = spec_problem(spec)
+    wrong = spec_problem(spec) or readers_problem(state, spec.readers)
     if wrong is not None:
         return wrong
     if spec.start_at > max(at, job.spec.start_at):

@@ -61,7 +61,7 @@ def resume_jobs(state: ClusterState, command: ResumeJobs) -> Steps[Applied | Log
 
 
 def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogCommandRejected]:
-    """Changes jobs that live. Whether a job is kept can also be changed after its end."""
+    """Changes jobs that live. Whether a job is kept, and who reads it, can also be changed after its end."""
     given = {"priority": command.priority, "name": command.name, "tags": command.tags}
     changes = {field: value for field, value in given.items() if value is not None} | _further_changes(command)
     if not changes:
@@ -71,16 +71,18 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogComman
     if wrong:
         return wrong
 
+    lasting = [field for field in changes if field in ("keep", "readers")]
+
     def applies_to(job: Job) -> bool:
-        """Returns whether the job can be changed: an ended or cancelled one only in whether it is kept."""
-        return _lives(job) or "keep" in changes
+        """Returns whether the job can be changed: an ended or cancelled one only in `keep` and `readers`."""
+        return _lives(job) or bool(lasting)
 
     def problem(job: Job) -> LogCommandRejected | None:
         if job.removed and changes.get("keep"):
             return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so nothing can be kept")
-        if "keep" in changes and len(changes) > 1 and not _lives(job):
+        if 0 < len(lasting) < len(changes) and not _lives(job):
             return LogCommandRejected(
-                "bad_field", f"job {job.id} has ended, so only `keep` can be changed; give it alone"
+                "bad_field", f"job {job.id} has ended, so only `keep` and `readers` can be changed; give nothing else"
             )
         return change_problem(state, job, changes, command.at) if command.changes and applies_to(job) else None
 

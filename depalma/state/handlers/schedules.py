@@ -12,9 +12,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from depalma.model import cron
+from depalma.model.data_sets import is_among, readers_of
 from depalma.model.jobs import LATEST_AT, OPTIONS
 from depalma.state.commands import AddSchedule, Applied, LogCommandRejected, RemoveSchedule, TickSchedule
 from depalma.state.event_log import Detail
+from depalma.state.handlers.readers import readers_problem
 from depalma.state.handlers.submissions import create
 from depalma.state.handlers.validation import bad_field, name_problem, range_problem, spec_problem, text_problem
 from depalma.state.schedule import Schedule
@@ -31,7 +33,7 @@ def add_schedule(state: ClusterState, command: AddSchedule) -> Applied | LogComm
     """Adds a schedule under a name of its own."""
     if known := state.dedup.find("schedule.add", command.request):
         return Applied(known.value, state.version)
-    if wrong := schedule_problem(command):
+    if wrong := schedule_problem(command) or readers_problem(state, command.spec.readers):
         return wrong
     if command.name in state.schedules:
         return LogCommandRejected("name_taken", f"there is a schedule {command.name} already")
@@ -107,6 +109,19 @@ def _lost_permission(state: ClusterState, schedule: Schedule) -> str:
     return f"{submitter.name} may no longer submit jobs of {user}"
 
 
+def _lost_data(state: ClusterState, schedule: Schedule) -> str:
+    """Returns why the user who added a schedule could not use its data sets now; empty if they could."""
+    submitter = state.users.by_name.get(schedule.submitted_by)
+    if submitter is None or submitter.role == "admin":
+        return ""
+    for data in schedule.spec.data:
+        is_own = data.hub is not None or data.user == submitter.name
+        if not is_own and not is_among(submitter.name, readers_of(state.data_sets, data.name, data.user)):
+            # Everybody sees this reason, and the names of a schedule's data sets are only for its readers.
+            return f"{submitter.name} is not among the readers of a data set that it uses; ask the data set's owner"
+    return ""
+
+
 def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | LogCommandRejected:
     """Submits the job of a schedule's awaited tick, or records why it is skipped, and sets the next tick.
 
@@ -125,7 +140,7 @@ def tick_schedule(state: ClusterState, command: TickSchedule) -> Applied | LogCo
     detail: Detail = {"schedule": schedule.name, "tick_at": command.tick_at}
     busy = schedule.overlap == "skip" and last is not None and not last.is_final
     schedule.next_at, schedule.last_at = command.next_at, command.tick_at
-    refused = _lost_permission(state, schedule)
+    refused = _lost_permission(state, schedule) or (_lost_data(state, schedule) if command.is_private else "")
     if not command.run or busy or refused:
         schedule.skipped += 1
         reason = f"job {schedule.last_job} still lives" if busy else "missed, and not made up for"

@@ -24,6 +24,7 @@ from depalma.state.commands import (
 )
 from depalma.state.event_secrets import cut_earlier_events
 from depalma.state.handlers.host_settings import host_that_stays
+from depalma.state.handlers.readers import drop_reader
 from depalma.state.handlers.schedules import drop_schedule
 from depalma.state.handlers.validation import bad_digest, bad_field, range_problem
 from depalma.state.hosts import Host
@@ -145,6 +146,7 @@ def remove_user(state: ClusterState, command: RemoveUser) -> Applied | LogComman
             _change_host(state, host, "person", "", command.at)
     for name in schedules_of(state, user.name):
         drop_schedule(state, name, command.at)
+    drop_reader(state, user.name)
     state.dedup.keep("user.remove", command.request, None, command.at)
     return Applied(None, state.version)
 

@@ -66,6 +66,7 @@ BY_KEYWORD = {
     "memory": Sample("1G..4G", "1G..4G"),
     "project": Sample(".", ".", ("python",)),
     "python": Sample(sys.executable, sys.executable),
+    "readers": Sample("all", ["all"]),
     "restartable": Sample(True, False),
     "resume_on_timeout": Sample("3", 3, ("timeout_s",)),
     "share": Sample("all", ["all"], ("ports",)),

@@ -46,7 +46,7 @@ EVERYBODY, READERS, OWNER, NOBODY = Audience
 #: The texts that viewers see. They are repeated here, so that a wrong line in the table of audiences fails a test.
 PUBLIC_TEXTS = {
     "name", "user", "tags", "group", "on_host", "python", "labels", "prefer", "resources", "limits", "warn_signal",
-    "ports", "share", "gpu_model", "alternatives.resources", "alternatives.gpu_model",
+    "ports", "share", "readers", "gpu_model", "alternatives.resources", "alternatives.gpu_model",
 }  # fmt: skip
 #: Without these demands, a marked job can run on the host of the test.
 ANY_HOST: dict[str, Any] = {
@@ -69,9 +69,10 @@ class Scene:
         self._origin = Origin(self.spec.user, True, "token", "127.0.0.1", "", "")
 
     async def add_callers(self) -> None:
-        roles = {"owner": "user", "colleague": "user", "viewer": "viewer", "administrator": "admin"}
+        roles = {"owner": "user", "reader": "user", "colleague": "user", "viewer": "viewer", "administrator": "admin"}
+        names = {"owner": self.spec.user, "reader": self.spec.readers[0]}
         for who, role in roles.items():
-            name = self.spec.user if who == "owner" else who
+            name = names.get(who, who)
             self.tokens[who] = (await self.bench.post("/v1/users", {"name": name, "role": role}, 201))["token"]
         # The token of an administrator's task has only the role of a user.
         held = {"kind": "command", "argv": ["true"], "hold": True}
@@ -194,7 +195,8 @@ class Scene:
 
 @pytest.fixture
 def settings(request: pytest.FixtureRequest) -> Settings:
-    return Settings(others=getattr(request, "param", "list"))
+    others = getattr(request, "param", "default")
+    return Settings() if others == "default" else Settings(others=others)
 
 
 @pytest.fixture
@@ -234,13 +236,14 @@ async def test_only_the_known_texts_of_a_job_are_public(scene: Scene) -> None:
     ("who", "settings", "audience"),
     [
         ("viewer", "change", EVERYBODY),
-        ("colleague", "list", EVERYBODY),
+        ("colleague", "default", EVERYBODY),
+        ("reader", "default", READERS),
         ("colleague", "read", READERS),
         ("colleague", "change", READERS),
-        ("foreign task", "list", EVERYBODY),
-        ("owner", "list", OWNER),
-        ("administrator", "list", OWNER),
-        ("shared token", "list", OWNER),
+        ("foreign task", "default", EVERYBODY),
+        ("owner", "default", OWNER),
+        ("administrator", "default", OWNER),
+        ("shared token", "default", OWNER),
     ],
     indirect=["settings"],
 )
@@ -260,17 +263,18 @@ async def test_all_routes_together_show_exactly_what_is_meant_for_a_caller(
 
 
 async def test_each_route_shows_the_owner_as_much_as_an_administrator(scene: Scene) -> None:
-    """With `others: list`, only the owner's answers are filtered job by job."""
+    """By default, only the owner's answers are filtered job by job."""
     for route in ROUTES:
         for path in scene.paths(route, "failed") if route.method == "GET" and "user" in route.permission.roles else ():
             expected = scene.markers.found_in(await scene.ask("administrator", route, path))
+            expected -= {"spec.readers"} if path == "/v1/users" else set()  # It is a user of the scene.
             assert scene.markers.found_in(await scene.ask("owner", route, path)) >= expected, path
 
 
-@pytest.mark.parametrize(("settings", "audience"), [("list", EVERYBODY), ("read", READERS)], indirect=["settings"])
+@pytest.mark.parametrize(("settings", "audience"), [("default", EVERYBODY), ("read", READERS)], indirect=["settings"])
 async def test_watchers_of_one_view_get_only_what_is_meant_for_each(scene: Scene, audience: Audience) -> None:
     """The master computes a view once for several sockets, so the owner watches first."""
-    audiences = {"owner": OWNER, "colleague": audience, "viewer": EVERYBODY}
+    audiences = {"owner": OWNER, "reader": READERS, "colleague": audience, "viewer": EVERYBODY}
     dependent = scene.jobs["dependent"]
     routes = [route for route in ROUTES if route.method == "GET" and route.returns is not None]
     paths = [f"/v1/jobs/{dependent}", *(path for route in routes for path in scene.paths(route, "failed"))]

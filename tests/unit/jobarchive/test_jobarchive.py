@@ -246,6 +246,7 @@ async def test_a_record_that_cannot_be_read_is_taken_from_another_master(tmp_pat
         archive = masters.archives["m1"]
         for name in masters.machines:
             masters.run(name)
+        await archive._settle()  # Writing the forgotten jobs would replace the damaged record.
         database = sqlite3.connect(tmp_path / "m1" / FILE)
         with database:
             database.execute("UPDATE records SET detail = x'00', head = x'00' WHERE id = 2")

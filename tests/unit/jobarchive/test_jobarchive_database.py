@@ -112,7 +112,7 @@ def test_a_record_comes_back_as_it_was_and_is_replaced_by_a_newer_one(database: 
     assert len(database.records(1, 99, 100, 1)) == 1, "one at least, however large"
     newer = record(7, rng, finished=5000.0)
     database.write([newer])
-    assert database.ended([7, 8, 99]) == {7: 5000.0, 8: rows[7].finished_at}
+    assert [each.finished_at for each in database.heads([7, 8, 99])] == [5000.0, rows[7].finished_at]
     assert database.count() == 29
 
 

@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 from yarl import URL
 
+from depalma.config import Settings
 from depalma.model.users import HIDDEN
 from depalma.web.app import ROUTES
 from depalma.web.feeds import SHARED
@@ -67,6 +68,7 @@ async def test_a_view_follows_the_state_by_patches_and_costs_nothing_afterwards(
     assert not bench.app[WATCHERS].feeds
 
 
+@pytest.mark.parametrize("settings", [Settings(others="read")])
 async def test_users_share_a_view_only_if_they_see_the_same_and_lose_it_with_their_token(bench: Bench) -> None:
     tokens = [await token_of(bench, *who) for who in (("ann",), ("bob",), ("eve", "viewer"))]
     bench.submit(user="ann", argv=("secret",))
@@ -91,6 +93,7 @@ async def test_users_share_a_view_only_if_they_see_the_same_and_lose_it_with_the
         await bob.until("/v1/jobs/1", lambda job: job["state"] == "held")
 
 
+@pytest.mark.parametrize("settings", [Settings(others="read")])
 async def test_shared_routes_tell_an_owner_no_more_than_another_reader(bench: Bench) -> None:
     users = [{"Authorization": f"Bearer {await token_of(bench, name)}"} for name in ("ann", "bob")]
     bench.host_up()

@@ -6,12 +6,13 @@ export function withPermissions(me) {
   const submits = admin || me.role === "user";
   const sentFor = (job) => job.submitted_by === me.name && me.submits_for.includes(job.user);
   const owns = (job) => admin || (submits && (job.user === me.name || sentFor(job)));
+  const isReader = (job) => [me.name, "all"].some((name) => job.readers?.includes(name));
   return {
     ...me,
     admin,
     submits,
     owns,
-    mayRead: (job) => owns(job) || (submits && me.others !== "list"),
+    mayRead: (job) => owns(job) || (submits && (me.others !== "list" || isReader(job))),
     mayControl: (job) => owns(job) || (submits && me.others === "change"),
     mayManage: (host) => admin || me.hosts.includes(host.name),
   };

@@ -4,8 +4,10 @@
 // the fields. `short` fields stand side by side, and `rare` ones are folded away. `run` may return {message, warnings}
 // to report, or {secret, message} for something that is shown once.
 
+import { parseList } from "../core/format.js";
 import { html, useId, useLayoutEffect, useRef, useState } from "../core/html.js";
 import { Store, useStore } from "../core/store.js";
+import { ctl } from "../core/text.js";
 import { Command, CopyButton, Notice, Problem } from "./layout.js";
 
 const asked = new Store(null);
@@ -30,6 +32,19 @@ export const ask = (action) => asked.set(action);
 export function removal(what, owner) {
   if (owner === undefined) throw new TypeError(`The owner of ${what} is missing.`);
   return { title: `Remove ${what} of ${owner || "the shared token"}`, verb: "Remove", danger: true };
+}
+
+/** Sets who else may read a job or a data set. `words` begin the command, and `save` gets the list of names. */
+export function choiceOfReaders(what, { readers, about, words, save }) {
+  const hint = "Names of users, or all. Leave it empty for nobody.";
+  return {
+    title: `Readers of ${what}`,
+    verb: "Save",
+    about,
+    fields: [{ name: "readers", label: "Readers", placeholder: "Nobody", hint, value: readers.join(", ") }],
+    command: (values) => ctl(...words, "--readers", parseList(values.readers).join(",")),
+    run: (values) => save(parseList(values.readers)),
+  };
 }
 
 /** Does something without asking, and reports how it went. */

@@ -3,6 +3,7 @@
 import { post } from "../core/api.js";
 import { capital, count, isoTime, number } from "../core/format.js";
 import { ctl, flags } from "../core/text.js";
+import { choiceOfReaders } from "./actions.js";
 import { optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
 import { FINAL } from "./state.js";
 
@@ -118,6 +119,14 @@ export function toggleKeeping({ id, asked }) {
     run: () => setJob(id, { changes: { keep: !isKept } }),
   };
 }
+
+export const setReaders = ({ id, readers }) =>
+  choiceOfReaders(`job ${id}`, {
+    readers,
+    about: "They may read its command, output, results and files, but not its variables, inputs or data sets.",
+    words: ["set", id],
+    save: (names) => setJob(id, { changes: { readers: names } }),
+  });
 
 export function editJob(job) {
   const requests = optionsForm(REQUESTS.filter((name) => name !== "priority"), job);

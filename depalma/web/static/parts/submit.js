@@ -194,9 +194,16 @@ function CopiedCommand({ job, copy, change }) {
   `;
 }
 
+/** A copy does not take over the readers of its job. */
+const withoutReaders = (job) => ({
+  ...job,
+  readers: [],
+  asked: { ...job.asked, options: job.asked.options?.filter(({ field }) => field !== "readers") },
+});
+
 /** Copies a job, or only its `task` if that is given. */
 export function submitLike(job, task) {
-  const { fields, edited } = optionsForm([...REQUESTS, "name", "tag"], job);
+  const { fields, edited } = optionsForm([...REQUESTS, "name", "tag"], withoutReaders(job));
   const commandOf = ({ line, fillsQuotes }) =>
     line === undefined || line === job.command_line
       ? { task: task?.index }

@@ -8,7 +8,7 @@ import { ctl } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { Chart, runningTotal } from "../parts/chart.js";
 import { removeJob } from "../parts/job-removal.js";
-import { controlJobs, editJob, JOB_CONTROL, retryJobs, toggleKeeping } from "../parts/job-actions.js";
+import { controlJobs, editJob, JOB_CONTROL, retryJobs, setReaders, toggleKeeping } from "../parts/job-actions.js";
 import { jobTitle, reasonOf } from "../parts/job-columns.js";
 import { Asked, Details, Vitals } from "../parts/job-facts.js";
 import { JobGraph } from "../parts/job-graph.js";
@@ -209,10 +209,17 @@ function Actions({ job, me }) {
     me.mayControl(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
     hasFiles && job.asked && html`<${ActionButton} action=${submitLike(job)}>Run again<//>`,
     verbs.map((verb) => html`<${ActionButton} key=${verb} action=${control(verb)}>${capital(verb)}<//>`),
+    me.owns(job) && !job.archived && html`<${ActionButton} action=${setReaders(job)}>Readers<//>`,
     hasFiles && job.asked && html`<${ActionButton} action=${toggleKeeping(job)} />`,
     hasFiles && FINAL.includes(job.state) && html`<${ActionButton} action=${removeJob(job)} />`,
   ];
 }
+
+const NotReader = ({ job, me }) => html`
+  <${Callout} tone="idle" icon="lock" text="To read this job's command, output and results, ask its user to run:">
+    <${Command} text=${ctl("set", job.id, "--readers", [...job.readers, me.name].join(","))} />
+  <//>
+`;
 
 function Body({ job, query, me }) {
   const kept = me.mayRead(job) && !job.archived;
@@ -239,6 +246,7 @@ function Body({ job, query, me }) {
       <//>
     `}
     ${job.removed && html`<${Notice} tone="idle" icon="record">Its files, results and checkpoints were removed.<//>`}
+    ${me.submits && !me.mayRead(job) && !job.archived && html`<${NotReader} job=${job} me=${me} />`}
     <${Vitals} job=${job} />
     <${Ports} job=${job} />
     ${(job.after?.length > 0 || job.dependents?.length > 0) && html`<${JobGraph} job=${job} />`}
