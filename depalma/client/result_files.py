@@ -23,6 +23,7 @@ from depalma.client import host_files
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded
 from depalma.client.host_files import Loss, Warn
+from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.client.task_archives import fetch_archive
 from depalma.errors import Rejected
@@ -60,6 +61,7 @@ def fetch(
     if not (yield from saving):
         if directory is None:
             target.rmdir()
+        yield from job_reports.check_reader(view["job"])
         raise Rejected(f"task {task} has no output files ({view['state']})", code="no_outputs")
     return target
 

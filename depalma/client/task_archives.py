@@ -13,6 +13,7 @@ from typing import IO
 from depalma.client import blobs, host_files, outdated_inputs
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded
+from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.client.transfer_bar import TransferBar
 from depalma.errors import ArchiveError, Rejected
@@ -90,6 +91,7 @@ def fetch_outputs(task: str, directory: str | os.PathLike[str] | None, *, force:
     """Fetches the output files of a task. Errors: those of `fetch_archive`; Rejected (unknown_task, no_outputs)."""
     view = yield from _view_of(task)
     if view.outputs is None:
+        yield from job_reports.check_reader(view.job)
         hint = ""
         if view.left_files:
             loss = yield from host_files.loss_of(task)
@@ -108,6 +110,7 @@ def fetch_checkpoint(
     """
     view = yield from _view_of(task)
     if view.checkpoint is None:
+        yield from job_reports.check_reader(view.job)
         raise Rejected(f"task {task} has no committed checkpoint", code="no_checkpoint")
     for warning in view.checkpoint.warnings:
         warnings.warn(f"task {task}: {warning}", stacklevel=2)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -98,16 +99,17 @@ def fetched(lab: Lab, who: str, *words: object) -> str:
     return "".join(file.read_text(errors="replace") for file in folder.rglob("*") if file.is_file())
 
 
-def test_a_job_is_closed_until_it_is_opened_and_after(lab: Lab) -> None:
+def test_a_job_is_closed_until_it_is_opened_and_after(lab: Lab, wait_until: Wait) -> None:
     ann, bob = lab.ann, lab.bob
     line = f"mkdir -p ckpt; cp records ckpt; cp records table; head -1 records; echo loss=1 >&3 # {SECRET}"
     inputs = [lab.records("job") / "records"]
     job = ann.command(["sh", "-c", line], inputs=inputs, outputs="table", checkpoint="ckpt", env={"KEY": VARIABLE})
     job.wait(60)
-    call = ann.submit(str.__mul__, f"{SECRET}\n", 2_000)
+    call = ann.executor().submit(str.__mul__, f"{SECRET}\n", 2_000)
     assert call.result(60) == RECORDS
     call_id = max(each.id for each in ann.jobs())
-    [task] = job.tasks()
+    held = ann.command(["true"], project=lab.records("project"), python=sys.executable, hold=True)
+    [task], jobs = job.tasks(), (job.id, call_id, held.id)
     ways: dict[str, Callable[[], object]] = {
         "command": lambda: lab.ctl("bob", "show", job.id),
         "list": bob.jobs,
@@ -119,16 +121,23 @@ def test_a_job_is_closed_until_it_is_opened_and_after(lab: Lab) -> None:
         "input": lambda: printed(bob, "head -1 table", inputs=[f"job:{job.id}"]),
         "checkpoint": lambda: printed(bob, "head -1 ckpt/records; rm ckpt/*", checkpoint=f"ckpt=job:{job.id}"),
         "value": lambda: list(bob.job(call_id).results()),
+        "argument": lambda: bob.submit(str.strip, call).result(60),
+        "project": lambda: fetched(lab, "bob", "result", held.id, "--code", "--output"),
         "ranking": lambda: get(bob, f"/v1/ranking?jobs={job.id}&all=1") and SECRET,
     }
     assert open_ways(ways) == set()
-    assert f"depalmactl set {job.id} --readers bob" in lab.ctl("bob", "logs", job.id, code=5)
+    remedy = f"depalmactl set {job.id} --readers bob"
+    for words in (["logs"], ["result"], ["result", "--output", lab.folder / "none"], ["result", "--checkpoint"]):
+        assert remedy in lab.ctl("bob", *words, job.id, code=5)
+    for fetch in (bob.job(job.id).outputs, bob.job(job.id).checkpoint):
+        with pytest.raises(Rejected, match=remedy):
+            fetch()
 
-    lab.ctl("ann", "set", job.id, call_id, "--readers", "cy")
+    lab.ctl("ann", "set", *jobs, "--readers", "cy")
     assert open_ways(ways) == set()
     assert f"depalmactl set {job.id} --readers cy,bob" in lab.ctl("bob", "logs", job.id, code=5)
 
-    lab.ctl("ann", "set", job.id, call_id, "--readers", "cy,bob")
+    lab.ctl("ann", "set", *jobs, "--readers", "cy,bob")
     assert open_ways(ways) == set(ways)
     shown = lab.ctl("bob", "show", job.id)
     assert "cy, bob" in shown
@@ -136,11 +145,10 @@ def test_a_job_is_closed_until_it_is_opened_and_after(lab: Lab) -> None:
     for words in (["set", "--readers", "all"], ["retry"], ["set", "--keep"], ["rm"], ["submit", "--like"]):
         lab.ctl("bob", *words, job.id, code=5)
 
-    ann.set_jobs(job, call_id, readers=[])
+    ann.set_jobs(*jobs, readers=[])
     # The job that started from the checkpoint has a copy of it, which is Bob's.
     assert open_ways(ways) - {"digest of the checkpoint"} == set()
-    opened = [entry.detail for entry in lab.admin.audit(person="ann") if "readers" in entry.detail]
-    assert opened[-1] == '{"changes":{"readers":[]}}'
+    wait_until(lambda: '{"changes":{"readers":[]}}' in [entry.detail for entry in lab.admin.audit(person="ann")])
 
 
 def test_a_data_set_is_closed_until_it_is_opened_and_after(lab: Lab, wait_until: Wait) -> None:

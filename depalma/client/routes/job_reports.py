@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from depalma.client.http.transport import segment
 from depalma.client.routes.jobs import PAGE, task_path
 from depalma.client.routes.plain import get, get_unless_refused
+from depalma.errors import Rejected
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
@@ -65,6 +66,15 @@ def directories(job_id: int) -> ApiCall[JobDirectoriesJson]:
 def directories_unless_refused(job_id: int) -> ApiCall[JobDirectoriesJson | None]:
     """Returns where the job's tasks run, or None if the master refuses."""
     return get_unless_refused(_path(job_id, "folders"))
+
+
+def check_reader(job_id: int) -> ApiCall[None]:
+    """Raises the master's refusal if the caller may not read a job, whose views then show no files or checkpoints."""
+    try:
+        yield from directories(job_id)
+    except Rejected as error:
+        if error.code == "not_authorised":
+            raise
 
 
 def argument(task: str) -> ApiCall[TaskArgumentJson]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
@@ -97,7 +98,8 @@ def fetch_checkpoints(
             session.warn(clean(f"task {task['id']}: {warning}"))
         rows.append({"task": task["id"], "directory": str(target), **newest})
     if not rows:
-        why = "it is in the archive only" if view["archived"] else "none was committed, or it is not yours"
+        session.run(job_reports.check_reader(job))
+        why = "it is in the archive only" if view["archived"] else "none was committed"
         raise Failure(f"job {job} has no checkpoint: {why}", code="no_checkpoint")
     show_rows(session, rows, _COLUMNS, key="task")
 

@@ -102,6 +102,7 @@ NEEDS_CLUSTER = {
     "data ls": ([], 4),
     "data get": (["d", "no-such-directory-yet"], 4),
     "data rm": (["d"], 4),
+    "data set": (["d", "--readers", "all"], 4),
     "whoami": ([], 4),
     "webhook ls": ([], 4),
     "webhook show": (["w"], 4),
@@ -115,7 +116,7 @@ NEEDS_CLUSTER = {
 WRITES = {
     "submit", "map", "run", "cancel", "code add", "master add", "master set", "master remove", "master transfer", "ui",
     "host revoke",
-    "host lost", "data rm", "rm",
+    "host lost", "data rm", "data set", "rm",
     "host add", "host set", "host remove", "host drain", "host undrain", "host invite", "group set", "group add",
     "group remove", "code retry", "code rollback", "code run", "webhook add", "webhook set", "webhook remove",
     "webhook replay", "webhook test", "user add", "user set", "user token", "user revoke", "user remove",
