@@ -106,7 +106,7 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     master_data_bytes: int = 0  #: what large blobs may take on a master; 0 = a quarter of its disk
     host_data_bytes: int = 0  #: what blobs, data sets and environments may take on a host; 0 = a quarter of its disk
     copies: int = 2  #: how many hosts keep a blob that the masters do not have
-    others: str = "read"  #: change, read or list: what users may do with other users' jobs
+    others: str = "list"  #: change, read or list: what users may do with other users' jobs
     on_cut_off: str = "rejoin"  #: exit or rejoin: what an agent does after it lost contact and killed its tasks
     snapshot_every_entries: int = 20_000
     output_limit_bytes: int = 256 * 1024 * 1024  #: captured output of one attempt and stream; more is cut

@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING
 from depalma.blob_files.errors import UnknownBlob
 from depalma.blobs.receipts import Receipts
 from depalma.blobs.references import EVERYBODY, Owner
+from depalma.model.data_sets import readers_of
 from depalma.model.digests import is_chunked
 from depalma.model.environments import digest_of
 from depalma.model.sources import jobs_read_by
+from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.snapshot.new_cluster import blobs_of_code
 
@@ -32,13 +34,17 @@ def not_readable(digest: str) -> UnknownBlob:
     return UnknownBlob(digest, f"there is no blob {digest} that you may read; upload it first")
 
 
-def _lets_read(owner: Owner | None, caller: Requester) -> bool:
+def _lets_read(owner: Owner | None, caller: Requester, state: ClusterState) -> bool:
     """Returns whether a reference by this owner lets the caller read the blob.
 
-    A private one counts only for its owner.
+    A private one counts only for its owner, and one to a data set only while the caller may read that.
     """
     if owner is EVERYBODY:
         return True
+    if owner.data_set is not None:
+        name, user = owner.data_set
+        if not caller.reads_data(user, readers_of(state.data_sets, name, user)):
+            return False
     is_allowed = caller.is_owner if owner.is_private else caller.is_reader
     return is_allowed(owner.user, owner.submitted_by)
 
@@ -61,7 +67,8 @@ class Readers:
         """
         if not is_restricted(caller) or self.receipts.has(f"user {caller.name}", digest):
             return True
-        return any(_lets_read(owner, caller) for owner in self._referenced.owners(digest))
+        state = self._blobs.state()
+        return any(_lets_read(owner, caller, state) for owner in self._referenced.owners(digest))
 
     async def may_read(self, caller: Requester, digest: str) -> bool:
         """Returns whether the caller may read a blob, if it exists.
@@ -71,7 +78,19 @@ class Readers:
         if self.is_known_reader(caller, digest):
             return True
         await self._referenced.refresh_owners()
-        return self.is_known_reader(caller, digest) or await self.receipts.find(f"user {caller.name}", digest)
+        if self.is_known_reader(caller, digest) or self._is_named_reader(caller, digest):
+            return True
+        return await self.receipts.find(f"user {caller.name}", digest)
+
+    def _is_named_reader(self, caller: Requester, digest: str) -> bool:
+        """Returns whether the caller is among the `readers` of a data set with this blob, or of a job that made it.
+
+        Owners can take that back, so it is looked up anew each time.
+        """
+        data_sets, jobs = self._blobs.state().data_sets.values(), self._referenced.opened_jobs(digest)
+        return any(one.tree.digest == digest and caller.reads_data(one.user, one.readers) for one in data_sets) or any(
+            caller.is_reader(job.spec.user, job.submitted_by, job.spec.readers) for job in jobs
+        )
 
     async def check(self, caller: Requester, digest: str) -> None:
         """Refuses a caller who may not read a blob, without telling whether it exists. Errors: UnknownBlob."""

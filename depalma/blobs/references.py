@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 _AT_ONCE = 1_000
 #: At most so many forgotten jobs wait for the next scan, which a follower that is behind does not make.
 _MOST_FORGOTTEN = 5_000
-#: The owner of the code log, and of data sets without a user.
+#: The owner of the code log.
 EVERYBODY: Final = None
 
 
@@ -33,6 +33,7 @@ class Owner(NamedTuple):
     user: str
     submitted_by: str = ""
     is_private: bool = False  #: the reference does not let the readers of this user's jobs read the blob
+    data_set: tuple[str, str] | None = None  #: the name and user of the data set that the blob is a version of
 
 
 class ReferencedBlobs:
@@ -50,6 +51,7 @@ class ReferencedBlobs:
         self._transient: dict[int, set[str]] = {}  #: by job, the results that only their hosts have
         self._printed: dict[int, set[str]] = {}  #: by job, the ends of what its tasks have printed
         self._attached: dict[int, set[str]] = {}  #: by job, the chunked attachments of its calls
+        self._for_readers: dict[int, set[str]] = {}  #: by job that has readers, what its tasks have made
         #: Blobs that get no grace period once nothing refers to them: checkpoints, data sets, those of removed jobs.
         self.short_lived: set[str] = set()
         self._removed: set[int] = set()
@@ -80,7 +82,15 @@ class ReferencedBlobs:
                 self._owners[digest] = known + alone
 
     def _note_owner_of_spec(self, digests: set[str], owner: Owner, spec: JobSpec) -> None:
-        """Records the owner of a job's or a schedule's blobs. Gated models and the layers of images stay private."""
+        """Records the owner of a job's or a schedule's blobs. Gated models and the layers of images stay private.
+
+        Using a data set does not make it one's own, so such a reference names the data set.
+        """
+        used = {data.tree.digest: (data.name, data.user) for data in spec.data if data.tree and not data.hub}
+        if used:
+            for digest in used.keys() & digests:
+                self.note_owner([digest], owner._replace(data_set=used[digest]))
+            digests = digests.difference(used)
         private = {data.tree.digest for data in spec.data if data.tree and data.hub and data.hub.private}
         if spec.image is not None:
             private.update(layer.blob for layer in spec.image.layers)
@@ -109,7 +119,7 @@ class ReferencedBlobs:
         return (await self.outside_jobs()).union(*self._by_job.values())
 
     def _forget_job(self, job: int) -> None:
-        for by_job in (self._by_job, self._transient, self._printed, self._attached):
+        for by_job in (self._by_job, self._transient, self._printed, self._attached, self._for_readers):
             by_job.pop(job, None)
 
     async def released(self) -> set[str]:
@@ -163,6 +173,11 @@ class ReferencedBlobs:
         jobs = self._state().jobs
         numbers = (job for job, digests in self._by_job.items() if digest in digests)
         return [jobs[number] for number in numbers if number in jobs]
+
+    def opened_jobs(self, digest: str) -> Iterator[Job]:
+        """Yields the jobs that had readers at the last `refresh`, and whose tasks have made this blob."""
+        jobs = self._state().jobs
+        return (jobs[job] for job, digests in self._for_readers.items() if digest in digests and job in jobs)
 
     async def refresh(self) -> None:
         """Scans the jobs that have changed."""
@@ -231,6 +246,12 @@ class ReferencedBlobs:
         found = await _collected(blobs_of_job(job))
         if found and not job.spec.durable:
             self._transient[job.id] = await _collected(transient_results(job))
+        if found and job.spec.readers:
+            self._for_readers[job.id] = found.difference(
+                blobs_of_spec(job.spec), (one.digest for *_, one in job.chunks)
+            )
+        else:
+            self._for_readers.pop(job.id, None)
         attached: set[str] = set()
         if unread := await self._add_attachments(payloads_of_job(job), attached):
             self._unread[job.id] = unread
@@ -263,7 +284,7 @@ class ReferencedBlobs:
         found = blobs_of_code(state)
         self.note_owner(found, EVERYBODY)
         for data_set in state.data_sets.values():
-            self.note_owner([data_set.tree.digest], Owner(data_set.user) if data_set.user else EVERYBODY)
+            self.note_owner([data_set.tree.digest], Owner(data_set.user))
             found.add(data_set.tree.digest)
             self.short_lived.add(data_set.tree.digest)
         for schedule in list(state.schedules.values()):

@@ -22,6 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.blobs.service import BlobService
 from depalma.event_loop import Slices, sleep_aligned
@@ -41,6 +42,7 @@ from depalma.jobarchive.results import JobResults
 from depalma.jobarchive.search import JobQuery
 from depalma.model import JobView
 from depalma.model.accounting import JobUse
+from depalma.model.ports import ALL_USERS
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
@@ -201,10 +203,10 @@ class JobArchive:
             if old:
                 dropped_now = Dropped(max(old), max(old.values()), self._why[0])
                 await self._file.tidy(partial(_note_dropped, dropped_now))
-            known = await self._file.read(lambda database: database.ended([job.id for job in wanted]))
-            # The same id and end time mean the same record. A job that was retried has a new end time.
-            fresh = [job for job in wanted if known.get(job.id) != job.finished_at]
-            ids.update(job.id for job in wanted if job.is_final and known.get(job.id) == job.finished_at)
+            known = await self._file.read(partial(_ends_and_readers, [job.id for job in wanted]))
+            # A record is out of date if its job was retried, and so has a new end time, or has got other readers.
+            fresh = [job for job in wanted if known.get(job.id) != (job.finished_at, job.spec.readers)]
+            ids.update({job.id for job in wanted} - {job.id for job in fresh})
             for part in parts(fresh, _WRITE_AT_ONCE):
                 batch = await self._raw(part)
                 results = await self._results_of(part)
@@ -362,7 +364,7 @@ class JobArchive:
             return None
         if job in self._unpacked:
             self._unpacked.move_to_end(job)
-            return self._unpacked[job]
+            return self._job_with_lasting_readers(self._unpacked[job])
         await self._settle()
 
         def look(database: Database) -> Job | None:
@@ -378,7 +380,22 @@ class JobArchive:
             self._unpacked[job] = found
             if len(self._unpacked) > _UNPACKED:
                 self._unpacked.popitem(last=False)
-        return found
+        return found and self._job_with_lasting_readers(found)
+
+    def _lasting_readers(self, readers: tuple[str, ...], finished_at: float | None) -> tuple[str, ...]:
+        """Returns those readers of an archived job who have been users since it ended.
+
+        Records never change, so they still name a removed user. Whoever gets that name later is somebody else.
+        """
+        users, end = self._state().users.by_name, finished_at or 0.0
+        return tuple(name for name in readers if name == ALL_USERS or (name in users and users[name].created_at <= end))
+
+    def _job_with_lasting_readers(self, job: Job) -> Job:
+        job.change_spec({"readers": self._lasting_readers(job.spec.readers, job.finished_at)})
+        return job
+
+    def _with_lasting_readers[T: (JobView, JobResults)](self, job: T) -> T:
+        return replace(job, readers=self._lasting_readers(job.readers, job.finished_at)) if job.readers else job
 
     async def results(self, jobs: Sequence[int]) -> dict[int, JobResults]:
         """Returns the arguments and last values of those of the jobs that are here. Errors: ArchivePaused."""
@@ -398,11 +415,12 @@ class JobArchive:
         await self._file.read(look)
         for job, error in bad.items():
             await self._drop_damaged([job], error)
-        return found
+        return {job: self._with_lasting_readers(results) for job, results in found.items()}
 
     async def views(self, wanted: JobQuery, before: int, limit: int) -> tuple[list[JobView], int]:
         """Returns jobs, newest first, and the lowest id that was searched (0: all). Errors: ArchivePaused."""
-        return await self._search(wanted, before, limit, records.view)
+        views, looked_to = await self._search(wanted, before, limit, records.view)
+        return list(map(self._with_lasting_readers, views)), looked_to
 
     async def uses(self, wanted: JobQuery, before: int, limit: int) -> tuple[list[JobUse], int]:
         """Returns accounting rows, newest first, and the lowest id that was searched (0: all).
@@ -422,7 +440,8 @@ class JobArchive:
         """Returns the views of those of the jobs that are in the archive. Errors: ArchivePaused."""
         if not jobs:
             return []
-        return await self._file.read(lambda database: list(_shown(database.heads(jobs), records.view, {})))
+        views = await self._file.read(lambda database: list(_shown(database.heads(jobs), records.view, {})))
+        return list(map(self._with_lasting_readers, views))
 
     async def unfinished_at(self, at: float, limit: int) -> list[Job]:
         """Returns up to `limit` jobs that may have had a task running at a moment. Errors: ArchivePaused."""
@@ -500,6 +519,11 @@ class JobArchive:
             before = moment(self._dropped.before)
             return f"jobs that finished before {before} are no longer kept ({self._dropped.why})"
         return f"it finished, and the archive of {self.master_id} does not have it"
+
+
+def _ends_and_readers(jobs: Sequence[int], database: Database) -> dict[int, tuple[float | None, tuple[str, ...]]]:
+    """Returns the end time and the readers of those of the jobs that have a sound record."""
+    return {view.id: (view.finished_at, view.readers) for view in _shown(database.heads(jobs), records.view, {})}
 
 
 def _pack_into(raws: list[RawRecord], results: dict[int, JobResults], database: Database) -> None:

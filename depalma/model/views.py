@@ -139,6 +139,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     waits_for_storage: bool = False  #: it cannot end until stored data is removed; `reason` says why
     is_cancelled: bool = False  #: as a whole, although tasks of it may still be on hosts
     starts_at: float | None = None  #: the time that it waits for, if that is why it waits
+    readers: tuple[str, ...] = ()  #: the users, or `all`, whom its user lets read it
     # The rest is not in lists of jobs, nor in the answer to a wait for a job that has not ended.
     asked: Asked | None = None
     advice: tuple[Advice, ...] = ()  #: after a failure

@@ -124,6 +124,7 @@ _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.ResumeJobs: job_control.resume_jobs,
     commands.AddDataSet: data_sets.add_data_set,
     commands.RemoveDataSet: data_sets.remove_data_set,
+    commands.SetDataSet: data_sets.set_data_set,
     commands.AddSchedule: schedules.add_schedule,
     commands.RemoveSchedule: schedules.remove_schedule,
     commands.TickSchedule: schedules.tick_schedule,

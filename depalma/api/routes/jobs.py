@@ -47,6 +47,7 @@ from depalma.scheduler.forecast import start_lines
 from depalma.scheduler.foreign_load import busy_lines
 from depalma.scheduler.preemption import ending_lines
 from depalma.state.commands import AddTasks, CancelJobs, CloseJob, SubmitJob
+from depalma.state.handlers.readers import readers_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.deadlocks import deadlock_of
 from depalma.state.queries.explanation import why as explain_waiting
@@ -167,7 +168,7 @@ async def try_spec(
     (spec,) = await with_settled_directories(api, [spec])
     await services.barrier()
     spec = spec_as_stored(await spec_with_data_versions(api, spec), api.state)
-    if wrong := jobs_after_problem(api.state, spec):
+    if wrong := jobs_after_problem(api.state, spec) or readers_problem(api.state, spec.readers):
         raise Problem(wrong.code, wrong.message)
     quotes = Quotes(job=True, code_log=api.caller.reads_all)
     work = trial_in_steps(

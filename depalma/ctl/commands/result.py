@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import failures, ids
 from depalma.ctl.command import command
@@ -195,6 +196,7 @@ def _get_files(
                 raise
             note_missing(task["id"], error)  # The hosts of other tasks may still be in reach.
     if not rows and is_complete:
+        session.run(job_reports.check_reader(job))
         where = f"job {job}" if index is None else f"task {job}.{index}"
         why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"
         if view["state"] == "running":

@@ -13,7 +13,7 @@ from depalma import errors
 from depalma.model.releases import RELEASE, release_name
 from depalma.state.commands.base import LogCommand
 from depalma.state.commands.code import AckCode, AddCode, FailCode, LagCode
-from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet
+from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
 from depalma.state.commands.environments import FailQueuedTasks, NoteEnvironments
 from depalma.state.commands.hosts import (
     AddHost,
@@ -167,6 +167,7 @@ __all__ = [
     "RetryJobs",
     "RevokeHost",
     "RevokeTokens",
+    "SetDataSet",
     "SetGroup",
     "SetHost",
     "SetHostUser",
@@ -261,6 +262,7 @@ AnyLogCommand = (
     | LagCode
     | AddDataSet
     | RemoveDataSet
+    | SetDataSet
     | AddSchedule
     | RemoveSchedule
     | TickSchedule

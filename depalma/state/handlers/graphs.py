@@ -9,6 +9,7 @@ import msgspec
 from depalma.model import Dependency, JobSpec
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, SubmitGraph
+from depalma.state.handlers.readers import readers_problem
 from depalma.state.handlers.submissions import create
 from depalma.state.handlers.validation import bad_field, spec_problem
 from depalma.state.queue.dependencies import begin, each_problem
@@ -91,6 +92,7 @@ def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[L
             message = f"{job_label(specs, place)}: after: there is no job {unknown} (or it is no longer kept)"
             return LogCommandRejected("unknown_job", message)
         wrong = each_problem(spec, lambda job: specs[-1 - job] if job < 0 else state.jobs[job].spec)
+        wrong = wrong or readers_problem(state, spec.readers)
         wrong = wrong or (yield from sources_problem(state, spec, spec.sources, spec.count, earlier))
         if wrong:
             return _within(specs, place, wrong)

@@ -9,6 +9,7 @@ from depalma.model import MAX_TASKS, JobSpec
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, ForgetJobs, LogCommandRejected, SubmitJob
 from depalma.state.commands.outcomes import no_such_job
+from depalma.state.handlers.readers import readers_problem
 from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import exempt_jobs
@@ -34,7 +35,7 @@ def submit_job(state: ClusterState, command: SubmitJob) -> Steps[Applied | LogCo
 
 def _submission_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejected | None:
     """Refuses a spec that could never run, or that names code or jobs which are not there."""
-    if wrong := spec_problem(spec):
+    if wrong := spec_problem(spec) or readers_problem(state, spec.readers):
         return wrong
     if not -1 <= spec.code_index <= state.code_index:
         return bad_field("code_index", spec.code_index, f"-1 (newest) to {state.code_index}")

@@ -8,7 +8,7 @@ KINDS: Final = (
     "backup.failed",
     "cluster.restored",
     "code.acknowledged", "code.added", "code.caught_up", "code.kicked", "code.lagging",
-    "data.added", "data.removed",
+    "data.added", "data.changed", "data.removed",
     "group.changed",
     "host.added", "host.changed", "host.drained", "host.draining", "host.invited", "host.joined", "host.lost",
     "host.making_way", "host.owner_left", "host.owner_returned", "host.recovered", "host.removed", "host.removing",

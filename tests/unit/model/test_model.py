@@ -143,6 +143,7 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.AddDataSet("r", "n", "ann", Payload(digest="a" * 64, size_bytes=9), 1, 2, 1.0),
         commands.RemoveJobs("r", (1,), 1.0, "ann"),
         commands.RemoveDataSet("r", "n", "ann", 1.0),
+        commands.SetDataSet("r", "n", "ann", ("bob",), 1.0),
         commands.TickSchedule("n", 2.0, 3.0, True, 2.5),
         commands.AddWebhook("r", "w", "http://a/", ("*",), (1,), ("t",), ("u",), "s", 2, 1.0, "ann"),
         commands.SetWebhook("r", "w", 1.0, "http://a/", ("*",), (1,), ("t",), ("u",), "s", 2, "ann"),
@@ -178,7 +179,7 @@ def test_every_command_survives_its_encoding():
 def test_tags_of_commands_stay():
     """A log may hold any of them; one that goes or changes its meaning needs a step in upgrades/log_entries.py."""
     assert sorted(str(kind.__struct_config__.tag) for kind in get_args(commands.AnyLogCommand)) == [
-        "code.ack", "code.add", "code.fail", "code.lag", "data.add", "data.remove",
+        "code.ack", "code.add", "code.fail", "code.lag", "data.add", "data.remove", "data.set",
         "group.add", "group.remove", "group.set",
         "host.add", "host.drain", "host.invite", "host.join", "host.lost", "host.note_cards",
         "host.note_copies", "host.note_environments",

@@ -138,6 +138,8 @@ class JobMakers:
         name, user = rng.choice(["images", "images", "bad name"]), rng.choice(["ann", "ann", "ann", ""])
         if rng.random() < 0.4:
             return c.RemoveDataSet(self.request(), name, user, now)
+        if rng.random() < 0.3:
+            return c.SetDataSet(self.request(), name, user, rng.choice([(), ("all",), ("ann",), ("bob", "all")]), now)
         return c.AddDataSet(
             self.request(), name, user, Manifest.of([(bytes(32), rng.randint(1, 3))]).payload, 1, 2, now
         )

@@ -92,7 +92,7 @@ def test_keeping_wins_against_a_leader_that_has_already_chosen(bench):
     source = run(bench, model=True)
     job = run(bench, model=True, after=taking(source))
     forget = c.ForgetJobs((source, job), bench.now, "the store needed room")
-    assert "give it alone" in bench.refused(setting(bench, job, keep=True, cpus=2.0)).message
+    assert "give nothing else" in bench.refused(setting(bench, job, keep=True, cpus=2.0)).message
     assert bench.ok(setting(bench, job, keep=True)) == (job,)
     bench.check_snapshot()
     assert bench.ok(forget) == ()

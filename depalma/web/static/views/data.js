@@ -6,7 +6,7 @@ import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
 import { ctl } from "../core/text.js";
-import { ActionButton, removal } from "../parts/actions.js";
+import { ActionButton, choiceOfReaders, removal } from "../parts/actions.js";
 import { removeJob } from "../parts/job-removal.js";
 import { Card, hostLink, jobLink, loaded, Page, when } from "../parts/layout.js";
 import { Meter } from "../parts/state.js";
@@ -20,6 +20,18 @@ const remove = ({ name, user }) => ({
   command: () => ctl("data", "rm", name),
   run: () => call("DELETE", path`/v1/data/${name}`),
 });
+
+const setReaders = ({ name, readers }) =>
+  choiceOfReaders(`the data set ${name}`, {
+    readers,
+    about: "They may download it and use it in their jobs, and its later versions too.",
+    words: ["data", "set", name],
+    save: (names) => call("PATCH", path`/v1/data/${name}`, { readers: names }),
+  });
+
+const actionsOf = (data) => html`
+  <div class="row"><${ActionButton} action=${setReaders(data)}>Readers<//><${ActionButton} action=${remove(data)} /></div>
+`;
 
 function hostsOf({ hosts }) {
   if (!hosts.length) return NOTHING;
@@ -86,12 +98,10 @@ export default function DataSets({ me }) {
     { title: "Files", class: "figure minor", cell: (data) => number(data.files) },
     { title: "Size", class: "figure", cell: (data) => size(data.size_bytes) },
     { title: "User", class: "minor muted", cell: (data) => data.user || NOTHING },
+    { title: "Readers", class: "named", cell: (data) => data.readers.join(", ") || NOTHING },
     { title: "Added", class: "named", cell: (data) => when(data.added_at) },
     { title: "Hosts", class: "fill named", cell: hostsOf },
-    me.submits && {
-      title: "Actions",
-      cell: (data) => me.owns(data) && html`<${ActionButton} action=${remove(data)} />`,
-    },
+    me.submits && { title: "Actions", cell: (data) => me.owns(data) && actionsOf(data) },
   ];
   const empty = html`No data sets yet. Add one with <code>depalmactl data add NAME DIR</code>.`;
   const show = ({ data_sets }) => html`
