@@ -132,6 +132,12 @@ class AuditViewJson(TypedDict, total=False):
     detail: str
 
 
+class BackupGapJson(TypedDict, total=False):
+    text: str
+    blobs: int
+    is_failure: bool
+
+
 class BackupViewJson(TypedDict, total=False):
     every_s: float
     age_s: float | None
@@ -139,6 +145,8 @@ class BackupViewJson(TypedDict, total=False):
     copy_to: str
     copy_age_s: float | None
     copy_problem: str
+    gap: BackupGapJson | None
+    copy_gap: BackupGapJson | None
 
 
 class BlobStoredJson(TypedDict, total=False):
@@ -272,6 +280,7 @@ class DataSetViewJson(TypedDict, total=False):
     size_bytes: int
     added_at: float
     user: str
+    readers: list[str]
     hosts: list[str]
 
 
@@ -710,6 +719,7 @@ class IsolationJson(TypedDict, total=False):
     is_root: bool
     keys: list[str]
     weaker_method: str
+    refuses_personal_jobs: bool
 
 
 class JobAddedJson(TypedDict, total=False):
@@ -865,6 +875,7 @@ class JobSpecJson(TypedDict, total=False):
     calls_per_worker: int
     unreadable_stdin: bool
     is_array: bool
+    readers: list[str]
 
 
 class JobUsageJson(TypedDict, total=False):
@@ -941,6 +952,7 @@ class JobViewJson(TypedDict, total=False):
     waits_for_storage: bool
     is_cancelled: bool
     starts_at: float | None
+    readers: list[str]
     asked: AskedJson | None
     advice: list[AdviceJson]
     command_line: str
