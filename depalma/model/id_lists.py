@@ -11,13 +11,18 @@ MAX_RANGE = 100_000
 _RANGE = r"([0-9]{1,18})(?:[-–]|\.\.)([0-9]{1,18})"
 
 
+def split_ids(text: str) -> list[str]:
+    """Returns the entries of a list of ids as they are written."""
+    return re.findall(r"[^\s,;\ufeff]+", text)
+
+
 def parse_ids(text: str) -> list[str]:
     """Returns the entries of a list such as `3,4 7-9 last`, with ranges written out.
 
     What else an entry may be (`last`, `42.7`, `42:fail`) is for the caller to check. Errors: ValueError.
     """
     found: list[str] = []
-    for entry in re.findall(r"[^\s,;\ufeff]+", text):
+    for entry in split_ids(text):
         match = re.fullmatch(_RANGE, entry)
         if not match:
             found.append(entry)

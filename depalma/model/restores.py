@@ -21,6 +21,8 @@ class Restore(Struct, frozen=True, array_like=True, gc=False):
     first_job: int  #: the first one that can have been submitted since
     #: When the first host came back. Masters are restored one by one, so they cannot agree on an earlier time.
     at: float | None = None
+    #: The first and last of the job ids that each restore has skipped. Release 0.6 did not record them.
+    skipped: tuple[tuple[int, int], ...] = ()
 
     def after(self, seconds: float) -> float:
         """Returns the time `seconds` after the first host came back from the restore; infinity while none has."""

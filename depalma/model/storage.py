@@ -116,3 +116,4 @@ class JobsRemoved(Struct, frozen=True, omit_defaults=True):
     freed_bytes: int  #: each blob once, however many copies it had, and the files that were left on hosts
     shared_bytes: int  #: what stays, because other jobs, schedules or data sets have it too
     kept: tuple[int, ...] = ()  #: those of `removed` that have `--keep`, or that such a job has read
+    spared: tuple[int, ...] = ()  #: such jobs that were only selected, as by a range, and so are not removed

@@ -21,6 +21,7 @@ from depalma.model import JobView
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
 from depalma.state.queries.views import job_view
+from depalma.state.snapshot.new_cluster import was_submitted
 
 _KEEP = BodyDecoder(KeepRequest)
 _CURVES = BodyDecoder(Cursor)
@@ -35,13 +36,19 @@ class ForgottenJob(Problem):
 
 
 def as_forgotten(api: Api, problem: Problem) -> Problem:
-    """Turns the problem `unknown_job` into ForgottenJob if the job once existed; returns other problems unchanged.
+    """Makes a problem about a missing job say whether it is forgotten, or lost by a restore. Others are unchanged.
 
-    The state refuses a log command for a forgotten job just as for a job that never existed.
+    The state refuses a log command for such a job just as for a job that never existed.
     """
-    if problem.code != "unknown_job" or not 0 < problem.job < api.state.next_job:
+    job, restore = problem.job, api.state.restore
+    if problem.code not in ("unknown_job", "job_gone") or not 0 < job < api.state.next_job:
         return problem
-    return ForgottenJob(problem.job, "it finished and can no longer be changed")
+    if not was_submitted(api.state, job):
+        why = "the cluster was restored to an earlier state; if the job was submitted after that, submit it again"
+        return Problem("unknown_job", f"there is no job {job}: {why}")
+    if restore is not None and not restore.skipped and job < restore.first_job:  # a restore of release 0.6
+        return ForgottenJob(job, "it has ended, or was lost when the cluster was restored, if it ever existed")
+    return problem if problem.code == "job_gone" else ForgottenJob(job, "it finished and can no longer be changed")
 
 
 def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Awaitable[web.StreamResponse]]) -> Handler:

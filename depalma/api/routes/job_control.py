@@ -30,6 +30,7 @@ from depalma.state.commands import (
 )
 from depalma.state.handlers.job_changes import was_cancelled
 from depalma.state.queries.never_starts import never_warnings
+from depalma.state.snapshot.new_cluster import was_submitted
 from depalma.upgrades.stored_names import spec_as_stored
 
 #: Jobs of one request.
@@ -160,7 +161,7 @@ def _check_keeping(api: Api, wanted: JobsToSet | JobsToRetry) -> None:
         return
     for number in wanted.jobs:
         job = api.state.jobs.get(number)
-        if job is None and 0 < number < api.state.next_job:
+        if job is None and was_submitted(api.state, number):
             raise Problem("no_longer_kept", f"job {number} cannot be kept any more: its files have been deleted")
         if job is not None and not api.caller.owns(job):
             raise refusal(f"job {number} is not yours, so you may not change whether it is kept")

@@ -16,11 +16,13 @@ from depalma.model.storage import JobsRemoved
 from depalma.state.commands import RemoveJobs
 from depalma.state.handlers.job_removal import removal_problem
 from depalma.state.queries.lasting_jobs import kept_with_sources
+from depalma.state.snapshot.new_cluster import was_submitted
 from depalma.state.steps import listed
 
 
 class JobsToRemove(Struct, frozen=True, forbid_unknown_fields=True):
-    jobs: tuple[int, ...]
+    jobs: tuple[int, ...] = ()  #: named one by one, and so removed even if they are kept
+    unless_kept: tuple[int, ...] = ()  #: further jobs, of a range or a search; kept ones and their sources are spared
     by: str = ""
     dry_run: bool = False  #: only say what would be freed
 
@@ -29,43 +31,50 @@ _WANTED = BodyDecoder(JobsToRemove)
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes what all named jobs have stored, or nothing if one of them is refused."""
+    """Removes what the jobs have stored, or nothing if one of them is refused."""
     wanted: JobsToRemove = await api.parsed(request, _WANTED)
-    blobs, jobs = api.services.blobs, await _removable_jobs(api, wanted.jobs)
-    left = (await blobs.copies.file_sizes()).left_bytes
-    own, shared = await blobs.referenced.split_by_sharing(set(jobs))
-    freed_bytes = sum(await in_slices(listed(map(blobs.ledger.size, own)))) + sum(left.get(job, 0) for job in jobs)
-    shared_bytes = sum(await in_slices(listed(map(blobs.ledger.size, shared))))
+    blobs, jobs = api.services.blobs, await _own_jobs(api, (*wanted.jobs, *wanted.unless_kept))
+    unless_kept = tuple(sorted(set(jobs).difference(wanted.jobs)))
     kept = await in_slices(kept_with_sources(api.state))
+    going = sorted(set(jobs) - kept.intersection(unless_kept))
+    if wrong := await in_slices(removal_problem(api.state, going)):
+        raise Problem(wrong.code, wrong.message, job=wrong.job)
+    left = (await blobs.copies.file_sizes()).left_bytes
+    own, shared = await blobs.referenced.split_by_sharing(set(going))
+    freed_bytes = sum(await in_slices(listed(map(blobs.ledger.size, own)))) + sum(left.get(job, 0) for job in going)
+    shared_bytes = sum(await in_slices(listed(map(blobs.ledger.size, shared))))
     if wanted.dry_run or not jobs:
-        removed = tuple(job.id for job in map(api.state.jobs.get, jobs) if job and not job.removed)
-    else:
-        applied = await api.execute(RemoveJobs(idempotency_key(request), jobs, now(), wanted.by))
+        removed = _not_removed(api, going)
+    else:  # The state decides again what is spared, since a job may become kept in the meantime.
+        applied = await api.execute(RemoveJobs(idempotency_key(request), jobs, now(), wanted.by, unless_kept))
         assert isinstance(applied.value, tuple | list)
         removed = tuple(applied.value)
         await blobs.freeing.free_now()
         await blobs.copies.remove_left_files(blobs.referenced.removed_jobs())
+    spared = _not_removed(api, sorted(set(unless_kept).difference(removed)))
     return api.reply(
-        request, JobsRemoved(removed, freed_bytes, shared_bytes, tuple(sorted(kept.intersection(removed))))
+        request, JobsRemoved(removed, freed_bytes, shared_bytes, tuple(sorted(kept.intersection(removed))), spared)
     )
 
 
-async def _removable_jobs(api: Api, named: tuple[int, ...]) -> tuple[int, ...]:
-    """Checks that the caller may remove the jobs. Returns their ids without archived jobs, whose blobs are gone.
+def _not_removed(api: Api, jobs: list[int]) -> tuple[int, ...]:
+    return tuple(job.id for job in map(api.state.jobs.get, jobs) if job and not job.removed)
+
+
+async def _own_jobs(api: Api, given: tuple[int, ...]) -> tuple[int, ...]:
+    """Checks that the jobs are the caller's. Returns their ids without archived jobs, whose blobs are gone.
 
     Errors: Problem.
     """
-    if not 0 < len(named) <= MAX_PAGE:
-        raise bad_field("jobs", f"{len(named)} ids", f"1 to {MAX_PAGE} in one request")
+    if not 0 < len(given) <= MAX_PAGE:
+        raise bad_field("jobs", f"{len(given)} ids", f"1 to {MAX_PAGE} in one request")
     await api.services.barrier()
     state = api.state
-    jobs = tuple(job for job in dict.fromkeys(named) if job in state.jobs or not 0 < job < state.next_job)
+    jobs = tuple(job for job in dict.fromkeys(given) if job in state.jobs or not was_submitted(state, job))
     for job in filter(None, map(state.jobs.get, jobs)):
         # Unlike a cancellation, this cannot be undone, so the setting `others` does not extend it to other users.
         if not api.caller.owns(job):
             raise refusal(f"job {job.id} is not yours, so you may not remove it; ask its user or an administrator")
-    if wrong := await in_slices(removal_problem(state, jobs)):
-        raise Problem(wrong.code, wrong.message, job=wrong.job)
     return jobs
 
 

@@ -101,13 +101,16 @@ class JobMethods:
         return sorted(cancelled.union((yield from job_control.cancel(whole)) if whole else ()))
 
     @api_method
-    def remove_jobs(self, *jobs: int | str | HasId, dry_run: bool = False) -> ApiCall[JobsRemoved]:
+    def remove_jobs(self, *jobs: int | str | HasId | range, dry_run: bool = False) -> ApiCall[JobsRemoved]:
         """Frees the inputs, files, results and checkpoints of ended jobs. Their records and their logs stay.
 
-        With `dry_run` it only says what it would free.
+        A `range` of ids spares kept jobs and those that they have read, and the answer lists them as `spared`. With
+        `dry_run` it only says what it would free.
         Errors: Rejected (unknown_job, not_finished, job_needed, not_authorised), and nothing is removed.
         """
-        return decoded((yield from job_control.remove((yield from find_ids(jobs)), dry_run=dry_run)), JobsRemoved)
+        named = yield from find_ids(job for job in jobs if not isinstance(job, range))
+        in_ranges = [job for given in jobs if isinstance(given, range) for job in given]
+        return decoded((yield from job_control.remove(named, in_ranges, dry_run=dry_run)), JobsRemoved)
 
     @api_method
     def compare(

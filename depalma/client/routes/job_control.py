@@ -43,9 +43,10 @@ def change_found(action: str, search: Mapping[str, str], newest: int) -> ApiCall
     return send("POST", "/v1/jobs/bulk", {"action": action, "search": search, "newest": newest, "by": login_name()})
 
 
-def remove(jobs: Sequence[int], *, dry_run: bool = False) -> ApiCall[JobsRemovedJson]:
-    """Frees what ended jobs have stored. With `dry_run` it only says what it would free."""
-    return send("POST", "/v1/jobs/remove", {"jobs": jobs, "by": login_name(), "dry_run": dry_run})
+def remove(jobs: Sequence[int], unless_kept: Sequence[int], *, dry_run: bool = False) -> ApiCall[JobsRemovedJson]:
+    """Frees what ended jobs have stored, but spares the kept ones of `unless_kept`. `dry_run` changes nothing."""
+    body = {"jobs": jobs, "unless_kept": unless_kept, "by": login_name(), "dry_run": dry_run}
+    return send("POST", "/v1/jobs/remove", body)
 
 
 def signal(job_id: int, indices: Sequence[int], name: str) -> ApiCall[TasksReachedJson]:

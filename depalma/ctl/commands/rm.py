@@ -3,44 +3,65 @@
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 import click
 
 from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
-from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.cancel import Targets
+from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, listed, size
 from depalma.ctl.session import CliSession
+from depalma.model.id_lists import split_ids
 
 _CONTENTS = "the files, results and checkpoints"
 
 
+class _Selection(Targets):
+    """A list of jobs, each with whether it is named itself, and not only by a range."""
+
+    def parse(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        targets, typed = super().parse(value, param, ctx), set(split_ids(value))
+        if any(index is not None for _, index in targets):
+            raise click.UsageError("rm removes whole jobs, not single tasks")
+        return [(job, job in typed) for job, _ in targets]
+
+
 @command("rm", examples=("depalmactl rm 42", "depalmactl rm 40-45 last", "depalmactl rm -y 1-500 -o json"))
 @click.option("-y", "--yes", is_flag=True, help="Do not ask at a terminal.")
-@click.argument("jobs", nargs=-1, required=True, type=Targets(), metavar="JOB…")
+@click.argument("jobs", nargs=-1, required=True, type=_Selection(), metavar="JOB…")
 @click.pass_obj
-def rm(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> None:
+def rm(session: CliSession, jobs: tuple[list[tuple[str, bool]], ...], yes: bool) -> None:
     """Free the files, results and checkpoints of ended jobs.
 
-    Their inputs go too, so they cannot be retried or copied. Their records and what they printed stay. If any job has
-    not ended, or an unfinished job needs it, nothing is removed. `usage --users` lists the largest jobs.
+    Their inputs go too, so they cannot be retried or copied. Their records and what they printed stay. A range spares
+    kept jobs and those that they have read; to remove such a job, name it. If any other job has not ended, or an
+    unfinished job needs it, nothing is removed. `usage --users` lists the largest jobs.
     """
-    targets = [target for argument in jobs for target in argument]
-    if any(index is not None for _, index in targets):
-        raise click.UsageError("rm removes whole jobs, not single tasks")
-    numbers = list(dict.fromkeys(ids.job_id(session, name) for name, _ in targets))
+    given = [(int(job), is_named) for argument in jobs for job, is_named in argument]
+    named = [job for job, is_named in given if is_named]
+    remove(session, named, [job for job, is_named in given if not is_named], yes=yes)
+
+
+def remove(session: CliSession, named: list[int], selected: list[int], *, yes: bool) -> None:
+    """Removes the named jobs, and the selected ones unless they are kept. Errors: Failure if that spares all."""
     if not yes and sys.stdin.isatty():
-        planned = session.run(job_control.remove(numbers, dry_run=True))
+        planned = session.run(job_control.remove(named, selected, dry_run=True))
         if planned["removed"]:
             owned = _with_owners(session, planned["removed"])
             question = f"Delete {_CONTENTS} of {owned}, to free {size(planned['freed_bytes'])}?"
             if kept := planned.get("kept"):
                 session.warn(f"--keep was meant to protect {_listed_jobs(kept)}")
             click.confirm(question, abort=True, err=True)
-    done = session.run(job_control.remove(numbers))
+    done = session.run(job_control.remove(named, selected))
+    if spared := done.get("spared", []):
+        said = f"spared {_listed_jobs(spared)}, which --keep protects; to remove one, name it: depalmactl rm JOB"
+        if set(spared) == {*named, *selected}:
+            raise Failure(said, exit_code=REFUSED, code="forbidden")
+        session.warn(said)
     if session.structured:
         show_value(session, done, [], key="removed")
         return
@@ -51,7 +72,7 @@ def rm(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> No
         )
     if done["shared_bytes"]:
         session.narrate(f"{size(done['shared_bytes'])} stay, because other jobs or data sets have them too")
-    if others := sorted(set(numbers).difference(done["removed"])):
+    if others := sorted({*named, *selected}.difference(done["removed"], spared)):
         session.narrate(f"already removed or archived: {listed(others, limit=20)}")
 
 

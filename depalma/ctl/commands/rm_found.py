@@ -5,25 +5,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-import click
-
 from depalma.client.login import login_name
-from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
 from depalma.client.routes import users as user_routes
-from depalma.ctl.commands.rm import rm
+from depalma.ctl.commands.rm import remove
 from depalma.ctl.failures import REFUSED, Failure
 from depalma.ctl.render.output import show_value
-from depalma.ctl.render.text_format import clean, count, listed
+from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
 
 
-def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -> None:
+def remove_found(session: CliSession, filters: Mapping[str, Any], *, yes: bool) -> None:
     """Removes the caller's jobs among those found, or those of `--user`. Errors: Failure if all are skipped.
 
     The shared token may remove anybody's results, and a forgotten `--me` could not be undone.
     """
-    session: CliSession = ctx.obj
     owners = _owners_by_job(session, filters)
     caller = session.run(user_routes.whoami())
     own_name = caller["name"] if caller["proven"] else login_name()
@@ -33,15 +29,8 @@ def remove_found(ctx: click.Context, filters: Mapping[str, Any], *, yes: bool) -
         if not jobs:
             raise Failure(skipped, exit_code=REFUSED, code="forbidden")
         session.warn(skipped)
-    if jobs and (kept := set(session.run(job_control.remove(jobs, dry_run=True)).get("kept", ()))):
-        named = f"{count(len(kept), 'job')} that --keep protects ({listed(sorted(kept), limit=10)})"
-        skipped = f"skipped {named}; to remove one, name it: depalmactl rm JOB"
-        jobs = [job for job in jobs if job not in kept]
-        if not jobs:
-            raise Failure(skipped, exit_code=REFUSED, code="forbidden")
-        session.warn(skipped)
     if jobs:
-        ctx.invoke(rm, jobs=([(str(job), None) for job in jobs],), yes=yes)
+        remove(session, [], jobs, yes=yes)
     elif session.structured:
         show_value(session, {"removed": [], "freed_bytes": 0, "shared_bytes": 0}, [], key="removed")
     else:

@@ -70,7 +70,7 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
     if action == "rm":
         from depalma.ctl.commands.rm_found import remove_found
 
-        remove_found(ctx, filters, yes=yes)
+        remove_found(session, filters, yes=yes)
         return
     found = _search_page(session, {"limit": 1, **wanted})
     if found["total"] and not yes and sys.stdin.isatty():

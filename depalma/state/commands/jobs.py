@@ -138,6 +138,7 @@ class RemoveJobs(LogCommand, frozen=True, tag="job.remove"):
     jobs: tuple[int, ...]
     at: float
     by: str = ""
+    unless_kept: tuple[int, ...] = ()  #: those of `jobs` that are spared if they are kept, or a kept job has read them
 
 
 class ForgetJobs(LogCommand, frozen=True, tag="job.forget"):

@@ -117,7 +117,7 @@ def host_up(state: ClusterState, command: HostUp) -> Steps[Applied | LogCommandR
     if awaits_first_agent(state) and release_of(command.facts.version) >= 4:
         state.hides_gpus = True
     if state.restore is not None and state.restore.at is None:
-        state.restore = Restore(state.restore.first_job, command.at)
+        state.restore = Restore(state.restore.first_job, command.at, state.restore.skipped)
     host.facts = command.facts
     if not command.facts.finds_cards:
         host.cards = ()

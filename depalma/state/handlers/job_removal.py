@@ -8,6 +8,7 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, RemoveJobs
 from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.validation import text_problem
+from depalma.state.queries.lasting_jobs import kept_with_sources
 from depalma.state.queue.sources import needed_jobs
 from depalma.state.steps import Steps
 
@@ -16,11 +17,13 @@ def remove_jobs(state: ClusterState, command: RemoveJobs) -> Steps[Applied | Log
     """Marks ended jobs as removed, which frees their files, results and checkpoints. If one is refused, all are."""
     if known := state.dedup.find("remove", command.request):
         return Applied(known.value, state.version)
-    wrong = text_problem("by", command.by) or (yield from removal_problem(state, command.jobs))
+    spared = (yield from kept_with_sources(state)).intersection(command.unless_kept) if command.unless_kept else set()
+    jobs = [job_id for job_id in command.jobs if job_id not in spared]
+    wrong = text_problem("by", command.by) or (yield from removal_problem(state, jobs))
     if wrong:
         return wrong
     removed = []
-    for job_id in command.jobs:
+    for job_id in jobs:
         job = state.jobs[job_id]
         if not job.removed:
             job.remove()

@@ -35,8 +35,9 @@ def begin_anew(state: ClusterState, reason: str) -> int:
     """
     at = state.events.records[-1].at if state.events.records else 0.0
     state.version += NUMBERS_JUMP
+    first_skipped, earlier = state.next_job, state.restore.skipped if state.restore else ()
     state.next_job = (state.next_job + JOBS_LOST_AT_MOST) // JOBS_ROUND * JOBS_ROUND + JOBS_ROUND + 1
-    state.restore = Restore(state.next_job)
+    state.restore = Restore(state.next_job, skipped=(*earlier, (first_skipped, state.next_job - 1)))
     state.events.next_index += NUMBERS_JUMP
     state.webhooks.jump(NUMBERS_JUMP, state.version)
     detail: Detail = {"reason": reason, "version": state.version, "next_job": state.next_job}
@@ -54,6 +55,12 @@ def begin_anew(state: ClusterState, reason: str) -> int:
     state.host_index.note(state.hosts, state.hosts)
     at_once(collect(state))
     return lost
+
+
+def was_submitted(state: ClusterState, job_id: int) -> bool:
+    """Returns whether this state has ever had a job of this id, which is so unless a restore has skipped the id."""
+    skipped = state.restore.skipped if state.restore else ()
+    return 0 < job_id < state.next_job and not any(first <= job_id <= last for first, last in skipped)
 
 
 def were_skipped(first_job: int, last_job: int) -> bool:

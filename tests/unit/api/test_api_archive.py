@@ -11,7 +11,10 @@ import pytest
 from depalma.blobs.service import master_token
 from depalma.config import Settings
 from depalma.jobarchive.peers import KEEP_PATH, RECORDS_PATH
+from depalma.model.restores import Restore
 from depalma.state.commands import ForgetJobs
+from depalma.state.snapshot import codec
+from depalma.state.snapshot.new_cluster import begin_anew
 from tests.unit.api.conftest import SECRETS, Bench
 
 
@@ -246,3 +249,28 @@ async def test_other_masters_answer_from_their_own_archive(bench: Bench) -> None
         assert isinstance(answer, aiohttp.ClientResponse)
         assert answer.headers["Depalma-Master"] == "m1"
         assert len((await answer.json())["jobs"]) == 1
+
+
+async def test_a_job_that_a_restore_has_lost_is_not_said_to_have_finished(bench: Bench) -> None:
+    state = bench.master.state
+    bench.submit()
+    for host in ("h1", "h2"):
+        begin_anew(state, "restored")
+        bench.host_up(host)
+        bench.submit()
+    state = bench.master.machine.state = codec.decode(bench.master.machine.snapshot())[0]
+    for job in (2, 5000, 1_000_002, 2_000_000):
+        for problem in (
+            await bench.get(f"/v1/jobs/{job}", 404),
+            await bench.get(f"/v1/tasks/{job}.0", 404),
+            await bench.get(f"/v1/ranking?jobs={job}", 404),
+            await bench.post("/v1/jobs/cancel", {"jobs": [job]}, 404),
+            await bench.post("/v1/jobs/remove", {"jobs": [job]}, 404),
+            await bench.post("/v1/jobs/set", {"jobs": [job], "changes": {"keep": True}}, 404),
+        ):
+            assert problem["code"] == "unknown_job"
+            assert problem["detail"].startswith(f"there is no job {job}: the cluster was restored")
+    assert (await bench.get("/v1/jobs/2000002", 404))["detail"] == "there is no job 2000002"
+
+    state.restore = Restore(2_000_001)  # as release 0.6 has stored it
+    assert "or was lost when the cluster was restored" in (await bench.get("/v1/jobs/2", 404))["detail"]

@@ -38,7 +38,7 @@ class JobMakers:
     def forget(self) -> c.AnyLogCommand:
         jobs = tuple(self.job_id() for _ in range(self.rng.randint(0, 2)))
         if self.rng.random() < 0.3:
-            return c.RemoveJobs(self.request(), jobs, self.bench.now)
+            return c.RemoveJobs(self.request(), jobs, self.bench.now, unless_kept=jobs[1:])
         return c.ForgetJobs(jobs, self.bench.now)
 
     def after(self) -> tuple[Dependency, ...]:
