@@ -220,7 +220,7 @@ class LimitToSet(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class QuotaToSet(Struct, frozen=True, forbid_unknown_fields=True):
-    most: dict[str, float]  #: of slots, gpus, memory_bytes, and resources; what is not named is not limited
+    most: dict[str, float | None]  #: of slots, gpus, memory_bytes, and resources; null lifts a limit, the others stay
 
 
 class ShareToSet(Struct, frozen=True, forbid_unknown_fields=True):

@@ -88,7 +88,8 @@ def order_command(rng: Random, request: str, now: float) -> c.AnyLogCommand:
                 {},
                 {"a b": 1},
             ]
-            return c.SetQuota(request, kind, name, rng.choice([None, None, None, *wanted]), now)
+            lifted = rng.choice([None, (), ("slots",), ("gpus", "slots")])
+            return c.SetQuota(request, kind, name, rng.choice([None, None, None, *wanted]), now, lifted)
         case "limit":
             kind, name = rng.choice(
                 [("tag", "t"), ("tag", "u"), ("user", "*"), ("user", "ann"), ("group", "g"), ("host", "x")]

@@ -13,8 +13,9 @@ from depalma.model.policy_views import LimitView, OrderView, QuotaView, ShareVie
 from depalma.model.storage import STORAGE
 from depalma.state.commands import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.queue.concurrency_limits import KINDS
-from depalma.state.queue.quotas import Amounts, Holder
+from depalma.state.queue.quotas import Holder
 from depalma.state.queue.resource_requests import shown
+from depalma.upgrades.stored_names import as_stored
 
 _LIMIT = BodyDecoder(LimitToSet)
 _QUOTA = BodyDecoder(QuotaToSet)
@@ -22,13 +23,13 @@ _SHARE = BodyDecoder(ShareToSet)
 _ORDER = BodyDecoder(OrderChange)
 
 
-def _used(api: Api, holder: Holder) -> Amounts:
-    """Returns how much of each resource a user, tag or group with a quota is using, including storage."""
+def _quota_view(api: Api, holder: Holder) -> QuotaView:
+    """Returns the quota that holds for a user, tag or group, and how much of each resource it is using."""
     quotas = api.state.quotas
     used = {name: shown(name, number) for name, number in quotas.used.get(holder, {}).items()}
-    if STORAGE in quotas.most[holder]:
+    if STORAGE in quotas.of(holder):
         used[STORAGE] = api.services.blobs.ledger.of(holder).stored_bytes
-    return used
+    return QuotaView(kind=holder[0], name=holder[1], most=quotas.of(holder), used=used)
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
@@ -39,10 +40,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
         for kind in KINDS
         for name, limit in sorted(state.limits.of_kind(kind).items())
     ]
-    quotas = [
-        QuotaView(kind=kind, name=name, most=most, used=_used(api, (kind, name)))
-        for (kind, name), most in sorted(state.quotas.most.items())
-    ]
+    quotas = [_quota_view(api, holder) for holder in sorted(state.quotas.most)]
     at = now()
     users = [
         ShareView(
@@ -85,23 +83,28 @@ async def _limit(api: Api, request: web.Request, limit: int | None) -> web.Strea
 
 
 async def set_quota(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sets a quota; replaces all of an earlier one."""
+    """Sets or lifts the limits that the body names, and leaves the others."""
     wanted: QuotaToSet = await api.parsed(request, _QUOTA)
-    return await _quota(api, request, wanted.most)
+    most = {what: number for what, number in wanted.most.items() if number is not None}
+    return await _quota(api, request, most, tuple(what for what in wanted.most if what not in most))
 
 
 async def remove_quota(api: Api, request: web.Request) -> web.StreamResponse:
-    return await _quota(api, request, None)
+    return await _quota(api, request, None, None)
 
 
-async def _quota(api: Api, request: web.Request, most: dict[str, float] | None) -> web.StreamResponse:
-    """Sets the quota of the user, tag or group in the path. None removes it."""
+async def _quota(
+    api: Api, request: web.Request, most: dict[str, float] | None, lifted: tuple[str, ...] | None
+) -> web.StreamResponse:
+    """Changes the quota of the user, tag or group in the path, as `SetQuota` says. Replies with what holds then."""
     kind, name = request.match_info["kind"], request.match_info["name"]
     if kind not in KINDS:
         raise bad_field("kind", kind, ", ".join(KINDS))
-    applied = await api.execute(SetQuota(idempotency_key(request), kind, name, most, now()))
+    command = await as_stored(SetQuota(idempotency_key(request), kind, name, most, now(), lifted), api.state)
+    assert isinstance(command, SetQuota)
+    applied = await api.execute(command)
     await api.services.blobs.ledger.refresh()  # A tag or a group has an account only while it has a quota.
-    return api.reply(request, Empty(), version=applied.version)
+    return api.reply(request, _quota_view(api, (kind, command.name)), version=applied.version)
 
 
 async def set_share(api: Api, request: web.Request) -> web.StreamResponse:
@@ -122,9 +125,9 @@ ROUTES = (
     Route("DELETE", "/v1/limits/{kind}/{name}", Permission.ADMIN, remove_limit, Mode.WRITE, "Remove a limit",
           returns=Empty),
     Route("PUT", "/v1/quotas/{kind}/{name}", Permission.ADMIN, set_quota, Mode.WRITE,
-          "Limit the resources that tasks of a tag, a user or a group use together", body=_QUOTA, returns=Empty),
+          "Limit the resources that tasks of a tag, a user or a group use together", body=_QUOTA, returns=QuotaView),
     Route("DELETE", "/v1/quotas/{kind}/{name}", Permission.ADMIN, remove_quota, Mode.WRITE, "Remove a quota",
-          returns=Empty),
+          returns=QuotaView),
     Route("PUT", "/v1/shares/{user}", Permission.ADMIN, set_share, Mode.WRITE, "Set the weight of a user", body=_SHARE,
           returns=Empty),
 )  # fmt: skip

@@ -48,10 +48,11 @@ class SchedulingPolicyMethods:
         yield from policy_routes.set_limit(kind, name, limit)
 
     @api_method
-    def set_quota(self, kind: str, name: str, most: Mapping[str, float] | None) -> ApiCall[None]:
+    def set_quota(self, kind: str, name: str, most: Mapping[str, float | None] | None) -> ApiCall[None]:
         """Limits what the tasks of a `tag`, a `user` (`*`: each) or a `group` have at once, in the whole cluster, of
-        `slots`, `gpus`, `memory_bytes` and resources, and what they store (`storage_bytes`). None: no quota.
+        `slots`, `gpus`, `memory_bytes` and resources, and what they store (`storage_bytes`).
 
+        The limits that `most` does not name stay. `{"gpus": None}` lifts one, and None removes the whole quota.
         Errors: Rejected.
         """
         yield from policy_routes.set_quota(kind, name, most)

@@ -10,7 +10,7 @@ from depalma.client.routes.plain import get, send
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
-    from depalma.client.routes.json_types import OrderViewJson
+    from depalma.client.routes.json_types import OrderViewJson, QuotaViewJson
 
 
 def policy(*, consistency: str | None = None) -> ApiCall[OrderViewJson]:
@@ -30,8 +30,8 @@ def set_limit(kind: str, name: str, limit: int | None) -> ApiCall[object]:
     return send("DELETE", path) if limit is None else send("PUT", path, {"limit": limit})
 
 
-def set_quota(kind: str, name: str, most: Mapping[str, float] | None) -> ApiCall[object]:
-    """Limits the resources that a tag, user or group may use at once. None removes the quota."""
+def set_quota(kind: str, name: str, most: Mapping[str, float | None] | None) -> ApiCall[QuotaViewJson]:
+    """Sets some limits of a quota, or with None lifts them or all of it. Returns the quota that holds then."""
     path = f"/v1/quotas/{segment(kind)}/{segment(name)}"
     return send("DELETE", path) if most is None else send("PUT", path, {"most": dict(most)})
 

@@ -125,8 +125,9 @@ def order_quotas(session: CliSession) -> None:
     examples=(
         "depalmactl order quota user '*' slots=20 gpus=2    # what the tasks of each user take at once",
         "depalmactl order quota group render memory=256G",
-        "depalmactl order quota user '*' storage=200G",
-        "depalmactl order quota user ann none               # no quota any more",
+        "depalmactl order quota user '*' storage=200G        # the limits of slots and GPUs stay",
+        "depalmactl order quota user ann gpus=none          # lift one limit",
+        "depalmactl order quota user ann none               # no quota of her own any more",
     ),
 )
 @_KIND
@@ -136,28 +137,29 @@ def order_quotas(session: CliSession) -> None:
 def order_quota(session: CliSession, kind: str, name: str, amounts: tuple[str, ...]) -> None:
     """Limit the resources that a tag, user or group may use at once.
 
-    WHAT is slots, gpus, memory, storage, or a resource of the hosts. The new quota replaces the old one. What it does
-    not name is unlimited, except that a user then gets half of the store. Tasks that are already running continue.
+    WHAT is slots, gpus, memory, storage, or a resource of the hosts. Limits that you do not name stay, and WHAT=none
+    lifts one. A user's own quota begins as a copy of that of '*'. Without a limit of storage, a user gets half of the
+    store. Tasks that are already running continue.
     """
-    most = None if amounts == ("none",) else _amounts(session, amounts)
-    session.run(policy_routes.set_quota(kind, name, most))
+    changes = None if amounts == ("none",) else _amounts(session, amounts)
+    most = session.run(policy_routes.set_quota(kind, name, changes))["most"]
     if session.structured or session.output == "name":
-        show_value(session, {"kind": kind, "name": name, "most": most}, [], key="name")
-    message = "no quota" if most is None else f"at most {', '.join(amounts)} at once"
+        show_value(session, {"kind": kind, "name": name, "most": most or None}, [], key="name")
+    message = f"at most {_listed(most)} at once" if most else "no quota"
     session.narrate(f"{kind} {name}: {message}")
 
 
 def _is_size(session: CliSession, what: str, text: str) -> bool:
     """Returns whether the value of `what` in a quota is a size in bytes, and not a plain number."""
     # Without a unit, `storage` may also mean a countable resource of that name which hosts offer.
-    if what == "storage" and not text[-1:].isalpha():
+    if what == "storage" and (text == "none" or not text[-1:].isalpha()):
         return not any(what in host["resources"] for host in session.run(host_routes.hosts()))
     return what in _SIZES
 
 
-def _amounts(session: CliSession, entries: tuple[str, ...]) -> dict[str, float]:
+def _amounts(session: CliSession, entries: tuple[str, ...]) -> dict[str, float | None]:
     """Parses the `WHAT=N` entries of a quota into amounts under their names in the API. Errors: click.BadParameter."""
-    most: dict[str, float] = {}
+    most: dict[str, float | None] = {}
     for entry in entries:
         what, _, text = entry.partition("=")
         is_size = _is_size(session, what, text)
@@ -165,12 +167,12 @@ def _amounts(session: CliSession, entries: tuple[str, ...]) -> dict[str, float]:
         if name in most:
             raise click.BadParameter(f"{entry!r}: {what} is given twice", param_hint="'WHAT=N…|none'")
         try:
-            number = parse_size(text) if is_size else float(text)
-            if not isfinite(number):
+            number = None if text == "none" else parse_size(text) if is_size else float(text)
+            if not isfinite(number or 0):
                 raise ValueError
             most[name] = number
         except ValueError:
-            allowed = "WHAT=NUMBER, such as slots=20, gpus=2 or memory=64G"
+            allowed = "WHAT=NUMBER, such as slots=20, memory=64G or gpus=none"
             raise click.BadParameter(f"{entry!r} is not {allowed}", param_hint="'WHAT=N…|none'") from None
     return most
 

@@ -25,6 +25,9 @@ class SetQuota(LogCommand, frozen=True, tag="order.quota"):
     name: str
     most: dict[str, float] | None  #: `storage_bytes` among them is enforced by the leader (blobs/admission.py)
     at: float
+    #: With a tuple, the quota that holds so far is changed: these limits go, and those that `most` does not name stay.
+    #: None, as in the logs of releases before 0.7, replaces it.
+    lifted: tuple[str, ...] | None = None
 
 
 class SetShare(LogCommand, frozen=True, tag="order.share"):

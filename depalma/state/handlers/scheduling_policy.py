@@ -8,7 +8,7 @@ from depalma.state.commands import Applied, LogCommandRejected, SetLimit, SetQuo
 from depalma.state.event_log import Detail
 from depalma.state.handlers.validation import MAX_RESOURCES, bad_field, range_problem, resources_problem
 from depalma.state.printable_text import is_plain
-from depalma.state.queue.concurrency_limits import KINDS
+from depalma.state.queue.concurrency_limits import EVERYBODY, KINDS
 from depalma.state.queue.quotas import SLOTS, holders_of
 from depalma.state.queue.resource_requests import GPUS, MEMORY
 from depalma.state.steps import Steps
@@ -51,16 +51,24 @@ def set_limit(state: ClusterState, command: SetLimit) -> Steps[Applied | LogComm
 
 
 def set_quota(state: ClusterState, command: SetQuota) -> Steps[Applied | LogCommandRejected]:
-    """Replaces or removes a whole quota. Running tasks stay, even if they exceed it."""
+    """Changes, replaces or removes a quota. Running tasks stay, even if they exceed it."""
     if known := state.dedup.find("set_quota", command.request):
         return Applied(known.value, state.version)
     kind, name, most = command.kind, command.name, command.most
     if kind not in KINDS:
         return bad_field("kind", kind, ", ".join(KINDS))
-    wrong = _name_problem(name) or (_amounts_problem(most) if most is not None else None)
+    lifted = dict.fromkeys(command.lifted or (), 0.0)
+    wrong = _name_problem(name) or (_amounts_problem(lifted | most) if most is not None else None)
     if wrong:
         return wrong
     quotas, holder = state.quotas, (kind, name)
+    if most is not None and command.lifted is not None:
+        most = {what: number for what, number in quotas.of(holder).items() if what not in lifted} | most
+        if most and (wrong := _amounts_problem(most)):
+            return wrong
+        # An empty quota stays only where it exempts a user from that of `*`.
+        if not most and not (kind == "user" and name != EVERYBODY and ("user", EVERYBODY) in quotas.most):
+            most = None
     if most is None and holder not in quotas.most:
         return LogCommandRejected("unknown_quota", f"there is no quota of {kind} {name}")
     if holder not in quotas.most and len(quotas.most) >= MAX_LIMITS:

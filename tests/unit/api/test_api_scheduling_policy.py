@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
+
+from depalma.state.commands import SetQuota
+from tests.unit.api.test_option_paths import Lab, lab
+
+__all__ = ["lab"]
 
 SPEC: dict[str, Any] = {"kind": "command", "argv": ["true"], "user": "ann"}
 
@@ -80,3 +86,24 @@ async def test_a_trial_submits_nothing(bench: Any) -> None:
     assert "h1: down: its agent has not connected yet" in view["lines"]
     assert (await bench.get("/v1/jobs"))["jobs"] == []
     assert (await bench.get("/v1/order"))["users"] == []
+
+
+async def test_setting_one_limit_of_a_quota_leaves_the_others(lab: Lab, bench: Any) -> None:
+    async def put(name: str, **most: float | None) -> dict[str, float]:
+        return (await bench.call("PUT", f"/v1/quotas/user/{name}", 200, json={"most": most}))["most"]
+
+    quotas = bench.master.state.quotas
+    await asyncio.gather(put("*", slots=20), put("*", gpus=2))
+    await asyncio.to_thread(lab.ctl, "order", "quota", "user", "ann", "storage=1K")
+    assert quotas.of(("user", "ann")) == {"gpus": 2, "slots": 20, "storage_bytes": 1024}
+    await asyncio.to_thread(lab.ctl, "order", "quota", "user", "ann", "storage=none", "slots=0")
+    await asyncio.to_thread(lab.client.set_quota, "user", "ann", {"gpus": None})
+    assert quotas.of(("user", "ann")) == {"slots": 0}
+    assert await put("ann", slots=None) == {}, "what is lifted does not come back from *"
+    assert (await bench.call("DELETE", "/v1/quotas/user/ann", 200))["most"] == {"gpus": 2, "slots": 20}
+    assert await put("*", slots=None, gpus=None) == {}
+    assert not quotas
+
+    for most in ({"slots": 1.0}, {"gpus": 1.0}):  # as earlier releases have logged them
+        bench.master.apply(SetQuota("", "tag", "db", most, 1.0))
+    assert quotas.most == {("tag", "db"): {"gpus": 1}}
