@@ -19,6 +19,7 @@ from depalma.client.job_results import JobResults
 from depalma.client.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
+from depalma.model.graph_size import MAX_GRAPH, TOO_MANY_JOBS
 from depalma.model.id_lists import parse_ids
 from depalma.model.jobs import Columns
 from depalma.model.map_rows import argument_of
@@ -80,6 +81,8 @@ class JobGraph:
     def _add(self, name: str, prepared: PreparedJob, dependencies: list[_Named]) -> str:
         if name in self._jobs:
             raise GraphError(f"{name}: there are two jobs of this name")
+        if len(self._jobs) >= MAX_GRAPH:
+            raise GraphError(TOO_MANY_JOBS)
         self._jobs[name] = prepared, dependencies
         return name
 
@@ -142,6 +145,8 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
         raise GraphError(f"{keys or 'nothing'} given; allowed: one key, jobs, with a job under each name")
     if not document["jobs"]:
         raise GraphError("jobs: none given; allowed: one or more")
+    if len(document["jobs"]) > MAX_GRAPH:
+        raise GraphError(TOO_MANY_JOBS)
     prepared_jobs: dict[str, tuple[PreparedJob, list[_Named]]] = {}
     for name, entry in document["jobs"].items():
         if not isinstance(name, str) or not isinstance(entry, dict):

@@ -18,7 +18,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddic
 import yaml
 
 from depalma.errors import ConfigError
-from depalma.files import whole_files
+from depalma.files import whole_files, yaml_limits
 from depalma.model import saved_text
 from depalma.model.quantities import Ambiguous, parse_duration, parse_size
 from depalma.model.times import parse_moment
@@ -30,10 +30,10 @@ _DAY_S = 86_400.0
 _Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
-def load(path: Path, shape: object) -> Any:
+def load(path: Path, shape: object, most_entries: Mapping[str, int] | None = None) -> Any:
     """Parses a YAML file, reading each value as the type that `shape` expects there.
 
-    Errors: FileNotFoundError, ConfigError.
+    Errors: FileNotFoundError; those of `parse`.
     """
     try:
         data = whole_files.read(path, whole_files.YAML_BYTES)
@@ -41,16 +41,19 @@ def load(path: Path, shape: object) -> Any:
         raise
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
-    return parse(saved_text.decode(data, path), shape, where=str(path))
+    return parse(saved_text.decode(data, path), shape, where=str(path), most_entries=most_entries)
 
 
-def parse(text: str, shape: object, *, where: str) -> Any:
+def parse(text: str, shape: object, *, where: str, most_entries: Mapping[str, int] | None = None) -> Any:
     """Parses a YAML text into dictionaries, lists and values, reading each value as the type that `shape` expects.
 
     `shape` is a type made of structs, typed dictionaries, collections and unions. A `datetime` or `timedelta` in it
-    is read as seconds. Errors: ConfigError whose message begins with `where`.
+    is read as seconds. `most_entries` limits the mappings under keys of the top level.
+
+    Errors: ConfigError whose message begins with `where`.
     """
     try:
+        yaml_limits.check(yaml.parse(text, Loader=_Loader), most_entries or {})
         root = yaml.compose(text, Loader=_Loader)
         return None if root is None else _value(root, shape, "")
     except ConfigError as error:

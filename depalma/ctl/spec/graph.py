@@ -26,6 +26,7 @@ from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, project_errors
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import ConfigError
+from depalma.model.graph_size import MAX_GRAPH
 from depalma.model.jobs import JobSpec
 
 
@@ -90,7 +91,7 @@ def _read(ctx: click.Context, path: Path, defaults: dict[str, Any]) -> tuple[Gra
     from depalma.files import yaml_files
 
     try:
-        document = yaml_files.load(path, GraphFile)
+        document = yaml_files.load(path, GraphFile, {"jobs": MAX_GRAPH})
         return document, specs_of(document, defaults)
     except GraphError as error:
         raise click.UsageError(f"{path}: {error}", ctx) from error
