@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import errno
 import logging
+import traceback
 from collections.abc import AsyncIterator
 from functools import partial
 
@@ -18,6 +19,7 @@ from aiohttp.typedefs import Handler, Middleware
 
 from depalma import __version__
 from depalma.api import origins
+from depalma.api.body_budget import BodyBudget
 from depalma.api.caller import CALLER, SERVED
 from depalma.api.client_versions import check_client
 from depalma.api.context import Api, now
@@ -175,11 +177,12 @@ IDLE_S = 60.0
 
 def make_api(services: Services, routes: tuple[Route, ...]) -> web.Application:
     """Returns an aiohttp application that serves these routes. `web/app.py` adds those of the web UI to API_ROUTES."""
-    forwarder = Forwarder(services)
+    bodies = BodyBudget()
+    forwarder = Forwarder(services, bodies)
     streams = CompletionStreams(services)
     totals = JobTotals()
     services.notifier.watch(totals.changed)
-    api = Api(services, forwarder, streams, totals, routes)
+    api = Api(services, bodies, forwarder, streams, totals, routes)
     app = web.Application(
         middlewares=[_guard(api)],
         client_max_size=services.config.settings.max_body_bytes,
@@ -250,11 +253,12 @@ def _guard(api: Api) -> Middleware:
             if served is None or served.ended_by is None or task is None or task.uncancel():
                 raise
             response = served.ended_by.response(api.leader_url())
-        except ConnectionError:
-            raise  # the client is gone, or the response was cut off: an error can no longer be sent
         except Exception as error:
-            problem = archived_jobs.as_forgotten(api, problem_of(error, request, route))
-            response = problem.response(api.leader_url())
+            # An error is often part of a cycle, which a master hardly ever collects. Its frames must not keep the body.
+            traceback.clear_frames(error.__traceback__)
+            if isinstance(error, ConnectionError):
+                raise  # the client is gone, or the response was cut off: an error can no longer be sent
+            response = archived_jobs.as_forgotten(api, problem_of(error, request, route)).response(api.leader_url())
         counts[response.status] = counts.get(response.status, 0) + 1
         return response
 
@@ -369,6 +373,7 @@ def _http_problem(error: web.HTTPException, request: web.Request) -> Problem:
 
 async def _add_headers(api: Api, request: web.Request, response: web.StreamResponse) -> None:
     """Adds the headers that every response has, just before it is sent, and notes that the response has begun."""
+    api.bodies.release(asyncio.current_task())  # An answer may be a stream without an end.
     headers, caller = response.headers, api.caller
     if (served := SERVED.get(None)) is not None:
         served.answering = True

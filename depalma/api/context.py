@@ -13,6 +13,7 @@ from aiohttp import web
 
 from depalma.api.access import Access
 from depalma.api.auth import Authentication
+from depalma.api.body_budget import BodyBudget
 from depalma.api.caller import CALLER, SERVED, Caller
 from depalma.api.code_names import CodeNames
 from depalma.api.job_data import with_data_versions
@@ -54,6 +55,7 @@ class Api:
     def __init__(
         self,
         services: Services,
+        bodies: BodyBudget,
         forwarder: Forwarder,
         streams: CompletionStreams,
         totals: JobTotals,
@@ -69,6 +71,7 @@ class Api:
         self.stopping = False  #: streams end now
         self.authentication = Authentication(services)
         self.access = Access(self)
+        self.bodies = bodies
         self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
         self._code_names = CodeNames(services)
         # The owner of a name in the code log, or of a schedule, must not change between the permission check of a log
@@ -129,16 +132,23 @@ class Api:
         return replica.leader_id
 
     async def body(self, request: web.Request) -> bytes:
-        """Returns the request's body. Errors: Problem too_large, body_timeout."""
-        return await read_body(request, self.services.config.settings.max_body_bytes)
+        """Returns the request's body. Errors: Problem too_large, body_timeout, busy."""
+        return await self.bodies.receive(read_body, request, self.services.config.settings.max_body_bytes)
 
-    async def parsed(self, request: web.Request, decoder: BodyDecoder) -> Any:
-        """Returns the value in the request's body. Errors: those of `body`; Problem bad_json, bad_field."""
+    async def parsed(self, request: web.Request, decoder: BodyDecoder, *, optional: bool = False) -> Any:
+        """Returns the value in the request's body. If that is `optional`, an empty one gives the type's defaults.
+
+        Errors: those of `body`; Problem bad_json, bad_field.
+        """
         data = await self.body(request)
+        return decoder.type() if optional and not data else await self.decoded(request, decoder, data)
+
+    async def decoded(self, request: web.Request, decoder: BodyDecoder, data: bytes, field: str = "") -> Any:
+        """Returns the value in a request's body, or in its part `field`. Errors: Problem bad_json, bad_field."""
         if len(data) <= LARGE_BODY_BYTES:
-            value = decoder.decode(request, data)
+            value = decoder.decode(request, data, field)
         else:
-            value = await self.in_thread(lambda: decoder.decode(request, data))
+            value = await self.in_thread(lambda: decoder.decode(request, data, field))
         return upgraded(value) if is_previous_client(request.headers) else value
 
     async def in_thread[T](self, work: Callable[[], T]) -> T:

@@ -11,6 +11,7 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
+from depalma.api.body_budget import BodyBudget
 from depalma.api.caller import SERVED
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_wait_s, read_body
@@ -63,8 +64,9 @@ _NO_LEADER_S = 2.0
 class Forwarder:
     """Forwards requests that this master cannot answer itself; keeps its connections to the other masters."""
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, bodies: BodyBudget) -> None:
         self._services = services
+        self._bodies = bodies
         self._session: aiohttp.ClientSession | None = None
         self._pending: dict[asyncio.Timeout, str] = {}  #: requests under way → the leader they went to
         self._leader_seen_at = 0.0
@@ -103,11 +105,11 @@ class Forwarder:
 
         `raw` allows the larger body of a manifest or chunks.
 
-        Errors: Problem no_leader (nothing was changed), outcome_unknown (a write may have been applied).
+        Errors: Problem no_leader or busy (nothing was changed), outcome_unknown (a write may have been applied).
         """
         services = self._services
         limit_bytes = services.config.settings.max_body_bytes if SERVED.get().permission.roles else PUBLIC_BODY_BYTES
-        body = await read_body(request, MAX_MANIFEST_BYTES if raw else limit_bytes)
+        body = await self._bodies.receive(read_body, request, MAX_MANIFEST_BYTES if raw else limit_bytes)
         base = urls(services.machine.state, services.config).get(leader)
         if base is None:
             raise Problem(

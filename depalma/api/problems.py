@@ -47,6 +47,7 @@ STATUS: dict[str, int] = {
     "unsupported_encoding": 415,
     "not_leader": 421,
     "internal": 500,
+    "busy": 503,
     "no_leader": 503,
     "no_majority": 503,
     "blob_unreachable": 503,
@@ -54,7 +55,7 @@ STATUS: dict[str, int] = {
     "rights_changed": 503,
     "disk_full": 507,
 }
-_RETRY_AFTER_S = {"no_leader": 0.1, "outcome_unknown": 0.05, "no_majority": 0.5}
+_RETRY_AFTER_S = {"no_leader": 0.1, "outcome_unknown": 0.05, "no_majority": 0.5, "busy": 0.5}
 
 
 class ProblemView(Struct, frozen=True, kw_only=True, omit_defaults=True):

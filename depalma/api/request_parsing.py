@@ -6,7 +6,8 @@ import asyncio
 import re
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import UTC
 from itertools import compress, islice
 from typing import Any
@@ -14,8 +15,10 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
+from depalma.api.body_entries import MAX_ENTRIES, first_entries, has_too_many_entries
 from depalma.api.caller import CALLER
 from depalma.api.problems import Problem, bad_field, shown
+from depalma.model.graph_size import MAX_GRAPH, TOO_MANY_JOBS
 from depalma.model.names import with_normalised_names
 from depalma.model.quantities import Ambiguous, parse_duration
 from depalma.model.times import is_compact_date, parse_past
@@ -35,9 +38,6 @@ _MAX_LENGTHS = {
     "argv": 131_072, "env": 131_072, "cursors": 131_072, "digests": 131_072, "without": 131_072,
     "reports": 131_072, "line": 131_072, "command_line": 1 << 20,
 }  # fmt: skip
-#: Decoding holds the GIL even in a thread, for 0.3 s if the body is one large map. Counting commas bounds the number of
-#: entries far more quickly.
-_MAX_COMMAS = 300_000
 _NUMBER = re.compile(r"-?\d{1,16}")
 
 
@@ -84,8 +84,7 @@ def check_encoding(request: web.Request) -> None:
 class BodyDecoder:
     """Decodes request bodies to one type, from JSON or msgpack by their Content-Type."""
 
-    def __init__[T](self, type_: type[T], *, many_jobs: bool = False) -> None:
-        self._many_jobs = many_jobs  #: it may have more entries than any single job
+    def __init__[T](self, type_: type[T]) -> None:
         self._type = type_
         self._json: msgspec.json.Decoder[Any] = msgspec.json.Decoder(type_)
         self._msgpack: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(type_)
@@ -95,24 +94,55 @@ class BodyDecoder:
         """The type, for the OpenAPI document."""
         return self._type
 
-    def decode(self, request: web.Request, data: bytes) -> Any:
-        """Decodes and validates a body, and returns its value with normalised names.
+    def decode(self, request: web.Request, data: bytes, field: str = "") -> Any:
+        """Decodes and validates a body, or its part `field`, and returns the value with normalised names.
 
         Errors: Problem bad_json, bad_field.
         """
-        packed = request.headers.get("Content-Type") == "application/msgpack"
-        if not (packed or self._many_jobs) and data.count(b",") > _MAX_COMMAS:
-            raise Problem("bad_field", f"body: more than {_MAX_COMMAS} entries given; no field allows so many")
-        try:
+        packed = _is_packed(request)
+        if has_too_many_entries(data, packed=packed):
+            detail = f"{field or 'body'}: more than {MAX_ENTRIES} entries given; no field allows so many"
+            raise Problem("bad_field", detail)
+        with _refusing(data, packed, self._type, field):
             value = (self._msgpack if packed else self._json).decode(data)
-            if len(data) > LARGE_BODY_BYTES:
-                _check_lengths(value, "body")
-            return with_normalised_names(value)
-        except msgspec.ValidationError as error:
-            raise Problem("bad_field", _explain(str(error), _raw(data, packed), self._type)) from None
-        except _UNREADABLE as error:
-            kind = "msgpack" if packed else "JSON"
-            raise Problem("bad_json", f"body: not {kind}: {error}") from None
+        if len(data) > LARGE_BODY_BYTES:
+            _check_lengths(value, "body")
+        return with_normalised_names(value)
+
+
+class _EncodedGraph(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    jobs: msgspec.Raw
+
+
+class GraphDecoder(BodyDecoder):
+    """Only counts and splits the jobs of a graph, which together may have more entries than any other body."""
+
+    def decode(self, request: web.Request, data: bytes, field: str = "") -> list[msgspec.Raw]:
+        """Returns the jobs, still encoded. Errors: Problem bad_json, bad_field."""
+        packed = _is_packed(request)
+        with _refusing(data, packed, self._type, field):
+            listed = bytes((msgspec.msgpack.decode if packed else msgspec.json.decode)(data, type=_EncodedGraph).jobs)
+        with _refusing(listed, packed, list, "jobs"):
+            jobs = first_entries(listed, MAX_GRAPH + 1, packed=packed)
+        if len(jobs) > MAX_GRAPH:
+            raise Problem("bad_field", TOO_MANY_JOBS)
+        return jobs
+
+
+def _is_packed(request: web.Request) -> bool:
+    """Returns whether a request's body is msgpack, and not JSON."""
+    return request.headers.get("Content-Type") == "application/msgpack"
+
+
+@contextmanager
+def _refusing(data: bytes, packed: bool, type_: type, field: str) -> Iterator[None]:
+    """Turns the errors of decoding `data`, which is the body or its part `field`, into problems."""
+    try:
+        yield
+    except msgspec.ValidationError as error:
+        raise Problem("bad_field", _explain(str(error), _raw(data, packed), type_, field)) from None
+    except _UNREADABLE as error:
+        raise Problem("bad_json", f"body: not {'msgpack' if packed else 'JSON'}: {error}") from None
 
 
 _SCALARS = frozenset({bool, int, float, bytes})
@@ -141,14 +171,16 @@ _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
 def _raw(data: bytes, packed: bool) -> Any:
-    """Decodes a body without a type, so that an error message can quote it; None if the body is malformed."""
+    """Decodes a body without a type, so that an error message can quote it; None if it is malformed or large."""
+    if len(data) > MAX_ENTRIES:  # Without a type, nothing bounds the nesting, so each byte may become an object.
+        return None
     try:
         return msgspec.msgpack.decode(data) if packed else msgspec.json.decode(data)
     except _UNREADABLE:
         return None
 
 
-def _explain(message: str, raw: Any, type_: type) -> str:
+def _explain(message: str, raw: Any, type_: type, within: str) -> str:
     """Returns msgspec's message with the name of the field, its value, and the allowed fields or values."""
     what, _, place = message.partition(" - at `")
     path = [p for p in re.split(r"\.|\[|\]", place.removesuffix("`").removeprefix("$")) if p]
@@ -156,13 +188,13 @@ def _explain(message: str, raw: Any, type_: type) -> str:
     for step in path:
         value = _step(value, step)
         allowed = _step_type(allowed, step)
-    name = ".".join(path) or "body"
+    name = ".".join(filter(None, (within, *path))) or "body"
     if "unknown field" in what and isinstance(allowed, msgspec.inspect.StructType):
         fields = ", ".join(field.encode_name for field in allowed.fields)
         return f"{name}: {_lower(what)}; allowed: {fields}"
     if "missing required field" in what:
         return f"{name}: {_lower(what)}"
-    if isinstance(allowed, msgspec.inspect.LiteralType):
+    if isinstance(allowed, msgspec.inspect.LiteralType) and raw is not None:
         choices = ", ".join(str(one) or '""' for one in allowed.values)
         return f"{name}: {shown(value)} given; allowed: {choices}"
     given = "" if raw is None or "env" in path else f"; {shown(_without_env(value))} given"
@@ -183,7 +215,8 @@ def _without_env(value: Any, depth: int = 4) -> Any:
 
 
 def _lower(text: str) -> str:
-    return text[:1].lower() + text[1:]
+    """Returns msgspec's message for use within a sentence. It is cut, since it may quote a key of any length."""
+    return text[:1].lower() + text[1:200]
 
 
 def _step(value: Any, step: str) -> Any:

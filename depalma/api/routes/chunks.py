@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
 from aiohttp import web
@@ -50,7 +49,8 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     The body is the manifest, which lists the blob's chunks. The blob's size is counted towards the caller's quota.
     """
     digest, blobs = chunked_digest_in(request), api.services.blobs
-    manifest = await asyncio.to_thread(Manifest, bytes(await whole_body(request, MAX_MANIFEST_BYTES)), digest)
+    data = bytes(await api.bodies.receive(whole_body, request, MAX_MANIFEST_BYTES))
+    manifest = await api.in_thread(lambda: Manifest(data, digest))
     on_masters = await blobs.admission.admit_upload(api.caller, digest, manifest.size_bytes)
     producer = request.headers.get(HOST_HEADER, "") if api.caller.role == "agent" else ""
     sender = Sender(
@@ -66,7 +66,7 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
 async def put_chunks(api: Api, request: web.Request) -> web.StreamResponse:
     """Stores chunks of an upload."""
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
-    data = await whole_body(request, BATCH_BYTES)
+    data = await api.bodies.receive(whole_body, request, BATCH_BYTES)
     await api.services.blobs.uploads.write(digest, await _admitted_user(api, digest), numbers, data)
     recycle(data)
     return api.reply(request, Empty())
@@ -171,7 +171,7 @@ async def _send(
 async def fetch(api: Api, request: web.Request) -> web.StreamResponse:
     """Copies a blob from another master or from a host to this master, and keeps it for another grace period."""
     digest, blobs = chunked_digest_in(request), api.services.blobs
-    host: Introduction = _HOST.decode(request, await api.body(request)) if request.body_exists else Introduction()
+    host: Introduction = await api.parsed(request, _HOST, optional=True)
 
     async def copy() -> None:
         blobs.use(digest)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from aiohttp import web
-from msgspec import Struct
+from msgspec import Raw, Struct
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.job_directories import with_settled_directories
 from depalma.api.job_images import with_pinned_image
 from depalma.api.problems import Problem, bad_field
-from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.request_parsing import BodyDecoder, GraphDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import prepare_spec
 from depalma.event_loop import Slices, in_slices
@@ -18,7 +18,7 @@ from depalma.model import MAX_TASKS, JobSpec
 from depalma.model.submit_directory import statement_of
 from depalma.model.wire import SESSION_HEADER
 from depalma.state.commands import Applied, SubmitGraph
-from depalma.state.handlers.graphs import check_acyclic, graph_problem, job_label, size_problem
+from depalma.state.handlers.graphs import check_acyclic, graph_problem, job_label
 from depalma.state.queries.never_starts import never_warnings
 
 #: Each task takes memory on every master from its submission on, and the largest graph would take 100 GB.
@@ -35,7 +35,7 @@ class GraphCreated(Struct, frozen=True, omit_defaults=True):
     directories: list[str] = []  #: sentences that say where the commands run
 
 
-_GRAPH = BodyDecoder(GraphToSubmit, many_jobs=True)
+_GRAPH, _JOB = GraphDecoder(GraphToSubmit), BodyDecoder(JobSpec)
 
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
@@ -46,7 +46,7 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     async with api.lock_of(request_id):
         known = api.state.dedup.peek("graph", request_id)
         if known is None:
-            specs = await _prepared(api, await api.parsed(request, _GRAPH))
+            specs = await _prepared(api, request, await api.parsed(request, _GRAPH))
             applied = await api.execute(SubmitGraph(request_id, specs, now()))
         else:
             await api.body(request)
@@ -73,17 +73,17 @@ def _listed(names: list[str]) -> str:
     return ", ".join(names[:5]) + (f" and {len(names) - 5} more" if names[5:] else "")
 
 
-async def _prepared(api: Api, wanted: GraphToSubmit) -> tuple[JobSpec, ...]:
+async def _prepared(api: Api, request: web.Request, jobs: list[Raw]) -> tuple[JobSpec, ...]:
     """Returns the specs as they go into the log. Errors: Problem, NoMajority."""
-    if wrong := size_problem(wanted.jobs):
-        raise Problem(wrong.code, wrong.message)
-    specs, slices = [], Slices()
-    for place, spec in enumerate(wanted.jobs):
+    specs: list[JobSpec] = []
+    slices = Slices()
+    for place, job in enumerate(jobs):  # Each is checked before the next is decoded, so only valid ones add up.
+        spec: JobSpec = await api.decoded(request, _JOB, bytes(job), f"jobs.{place}")
         try:
             step = replace(spec, shell="strict") if spec.line and not spec.shell else spec
             specs.append(await prepare_spec(await with_pinned_image(api, step), api.services.blobs))
         except Problem as problem:
-            detail = f"{job_label(wanted.jobs, place)}: {problem.detail}"
+            detail = f"{job_label([*specs, spec], place)}: {problem.detail}"
             raise Problem(problem.code, detail, status=problem.status) from None
         await slices.pause_if_due()
     # These are the state's checks. They come last, because they refuse a large value that is not a blob yet.

@@ -309,7 +309,7 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
     With a deadline, the tasks that still run then are moved to other hosts.
     """
     name = request.match_info["host"]
-    wanted: DrainToBegin = _DRAIN.decode(request, await api.body(request) or b"{}")
+    wanted: DrainToBegin = await api.parsed(request, _DRAIN, optional=True)
     deadline_at = None
     if wanted.deadline_s is not None:
         if wrong := range_problem("deadline_s", wanted.deadline_s, 0, MAX_DEADLINE_S):
@@ -346,7 +346,7 @@ async def declare_lost(api: Api, request: web.Request) -> web.StreamResponse:
 async def pause(api: Api, request: web.Request) -> web.StreamResponse:
     """Evicts a host's tasks as if its owner were using the workstation, for `for_s` seconds or until it is unpaused."""
     name = request.match_info["host"]
-    wanted: PauseToBegin = _PAUSE.decode(request, await api.body(request) or b"{}")
+    wanted: PauseToBegin = await api.parsed(request, _PAUSE, optional=True)
     if wrong := range_problem("for_s", wanted.for_s or 0, 0, MAX_DEADLINE_S):
         raise Problem(wrong.code, wrong.message)
     at = now()

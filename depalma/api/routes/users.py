@@ -101,7 +101,7 @@ async def add(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def add_token(api: Api, request: web.Request) -> web.StreamResponse:
     """Makes a further token for a user. The response has its secret."""
-    wanted: TokenToAdd = _TOKEN.decode(request, await api.body(request) or b"{}")
+    wanted: TokenToAdd = await api.parsed(request, _TOKEN, optional=True)
     key, name = idempotency_key(request), _checked_name(request.match_info["user"])
     return await _give_token(api, request, AddToken(key, name, *_token_fields(api, key, wanted.valid_s)))
 

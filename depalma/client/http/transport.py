@@ -43,6 +43,8 @@ AVOID_S = 0.4
 ATTEMPT_S = 1.0
 #: Slowest upload that is still waited for.
 UPLOAD_BYTES_PER_S = 4_000_000.0
+#: How long a master without room for a large body is waited for, also beyond the deadline: it does answer.
+BUSY_S = 120.0
 #: Answers that mean "try again": the outcome is unknown, or there is nobody to decide.
 _RETRY_STATUS = frozenset({429, 502, 503, 504})
 #: How often a proxy is asked for what only the leader serves: it may pass each request to another master.
@@ -281,6 +283,7 @@ class Exchange:
         self._pauses = pauses(*BACKOFF_S)
         self._resume_at = 0.0
         self._timeouts = 0
+        self._was_busy = False
         self._misdirected = 0  #: attempts that a proxy has passed to a follower
         self._errors: dict[str, str] = {}
         self._silent_holders: dict[str, str] = {}  #: by URL, a master's last answer that a blob is out of reach
@@ -340,6 +343,10 @@ class Exchange:
             return True
         if status == 421 or status in _RETRY_STATUS:
             problem = answer.problem()
+            if problem.get("code") == "busy":
+                self._errors[attempt.url] = str(problem.get("detail"))
+                self._wait_for_room(now)
+                return False
             self._errors[attempt.url] = f"{status} {problem.get('code') or problem.get('title', '')}"
             self._silent_holders.pop(attempt.url, None)
             if problem.get("code") == "blob_unreachable" and self.request.method not in _WRITES:
@@ -389,6 +396,14 @@ class Exchange:
         """Notes that an attempt was sent without getting a response, so the write may have taken effect."""
         self._maybe_done = True
 
+    def _wait_for_room(self, now: float) -> None:
+        """Plans the retry after `busy`. It begins with the leader again, to which any other master would forward it."""
+        self._was_busy = True
+        if self._deadline_s < BUSY_S:
+            self._deadline += BUSY_S - self._deadline_s
+            self._deadline_s = BUSY_S
+        self._back_off(now)
+
     def _ask_proxy_again(self, attempt: SendTo, answer: Response, now: float) -> None:
         """Plans the retry after a proxy has passed the request to a follower, or has failed.
 
@@ -435,7 +450,8 @@ class Exchange:
 
     def _failure(self) -> str:
         """Returns the message of NoLeader: each master's last error, and whether a write may have taken effect."""
-        message = f"no master that leads answered within {self._deadline_s:g} s ({self._error_list()})"
+        what = "had room for the request" if self._was_busy else "answered"
+        message = f"no master that leads {what} within {self._deadline_s:g} s ({self._error_list()})"
         if self.request.method in _WRITES:
             message += f"; {MAYBE_DONE if self._maybe_done else NOT_DONE}"
         return message

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from depalma.model import Dependency, JobSpec
+from depalma.model.graph_size import MAX_GRAPH
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, SubmitGraph
 from depalma.state.handlers.readers import readers_problem
@@ -17,7 +18,6 @@ from depalma.state.queue.job_graph import find_cycle, predecessors_of
 from depalma.state.queue.sources import in_graph, sources_problem
 from depalma.state.steps import Steps
 
-MAX_GRAPH = 10_000
 _NAMED_OF_CYCLE = 20
 
 
@@ -45,17 +45,10 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | L
     return Applied(answer, state.version)
 
 
-def size_problem(specs: Sequence[JobSpec]) -> LogCommandRejected | None:
-    """Refuses a graph without jobs, or with too many."""
-    if 1 <= len(specs) <= MAX_GRAPH:
-        return None
-    return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
-
-
 def graph_problem(specs: Sequence[JobSpec]) -> Steps[LogCommandRejected | None]:
     """Refuses a graph for what is wrong whatever the cluster: a bad spec, or a member that is not there."""
-    if wrong := size_problem(specs):
-        return wrong
+    if not 1 <= len(specs) <= MAX_GRAPH:
+        return bad_field("jobs", f"{len(specs)} jobs", f"1 to {MAX_GRAPH}")
     for place, spec in enumerate(specs):
         if wrong := spec_problem(spec):
             return _within(specs, place, wrong)

@@ -3,8 +3,19 @@
 from __future__ import annotations
 
 import base64
-from typing import TYPE_CHECKING
+import io
+import tracemalloc
+from typing import TYPE_CHECKING, Any
 
+import msgspec
+import pytest
+from hypothesis import example, given
+from hypothesis import settings as settings_of_hypothesis
+from hypothesis import strategies as st
+
+from depalma.api.body_entries import MAX_ENTRIES, packed_entries
+from depalma.config import Settings
+from depalma.model.graph_size import MAX_GRAPH
 from depalma.state.handlers.validation import MAX_INLINE_BYTES
 
 if TYPE_CHECKING:
@@ -76,3 +87,69 @@ async def test_a_job_after_another(bench: Bench) -> None:
     assert (await bench.get("/v1/tasks/2.0"))["reason"] == "waited for task 1.0 to succeed; it was cancelled"
     problem = await bench.post("/v1/jobs", {**COMMAND, "after": [{"job": 9}]}, 404)
     assert problem["code"] == "unknown_job"
+
+
+EACH_FORM = pytest.mark.parametrize("form", ["json", "msgpack"])
+WITH_LARGE_BODIES = pytest.mark.parametrize("settings", [Settings()], ids=[""])
+
+
+async def post_encoded(bench: Bench, path: str, form: str, data: bytes, status: int) -> Any:
+    headers = {"Content-Type": f"application/{form}"}
+    return await bench.call("POST", path, status, data=io.BytesIO(data), headers=headers)
+
+
+@EACH_FORM
+@WITH_LARGE_BODIES
+async def test_too_many_entries_are_refused_by_name_before_they_are_decoded(bench: Bench, form: str) -> None:
+    many = [{}] * 1_000_000
+    await bench.post("/v1/graphs", {"jobs": [COMMAND]}, 201)  # makes what is made only once
+    for path, body, said in (
+        ("/v1/graphs", {"jobs": many}, f"allowed: 1 to {MAX_GRAPH} in one graph"),
+        ("/v1/graphs", {"jobs": [{}] * (MAX_GRAPH + 1)}, f"allowed: 1 to {MAX_GRAPH} in one graph"),
+        ("/v1/graphs", {"jobs": [{}] * MAX_GRAPH}, "jobs.0: object missing required field `kind`"),
+        ("/v1/graphs", {"jobs": [COMMAND, COMMAND | {"alternatives": many}]}, f"jobs.1: more than {MAX_ENTRIES}"),
+        ("/v1/graphs", {"jobs": [COMMAND | {"alternatives": many[:10_000]}] * 100}, "jobs.0: alternatives"),
+        ("/v1/graphs", {"jobs": {"a": many}}, "jobs: expected `array`"),
+        ("/v1/jobs", COMMAND | {"alternatives": many}, f"body: more than {MAX_ENTRIES}"),
+        ("/v1/jobs", {"argv": [[[[[[[[[[]]]]]]]]]] * 100_000}, ""),
+        ("/v1/users/ann/tokens", {"name": many}, f"body: more than {MAX_ENTRIES}"),
+    ):
+        data = getattr(msgspec, form).encode(body)
+        tracemalloc.start()
+        try:
+            problem = await post_encoded(bench, path, form, data, 400)
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        assert said in problem["detail"]
+        assert peak_bytes < 5 * len(data) + 3_000_000, said
+
+
+@EACH_FORM
+@WITH_LARGE_BODIES
+async def test_a_graph_may_have_more_entries_than_one_job(bench: Bench, form: str) -> None:
+    jobs = [COMMAND | {"argv": ["x"] * 1000}] * (MAX_ENTRIES // 1000 + 1)
+    created = await post_encoded(bench, "/v1/graphs", form, getattr(msgspec, form).encode({"jobs": jobs}), 201)
+    assert len(created["ids"]) == len(jobs)
+
+
+def entries_of(value: object) -> int:
+    inner = list(value.values()) if isinstance(value, dict) else value if isinstance(value, list) else []
+    return len(inner) + sum(map(entries_of, inner))
+
+
+SIZES = st.sampled_from([0, 1, 2, 4, 8, 15, 16, 31, 32, 255, 256, 65_536])
+#: The bytes within texts look like the beginnings of arrays.
+SCALARS = st.one_of(
+    st.none(), st.booleans(), st.floats(), st.integers(-(2**63), 2**64 - 1), SIZES.map(lambda size: "\u0711" * size),
+    SIZES.map(lambda size: b"\x91" * size), SIZES.map(lambda size: msgspec.msgpack.Ext(1, b"\x91" * size)),
+    st.sampled_from([[0] * 16, dict.fromkeys(range(16))]),
+)  # fmt: skip
+
+
+@settings_of_hypothesis(max_examples=60, deadline=None)
+@example([[0] * 65_536, dict.fromkeys(range(65_536))])
+@given(st.recursive(SCALARS, lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner), max_leaves=4))
+def test_the_entries_of_msgpack_are_counted_exactly(value: object) -> None:
+    followed = [value, [0]]
+    assert packed_entries(msgspec.msgpack.encode(followed)) == entries_of(followed)

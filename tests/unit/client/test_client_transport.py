@@ -10,6 +10,7 @@ from depalma.client.http.transport import (
     ATTEMPT_S,
     AVOID_S,
     BACKOFF_S,
+    BUSY_S,
     Endpoints,
     Exchange,
     Request,
@@ -241,3 +242,16 @@ def test_what_may_have_been_done_is_not_sent_as_a_new_request(how: str) -> None:
     with pytest.raises(Rejected) as refused:
         call.answered(attempt(call), forgotten(500), 0.0)
     assert refused.value.code == "request_forgotten"
+
+
+def test_a_busy_leader_is_asked_again_beyond_the_deadline_but_not_for_ever() -> None:
+    call, now, asked = exchange(request=Request("POST", "/"), deadline_s=1.0), 0.0, set()
+    while now < BUSY_S:
+        if isinstance(step := call.next(now), Wait):
+            now += step.seconds
+        else:
+            asked.add(step.url)
+            assert not call.answered(step, says(503, "busy", leader=A), now)
+    with pytest.raises(NoLeader, match=r"had room for the request within 120 s .*about busy.*nothing was changed"):
+        call.next(now)
+    assert asked == {A}
