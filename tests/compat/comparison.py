@@ -104,6 +104,7 @@ def _facts(old: Facts, new: Facts) -> Iterator[str]:
 def _missing(kinds: list[str], among: list[str]) -> list[str]:
     """Returns the kinds that are not among the others, nor covered by one of them."""
     known = {_shape(kind) for kind in among}
+    known |= {kind.removesuffix("|null") for kind in known}  # entries that may be null can still be the other thing
     if "anything" in known:
         return []
     if known & {"string", "str"}:
