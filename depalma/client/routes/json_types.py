@@ -992,6 +992,7 @@ class JobsRemovedJson(TypedDict, total=False):
     freed_bytes: int
     shared_bytes: int
     kept: list[int]
+    spared: list[int]
 
 
 class LayerJson(TypedDict, total=False):
