@@ -18,9 +18,6 @@ from depalma.errors import ConfigError
 
 _URL = r"""\b(?:https?|ssh)://[^\s"'`<>]+"""
 _CONFIGURATION_SUFFIXES = (".toml", ".txt", ".in", ".yml", ".yaml", ".conf")
-_PACKAGE_LIST = re.compile(r"(^|/)(pyproject|uv|pylock|pip|environment)[.-]|requirements|constraints")
-#: A URL with a password that is written out, unlike `${TOKEN}`.
-_WRITTEN_PASSWORD = re.compile(rb"""://[^\s/:"']*:[^\s/@$"'][^\s/@"']*@""")
 
 
 def server_of(url: str) -> str:
@@ -51,14 +48,6 @@ def without_credentials(message: str) -> str:
     return re.sub(_URL, lambda url: public_url(url[0]), message)
 
 
-def holds_password(root: Path, name: str) -> bool:
-    """Returns whether a file of a project lists packages or indexes, and has a password in a URL. Errors: OSError."""
-    if not (name.endswith(_CONFIGURATION_SUFFIXES) and _PACKAGE_LIST.search(name) and (root / name).is_file()):
-        return False
-    content = (root / name).read_bytes().replace(b"\0", b"")  # PowerShell writes UTF-16.
-    return _WRITTEN_PASSWORD.search(content) is not None
-
-
 class Credentials:
     """The logins that uv has used too: those in URLs, in `UV_INDEX_NAME_PASSWORD`, of `uv auth`, and in `.netrc`."""
 
@@ -72,7 +61,7 @@ class Credentials:
                     self._read(WatchedFiles().text(Path(path)))
         for text in (
             *texts,
-            *(value for name, value in os.environ.items() if name.startswith(("UV_", "PIP_INDEX_URL"))),
+            *(value for name, value in os.environ.items() if name.startswith(("UV_", "PIP_"))),
         ):
             self._read(text)
 

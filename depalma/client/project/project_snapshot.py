@@ -46,6 +46,11 @@ _SECRET_FILES = IgnoreFile((
     "kaggle.json", "**/secrets/**", "!*.py", "!*.example",
 ))  # fmt: skip
 _SECRET_DIRECTORIES = frozenset({".ssh", ".aws", ".gnupg", ".kube", ".docker", ".azure", ".secrets"})
+_PACKAGE_LIST = re.compile(
+    r"((^|/)(pyproject|uv|pylock|pip|environment)[.-]|requirements|constraints).*(?<=\.)(toml|txt|in|ya?ml|conf)$"
+)
+#: A URL with a password that is written out, unlike `${TOKEN}`.
+_WRITTEN_PASSWORD = re.compile(rb"""://[^\s/:"']*:[^\s/@$"'][^\s/@"']*@""")
 
 
 class _Rules(NamedTuple):
@@ -64,7 +69,7 @@ class ProjectSnapshot:
 
     def __init__(self, root: Path) -> None:
         self.files: list[Found] = []
-        self.secrets: list[str] = []  #: the names that were left out only because they look like secrets
+        self.secrets: list[str] = []  #: the names that look like secrets, and that no ignore file lists
         self.ignored: list[str] = []  #: the other ones, apart from caches; those of directories end with a slash
         self._root = root
         # By directory, the ignore files that apply in it; the nearest comes first.
@@ -77,6 +82,19 @@ class ProjectSnapshot:
         total_bytes = sum(map(_bytes_of, self.files))
         if total_bytes > MAX_BYTES:
             raise self._too_large(f"{size_text(total_bytes)}, and {size_text(MAX_BYTES)} are allowed", by_count=False)
+
+    def require_choices(self) -> None:
+        """Raises ProjectError unless each file that looks like a secret is listed as sent or as ignored."""
+        if not self.secrets:
+            return
+        lines = sorted("/" + re.sub(r"[\\*?[]| $", r"\\\g<0>", name) for name in self.secrets)
+        table = [f"  to send it: !{line}    to leave it out: {line}" for line in lines]
+        more = [f"  and so on for {len(table) - _NAMED_LEFT_OUT} more"] if len(table) > _NAMED_LEFT_OUT else []
+        heading = (
+            "these files of the project look like secrets, by their names or by a password in a URL. "
+            f"Add one of the two lines for each to {self._root / _OWN_IGNORE_FILE}:"
+        )
+        raise ProjectError("\n".join([heading, *table[:_NAMED_LEFT_OUT], *more]))
 
     def _leaves_out(self, name: str, is_directory: bool) -> bool:
         """Returns whether a path is left out of the project snapshot, and notes it for the user.
@@ -124,10 +142,16 @@ class ProjectSnapshot:
                 return True
             is_secret = name.rpartition("/")[2] in _SECRET_DIRECTORIES
         else:
-            is_secret = bool(_SECRET_FILES.leaves_out(name.lower(), is_directory=False))
+            is_secret = bool(_SECRET_FILES.leaves_out(name.lower(), is_directory=False)) or self._holds_password(name)
         if is_secret:
             self.secrets.append(name)
         return is_secret
+
+    def _holds_password(self, name: str) -> bool:
+        """Returns whether a file lists packages or indexes, and has a password in a URL."""
+        if not (_PACKAGE_LIST.search(name) and (file := self._root / name).is_file()):
+            return False
+        return _WRITTEN_PASSWORD.search(file.read_bytes().replace(b"\0", b"")) is not None  # PowerShell writes UTF-16.
 
     def _too_large(self, amount: str, *, by_count: bool) -> ProjectError:
         """Returns the error for a project that exceeds a limit, with its largest top-level parts."""
@@ -161,7 +185,6 @@ def left_out_line(snapshots: Iterable[ProjectSnapshot]) -> str:
     """Returns a line that names what tasks will not find, and how to send it; empty if there is nothing."""
     names: list[str] = []
     for snapshot in snapshots:
-        names += [f"{name} (as a secret)" for name in _with_patterns(snapshot.secrets)]
         names += _with_patterns(snapshot.ignored)
     if not names:
         return ""

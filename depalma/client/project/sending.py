@@ -17,7 +17,6 @@ from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import JSON, Request
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
-from depalma.client.project.credentials import holds_password
 from depalma.client.project.fetched_code import check_is_sent
 from depalma.client.project.products import fetched_packages, fetched_products, list_of, products_at
 from depalma.client.project.project_snapshot import ProjectSnapshot, git_facts, left_out_line
@@ -83,10 +82,11 @@ class SentProject:
             if self._unchanged and all(_stamp(os.lstat(path)) == stamp for path, stamp in self._unchanged.items()):
                 return True
             roots = {f"{root}/.": _stamp(os.stat(root)) for root in self._snapshots}
-            now = _watched(map(ProjectSnapshot, self._snapshots))
+            snapshots = list(map(ProjectSnapshot, self._snapshots))
         except OSError:
             return False
-        if _contents(now) != _contents(_watched(self._snapshots.values())):
+        now = _watched(snapshots)
+        if any(one.secrets for one in snapshots) or _contents(now) != _contents(_watched(self._snapshots.values())):
             return False
         self._unchanged = roots | {found.path: _stamp(found.status) for found in now}
         return True
@@ -116,7 +116,6 @@ class SentProject:
                     files = self._files_of(root) if request.root else []  # That may have taken minutes.
                 self._send_environment(resolution, entry)
                 files = self._with_own_packages(files, resolution, entry)
-            self._warn_of_passwords()
             if request.root or files:
                 source = self._upload("snapshot", root if request.root else entry.directory, files)
                 self.project = replace(self.project, source=source)
@@ -132,6 +131,7 @@ class SentProject:
     def _files_of(self, directory: Path) -> list[Found]:
         """Returns the files of a directory that are sent, and keeps the listing for `is_current`."""
         snapshot = self._snapshots[directory] = ProjectSnapshot(directory)
+        snapshot.require_choices()
         return list(snapshot.files)
 
     def _with_own_packages(self, files: list[Found], resolution: Resolution, entry: CacheEntry) -> list[Found]:
@@ -180,21 +180,13 @@ class SentProject:
         self.project = replace(self.project, import_paths=(*import_paths, f"{OWN_PACKAGES}/metadata"))
         return files
 
-    def _warn_of_passwords(self) -> None:
-        """Warns of each list of packages that is sent with the project, and has a password in a URL."""
-        for root, snapshot in self._snapshots.items():
-            for found in snapshot.files:
-                if holds_password(root, found.name):
-                    self._cluster.warn(
-                        f"{_printable(str(root / found.name))} has a password in a URL, and is sent to the "
-                        "cluster with the project. Move the password to ~/.netrc"
-                    )
-
     def _tell_of_left_out(self, entry: CacheEntry) -> None:
         """Names the ignored files when their list changes."""
         # A compiled package from elsewhere is in no snapshot, but its build lacked the ignored files too.
         built = [Path(source.directory) for source in self._resolution.built_sources] if self._resolution else []
         elsewhere = [ProjectSnapshot(one) for one in built if not any(map(one.is_relative_to, self._snapshots))]
+        for snapshot in elsewhere:
+            snapshot.require_choices()
         line, told = (
             _printable(left_out_line([*self._snapshots.values(), *elsewhere])),
             entry.directory / "left-out-told",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import stat
 from pathlib import Path
 
@@ -51,6 +52,22 @@ def test_secrets_and_environments_stay_at_home(tmp_path):
 
     assert sent(tmp_path) == kept
     assert set(ProjectSnapshot(tmp_path).secrets) == {*secrets, ".ssh"}
+
+
+@pytest.mark.parametrize("name", [".env", "conf/a [1]*.pem", ".ssh/config", "requirements/gpu.txt"])
+@pytest.mark.parametrize("choice", ["to send it", "to leave it out"])
+def test_either_line_that_is_named_settles_a_secret(tmp_path, name, choice):
+    write(tmp_path, {name: "-i https://ann:secret@lab.example/", "requirements.txt": "-i https://ann:${TOKEN}@lab/"})
+    with pytest.raises(ProjectError, match=r"\.depalmaignore") as caught:
+        ProjectSnapshot(tmp_path).require_choices()
+
+    (line,) = re.findall(rf"{choice}: (.*?)(?:    |$)", str(caught.value))
+    ProjectSnapshot(write(tmp_path, {".depalmaignore": line})).require_choices()
+    assert (name in sent(tmp_path)) == (choice == "to send it")
+
+
+def test_gitignore_lists_a_secret_as_ignored(tmp_path):
+    ProjectSnapshot(write(tmp_path, {".env": "", "keys/a.pem": "", ".gitignore": ".env\nkeys"})).require_choices()
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -102,8 +119,8 @@ def test_one_line_names_what_is_left_out_apart_from_caches(tmp_path):
     write(tmp_path, {".gitignore": "venv\n.cache\n/data/\n.env\n*.log\nlocal.*"} | dict.fromkeys(caches, ""))
     assert left_out_line([ProjectSnapshot(tmp_path)]) == ""
 
-    missed = ["data/a", ".env", "a.pem", "node_modules/a", "conf/local.yaml", *(f"{n}.log" for n in range(30))]
+    missed = ["data/a", ".env", "node_modules/a", "conf/local.yaml", *(f"{n}.log" for n in range(30))]
     write(tmp_path, dict.fromkeys(missed, ""))
 
-    named = "*.log, .env, a.pem (as a secret), data/, node_modules/, conf/local.yaml"
+    named = "*.log, .env, data/, node_modules/, conf/local.yaml"
     assert left_out_line([ProjectSnapshot(tmp_path)]).startswith(f"left out: {named}. To send one")
