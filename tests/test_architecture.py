@@ -49,6 +49,7 @@ HOMES = {
     "blake3": ("model/manifests.py",),
     "uv": ("files/package_files.py",),
     "packaging": ("files/package_files.py", "files/package_builds.py", "client/project/", "agent/images/"),
+    "tomli": ("client/project/request.py", "files/package_builds.py", "agent/images/package_settings.py"),
     "tomli_w": ("files/code_archive.py", "client/project/", "files/package_builds.py"),
     "urllib3": ("files/http_downloads.py",),
     "pyfastcdc": ("files/chunking.py",),

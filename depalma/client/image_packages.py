@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from depalma.client.project.request import ProjectRequest, parse_toml
 from depalma.images.errors import ImageError
-from depalma.model.images import Image, packages_without
+from depalma.model.images import Image, is_address, packages_without
 
 
 def packages_of(request: ProjectRequest) -> tuple[str, ...]:
@@ -25,18 +25,19 @@ def packages_of(request: ProjectRequest) -> tuple[str, ...]:
     return packages
 
 
-def with_more_packages(image: Image, request: ProjectRequest) -> Image:
-    """Returns another job's image with the requested Python and packages.
+def with_more_packages(image: Image, request: ProjectRequest, samples: dict[str, str] | None = None) -> Image:
+    """Returns another job's image with the requested Python and packages, and the samples of these.
 
     An exact version or an address replaces the image's requirement for that package. Any other holds besides it, so
     that a script's `numpy>=1` does not undo a pin. Errors: ConfigError.
     """
     added = packages_of(request)
     kept = packages_without(image, [one for one in added if is_exact(one) and one not in image.packages])
-    return replace(image, packages=tuple(dict.fromkeys((*kept, *added))), interpreter=request.interpreter)
+    packages = tuple(dict.fromkeys((*kept, *added)))
+    return replace(image, packages=packages, interpreter=request.interpreter, samples=image.samples | (samples or {}))
 
 
-def with_new_packages(image: Image, request: ProjectRequest) -> Image:
+def with_new_packages(image: Image, request: ProjectRequest, samples: dict[str, str] | None = None) -> Image:
     """Returns the image of a job that is copied. Each given or new requirement replaces its own for that package.
 
     Only a script's range leaves an exact version alone, which the user may have chosen for it. Errors: ConfigError.
@@ -44,10 +45,11 @@ def with_new_packages(image: Image, request: ProjectRequest) -> Image:
     new = [one for one in packages_of(request) if one in request.packages or one not in image.packages]
     pins = filter(is_exact, packages_without(image, request.packages))
     kept = {*packages_without(image, new), *pins}
-    return with_more_packages(replace(image, packages=tuple(one for one in image.packages if one in kept)), request)
+    return with_more_packages(
+        replace(image, packages=tuple(one for one in image.packages if one in kept)), request, samples
+    )
 
 
 def is_exact(requirement: str) -> bool:
     """Returns whether a requirement names one version, or an address."""
-    without_markers = requirement.partition(";")[0]
-    return any(sign in without_markers for sign in ("==", "@", "://"))
+    return is_address(requirement) or "==" in requirement.partition(";")[0]

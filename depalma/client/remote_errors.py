@@ -97,7 +97,7 @@ def _advice(module: str, python: str, project: str) -> str:
     top = module.partition(".")[0]
     if top in sys.stdlib_module_names:
         return f"Its Python {python} lacks this part of the standard library; this program runs on {results.PYTHON}."
-    from depalma.client.project.workspace import members_with  # loads tomllib
+    from depalma.client.project.workspace import members_with  # loads the parser of TOML
 
     if members := members_with(module):
         return f"It was not installed: {missing_modules.member_advice(members, in_python=True)}."

@@ -171,6 +171,7 @@ class CodeArchive:
             python=environment.python,
             conda=environment.conda,
             builds=environment.builds,
+            variables=environment.variables,
             import_paths=project.import_paths,
             script=script,
             made_from=self._made_from(script),

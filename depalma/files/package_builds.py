@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import tempfile
-import tomllib
 import zipfile
 from collections.abc import Sequence
 from pathlib import Path
 
+import tomli
 import tomli_w
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name, parse_wheel_filename
@@ -86,7 +86,7 @@ def _add_requirements(source: Path, requirements: list[str]) -> None:
     """
     file = source / "pyproject.toml"
     try:
-        document = tomllib.loads(file.read_text("utf-8")) if file.exists() else {}
+        document = tomli.loads(file.read_text("utf-8")) if file.exists() else {}
     except ValueError as error:
         raise PackageProblem(f"the package's pyproject.toml cannot be read: {error}") from None
     system = document.get("build-system", _DEFAULT_BUILD_SYSTEM)

@@ -203,13 +203,18 @@ def uv_program() -> str:
     return found
 
 
-def run_tool(*words: str | Path, variables: Mapping[str, str] | None = None, directory: Path | None = None) -> str:
-    """Runs a program and returns its output. Errors: PackageProblem with the last lines of its messages."""
+def run_tool(
+    *words: str | Path, variables: Mapping[str, str | None] | None = None, directory: Path | None = None
+) -> str:
+    """Runs a program and returns its output. A variable with the value None is unset.
+
+    Errors: PackageProblem with the last lines of its messages.
+    """
     environment = {**os.environ, "NO_COLOR": "1", **(variables or {})}
     done = subprocess.run(
         words,
         cwd=directory,
-        env=environment,
+        env={name: value for name, value in environment.items() if value is not None},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -227,4 +232,5 @@ def fetch_python(version: str, host: Platform, directory: Path) -> None:
     request = f"cpython-{version}-linux-{host.machine}-{'gnu' if host.libc.startswith('glibc') else 'musl'}"
     with tempfile.TemporaryDirectory() as unused:  # uv cannot download without installing.
         words = ["python", "install", "--no-bin", "--install-dir", unused, request]
-        run_tool(uv_program(), *words, variables={"UV_PYTHON_CACHE_DIR": str(directory)})
+        # In a project's directory, uv would refuse to work if the project pins another release of it.
+        run_tool(uv_program(), "--project", unused, *words, variables={"UV_PYTHON_CACHE_DIR": str(directory)})

@@ -67,7 +67,7 @@ def environment_key(spec: JobSpec, *, authenticated: bool) -> str:
 def image_key(image: Image, user: str) -> str:
     """Returns the key of an environment that is a container image. It covers all that its installation depends on."""
     parts = image.reference, image.platforms, image.packages, image.interpreter, image.python
-    return f"{user}@{_IMAGE_MARK}{fingerprint(*parts)}"
+    return f"{user}@{_IMAGE_MARK}{fingerprint(*parts, *sorted(image.samples.items()))}"
 
 
 def is_image(key: str) -> bool:

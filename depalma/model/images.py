@@ -61,6 +61,9 @@ class Image(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True)
     interpreter: str = IMAGE_PYTHON  #: runs functions, and gets the packages
     python: str = ""  #: the version that the job's functions need, such as `3.12`; empty for commands
     skips_entry_point: bool = False
+    #: The SHA-256 of files on the user's own indexes, by name. A host adds such a package only from an index that has
+    #: the same file, and so never a stranger's package of that name.
+    samples: dict[str, str] = {}
 
     def for_machine(self, machine: str) -> PlatformImage | None:
         """Returns the image for a kind of processor, if there is one."""
@@ -73,8 +76,9 @@ class Image(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True)
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The reference, interpreter, packages and machines: the texts that have to be printable."""
-        return (self.reference, self.interpreter, *self.packages, *(each.machine for each in self.platforms))
+        """The reference, interpreter, packages, samples and machines: the texts that have to be printable."""
+        machines = (each.machine for each in self.platforms)
+        return (self.reference, self.interpreter, *self.packages, *self.samples, *self.samples.values(), *machines)
 
     def summary(self) -> Image:
         """Returns the image as views show it: without its layers, commands and variables, which may hold secrets."""
@@ -121,6 +125,11 @@ def package_name(requirement: str) -> str:
     return re.sub(r"[-_.]+", "-", re.split(r"[\s<>=!~\[;@]", requirement)[0]).lower()
 
 
+def is_address(requirement: str) -> bool:
+    """Returns whether a requirement names the URL of its package."""
+    return any(sign in requirement.partition(";")[0] for sign in ("@", "://"))
+
+
 def outside_prefix(directory: str) -> str:
     """Returns the directory in the image below which one of the host's directories of an `OutsideImage` is mounted.
 
@@ -143,7 +152,7 @@ def layer_name(layer: Layer, user: str) -> str:
 
 def packages_layer_name(image: Image, user: str) -> str:
     """Returns the name of the layer that holds the added packages. The number is that of the layer's form."""
-    return fingerprint(image.platforms, image.packages, image.interpreter, user, 2)
+    return fingerprint(image.platforms, image.packages, image.interpreter, user, 2, *sorted(image.samples.items()))
 
 
 def python_problem(image: Image, found: str) -> str:

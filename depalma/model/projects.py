@@ -57,6 +57,8 @@ class Environment(Struct, frozen=True, omit_defaults=True, kw_only=True):
     conda: dict[str, tuple[CondaPackage, ...]] = {}
     #: By the name of a package in `pylock`. The other packages are built with the default settings.
     builds: dict[str, BuildSettings] = {}
+    #: What the manifest of conda or pixi sets when the environment is activated.
+    variables: dict[str, str] = {}
 
 
 class FetchedSettings(Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -66,6 +68,7 @@ class FetchedSettings(Struct, frozen=True, omit_defaults=True, kw_only=True):
     python: str = ""
     conda: dict[str, tuple[CondaPackage, ...]] = {}
     builds: dict[str, BuildSettings] = {}
+    variables: dict[str, str] = {}
     import_paths: tuple[str, ...] = ()
     script: str = ""  #: the path of the job's script, whose inline metadata the lock replaces
     #: The SHA-256 of the files from which the packages were made, by path. Of the script, only its metadata counts.

@@ -129,6 +129,8 @@ def uv_variables(index: str, cache: Path) -> dict[str, str]:
     """Returns the variables that keep uv to this index, this cache and this Python."""
     return {
         "UV_DEFAULT_INDEX": index,
+        "PIP_CONFIG_FILE": os.devnull,
+        "PIP_FIND_LINKS": "",
         "UV_PYTHON_DOWNLOADS": "never",
         "XDG_CACHE_HOME": str(cache),
         "PATH": f"{os.path.dirname(sys.executable)}:{os.defpath}:{os.environ['PATH']}",

@@ -178,6 +178,9 @@ group.docs = {{optional = true, dependencies.nuts = "*"}}
     write(root, {"pyproject.toml": pyproject("lab", "pie") + more})
     at_home("poetry install")
     os.remove("poetry.lock")
+    with pytest.raises(ProjectError, match=r"\[tool.poetry\] source\nRun `poetry lock`"):
+        packages_in_job()
+    write(root, {"pyproject.toml": pyproject("lab", "pie") + re.sub("source = .*", "", more)})
     assert same_packages() == {"apple 1.0", "pie 1.0", "cake 1.0", "sugar 1.0", "cream 1.0"}
 
 
@@ -260,6 +263,8 @@ cuda = "12"
 [dependencies]
 python = "{PYTHON}.*"
 six = "*"
+[activation.env]
+PRECISION = "double"
 [pypi-dependencies]
 pie = "*"
 tools = {{path = "tools", editable = true}}
@@ -269,6 +274,7 @@ forked = {{git = "file://{tmp_path}/forked"}}
     at_home("pixi install")
     monkeypatch.delenv("CONDA_OVERRIDE_CUDA")  # The machine that submits needs no GPU.
     assert same_packages(".pixi/envs/default") > {"apple 2.0", "pie 1.0", "tools 1.0", "forked 1.0"}
+    assert in_job("import os; print(os.environ['PRECISION'])") == at_home("pixi run printenv PRECISION")
     check_advice("pixi.toml", "pixi add", "pixi lock")
 
 
@@ -276,9 +282,11 @@ def test_conda(root, index, monkeypatch):
     for name in ("PIP_INDEX_URL", "UV_DEFAULT_INDEX"):
         monkeypatch.setenv(name, index)
     dependencies = f"[python={PYTHON}, udunits2, pip, {{pip: [pie, apple<3]}}]"
-    write(root, {"environment.yml": f"channels: [conda-forge]\ndependencies: {dependencies}"})
+    write(root, {"environment.yml": f"channels: [conda-forge]\ndependencies: {dependencies}\nvariables: {{SEED: 7}}"})
     at_home("micromamba create --yes --no-pyc --prefix ../home --file environment.yml")
     assert same_packages("../home") > {"apple 2.0", "pie 1.0"}
+
+    assert in_job("import os; print(os.environ['SEED'])") == "7"
 
     # The package udunits2 sets this variable in its activate.d.
     variable = "__import__('os').environ['UDUNITS2_XML_PATH'].replace(__import__('sys').prefix, '')"

@@ -20,7 +20,7 @@ from depalma import AsyncClient, Client, LocalCluster
 from depalma.client.project.cache import cache_entry
 from depalma.client.project.request import request_of
 from depalma.ctl.main import cli
-from depalma.errors import HostMismatch
+from depalma.errors import ConfigError, HostMismatch
 from tests.support.built_packages import built_package
 from tests.support.rejections import rejected
 from tests.support.user_projects import (
@@ -179,7 +179,7 @@ def test_the_advice_on_a_missing_module_can_be_followed():
 def test_the_password_of_an_index_reaches_no_master_and_no_host(cluster, root, tmp_path, monkeypatch):
     with package_index(tmp_path / "private", private=True) as url:
         monkeypatch.setenv("UV_DEFAULT_INDEX", url.replace("//", f"//ann:{PASSWORD}@"))
-        write(root, {".env": PASSWORD})
+        write(root, {".env": PASSWORD, ".gitignore": ".env"})
         assert ".env" in call("submit --hold --project . --with dough -- python -c 'import apple, dough'").stderr
     call("release last")
     call("wait last")
@@ -187,23 +187,28 @@ def test_the_password_of_an_index_reaches_no_master_and_no_host(cluster, root, t
     assert found.stdout == ""
 
 
-def test_a_password_in_a_file_that_is_sent_gets_a_warning(root):
-    written = "--index-url http://ann:written-out@127.0.0.1:1/simple"
-    write(root, {"requirements/gpu.txt": written, "requirements/ignored.txt": written, ".gitignore": "ignored.txt"})
-    write(root, {"requirements/variable.txt": written.replace("written-out", "${TOKEN}")})
-    (root / "constraints.txt").write_text(written, encoding="utf-16")
-    told = call("submit --hold --project . -- true").stderr
-    assert set(re.findall(r"(\w+)\.txt has a password", told)) == {"gpu", "constraints"}
-    assert "written-out" not in told
-
-
-def test_a_warning_about_packages_also_reaches_a_script_and_a_log(root, caplog):
-    write(root, {"requirements.txt": "--find-links .\napple", "graph.yaml": "jobs: {one: {command: 'true'}}"})
+def test_a_file_that_looks_secret_needs_a_choice(root):
+    write(root, {".env": "KEY=1", "graph.yaml": "jobs: {one: {command: 'true'}}"})
     for words in ("-- true", "-f graph.yaml"):
-        assert "not looked for" in call(f"submit -q --project requirements.txt --with pie {words}").stderr
-    with Client(project="requirements.txt", packages=["pie"]) as client:
-        client.command(["true"]).wait(WAIT_S)
-    assert "not looked for" in caplog.text
+        assert "to send it: !/.env" in call(f"submit -q --project . {words}", code=2).stderr
+    with Client(project=".") as client:
+        with pytest.raises(ConfigError, match=r"to leave it out: /\.env"):
+            client.command(["true"])
+        write(root, {".depalmaignore": "!/.env"})
+        assert client.submit(eval, "open('.env').read()").result(WAIT_S) == "KEY=1"
+        write(root, {"later.pem": ""})
+        with pytest.raises(ConfigError, match=r"later\.pem"):
+            client.command(["true"])
+
+
+def test_an_added_package_comes_from_the_private_index_of_the_project(root, tmp_path):
+    with package_index(tmp_path / "private", private=True) as url:
+        shutil.rmtree(tmp_path / "private/apple")
+        make_wheel(tmp_path / "private/apple", "apple", "0.5")
+        write(
+            root, {"gpu.txt": f"--extra-index-url {url.replace('//', f'//ann:{PASSWORD}@')}", ".gitignore": "gpu.txt"}
+        )
+        assert run("--project gpu.txt --with apple -- python -c 'import apple; print(apple.VERSION)'") == "0.5"
 
 
 def test_the_exported_path_does_not_hide_the_python_of_a_job(root):

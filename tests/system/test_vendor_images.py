@@ -18,6 +18,7 @@ from depalma import JobHandle, LocalCluster
 from depalma.model.images import IMAGE_COMMAND
 from tests.support.gpus import Device, Nvml
 from tests.support.images import Layout, Member, member, missing_programs, run, symlink, tar_of
+from tests.support.package_server import serving
 from tests.support.vendor_wheels import wheel
 from tests.system.calm import CALM, START_S
 
@@ -39,6 +40,7 @@ CDLL("libEGL.so.1").eglGetDisplay(None)
 CDLL("libvulkan.so.1").vkEnumerateInstanceExtensionProperties(None, byref(c_uint()), None)
 CDLL("libOpenCL.so.1").clGetPlatformIDs(0, None, byref(c_uint()))
 """
+NEWER_PLAIN = wheel("plain", "2")
 LOAD_CUDA = ["python3", "-c", "import ctypes; ctypes.CDLL('libcuda.so.1')"]
 
 
@@ -86,7 +88,7 @@ def image(tmp_path_factory) -> str:
     of_pip = run("/usr/bin/python3", "-c", "import sysconfig; print(sysconfig.get_path('purelib'))").strip("/\n")
     layer = tar_of(
         *(member(f"{of_pip}/{name}", plain.read(name)) for name in plain.namelist()),
-        member("wheels/plain-2-py3-none-any.whl", wheel("plain", "2")),
+        member("wheels/plain-2-py3-none-any.whl", NEWER_PLAIN),
         *python_and_loaders(),
         *(member(f"usr/lib/python3/dist-packages/{name}", torch.read(name)) for name in torch.namelist()),
         member("etc/uv/uv.toml", b'offline = true\nno-index = true\nfind-links = ["/wheels"]'),
@@ -193,6 +195,21 @@ def test_a_package_that_pip_has_installed_in_the_image_is_replaced_whole(client,
         job = client.command(["python3", "-c", program], image=image, packages=["plain==2"], on_host=host)
         assert output_of(job) == "2 None"
         assert job.view().warnings == ()
+
+
+@pytest.mark.parametrize("is_mirror", [True, False])
+def test_a_package_of_the_users_index_is_never_replaced_by_a_namesake(client, image, monkeypatch, is_mirror):
+    name = "plain-2-py3-none-any.whl"
+    with serving() as index:
+        index.files[name] = NEWER_PLAIN if is_mirror else wheel("plain", "2", module="private")
+        index.files["plain/"] = f'<a href="/{name}">{name}</a>'.encode()
+        monkeypatch.setenv("PIP_INDEX_URL", index.url)
+        job = client.command(["python3", "-c", "import plain; print(plain.VERSION)"], image=image, packages=["plain>1"])
+    if is_mirror:
+        assert (output_of(job), job.view().warnings) == ("2", ())
+    else:
+        assert job.wait(100).state == "failed"
+        assert f"Your index has {name}" in job.tasks()[0].error
 
 
 def test_a_named_version_replaces_the_vendors_build_without_a_warning(client, image):

@@ -173,7 +173,7 @@ class ImageInstallation:
         """Installs the job's packages inside the image, and writes the changed files to `archive` as a layer."""
         image = self._image
         index = NO_INDEX if DEFAULT_INDEX in withheld_variables() else os.environ.get(DEFAULT_INDEX, "")
-        arguments = [tools.UV, image.interpreter, index, *image.packages]
+        arguments = [tools.UV, image.interpreter, index, msgspec.json.encode(image.samples).decode(), *image.packages]
         command = [tools.PYTHON, "-I", "-m", "depalma.agent.images.package_installer", *arguments]
         done = await self._run_inside(command, _INSTALL_FOR_S)
         if done.exit_code:

@@ -1,8 +1,9 @@
-"""The program that adds packages to an image: `package_installer UV PYTHON INDEX REQUIREMENT...`.
+"""The program that adds packages to an image: `package_installer UV PYTHON INDEX SAMPLES REQUIREMENT...`.
 
 It runs inside the image, with the agent's Python. Left alone, uv replaces whatever does not satisfy a dependency, and a
 vendor's `torch 2.6.0a0+abc` does not satisfy `torch>=2.6`. So such builds are pinned unless the user names another
 version. The added modules are listed for python_start.py. INDEX is the agent's, which may be empty or `NO_INDEX`.
+SAMPLES is the JSON of `Image.samples`.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ import subprocess
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from packaging.requirements import Requirement
-from packaging.utils import canonicalize_name
+from packaging.utils import canonicalize_name, parse_sdist_filename, parse_wheel_filename
 from packaging.version import Version
 
 from depalma.agent.images.installed_packages import (
@@ -36,6 +37,7 @@ from depalma.agent.images.package_settings import (
     DEFAULT_INDEX,
     NO_INDEX,
     constraint_lines,
+    extra_indexes_of_pip,
     has_index_for_uv,
     index_of_pip,
 )
@@ -67,13 +69,20 @@ class PackageInstaller:
         self._work = work
         self._python = _ask_python(interpreter)
         self._index = "" if has_index_for_uv() else index_of_pip(self._python.prefix) or agent_index
+        self._without_index = ["--no-index"] if self._index == NO_INDEX else []
         self._image_packages = self._installed()
         self._image_constraints = list(filter(self._applies, constraint_lines(self._python.prefix)))
 
-    def add(self, texts: Sequence[str]) -> dict[str, str]:
+    def add(self, texts: Sequence[str], samples: Mapping[str, str] | None = None) -> dict[str, str]:
         """Installs requirements. Returns the `outermost_modules` that the job has to get. Errors: UvFailed, OSError."""
         with self._placeholders(importable(self._image_packages).values()):
+            of_image = self._versions()
+            addressed = {each.name for each in map(parsed_requirement, texts) if each and each.url}
+            # The check comes first where it can, so that no code of a stranger's package runs.
+            self._check_samples(samples or {}, lambda name: name not in {*of_image, *addressed})
             self._install_with_pins(texts)
+            replaced = self._changed_since(of_image) & of_image.keys() - addressed
+            self._check_samples(samples or {}, replaced.__contains__)
         installed = self._installed()
         added = [package for package in installed if package not in self._image_packages]
         for named in filter(None, map(parsed_requirement, filter(self._applies, texts))):
@@ -84,6 +93,34 @@ class PackageInstaller:
             if importable(installed)[named.name] not in suitable:
                 added.insert(0, suitable[0])
         return {name: stem for package in added for name, stem in package.outermost_modules().items()}
+
+    def _check_samples(self, samples: Mapping[str, str], concerns: Callable[[str], bool]) -> None:
+        """Raises UvFailed unless the index has these files of the user's index, for the packages that it `concerns`."""
+        for file, sha256 in samples.items():
+            name, version, *_ = parse_wheel_filename(file) if file.endswith(".whl") else parse_sdist_filename(file)
+            if not concerns(name):
+                continue
+            # uv lists a release only for a Python that can use it, which need not be the image's.
+            minor = re.search(r"-cp3([0-9]+)-cp3", file)
+            wanted = self._work / "sample.txt"
+            wanted.write_text(f"{name}==={version}", "utf-8")
+            options = [
+                "--no-deps",
+                "--universal",
+                f"--python-version=3.{minor[1] if minor else 99}",
+                "--format=pylock.toml",
+            ]
+            listed = ""
+            try:
+                listed = self._uv("compile", *options, *self._without_index, str(wanted))
+            except UvFailed as error:
+                if _NO_SOLUTION not in str(error):
+                    raise
+            if f'"{sha256}"' not in listed:
+                raise UvFailed(
+                    f"Your index has {file}, and the index of the hosts lacks that file, so its {name} may be another "
+                    f"package. Name the address, as in '{name} @ URL', or give your index to the image or the agents.\n"
+                )
 
     def _applies(self, text: str) -> bool:
         """Returns False if a requirement's marker names an extra, or a platform or Python that the image lacks."""
@@ -176,8 +213,7 @@ class PackageInstaller:
     def _install(self, texts: Sequence[str], constraints: Sequence[str], *options: str) -> None:
         file = self._work / "constraints.txt"
         file.write_text("\n".join(constraints), "utf-8")
-        if self._index == NO_INDEX:
-            options = "--no-index", *options
+        options = *self._without_index, *options
         try:
             # Tasks cannot keep the bytecode that they compile, so it is made once here.
             self._uv("install", "--quiet", "--compile-bytecode", f"--constraints={file}", *options, "--", *texts)
@@ -206,6 +242,8 @@ class PackageInstaller:
         variables = os.environ | {"UV_BREAK_SYSTEM_PACKAGES": "1", "UV_CACHE_DIR": str(self._work / "cache")}
         if self._index not in ("", NO_INDEX):
             variables[DEFAULT_INDEX] = self._index  # On the command line, anybody could read a login.
+        if extra := extra_indexes_of_pip(self._python.prefix, self._uv_program, self._python.executable):
+            variables["UV_EXTRA_INDEX_URL"] = " ".join([*variables.get("UV_EXTRA_INDEX_URL", "").split(), *extra])
         variables.pop("UV_CONSTRAINT", None)  # Its files are among the image's constraints.
         variables.pop("UV_LINK_MODE", None)  # Symbolic links would lead into the cache, which is removed.
         variables.pop("UV_EXCLUDE", None)  # The job would lack packages that it names or needs.
@@ -262,7 +300,7 @@ def _write_placeholder(package: Package, directory: Path) -> None:
             wheel.writestr(f"{stem}.dist-info/{name}", "\n".join(lines) + "\n")
 
 
-def main(uv: str, interpreter: str, agent_index: str, *requirements: str) -> None:
+def main(uv: str, interpreter: str, agent_index: str, samples: str, *requirements: str) -> None:
     """Exits with the reason if the packages cannot be added."""
     try:
         python = _ask_python(interpreter)
@@ -270,11 +308,11 @@ def main(uv: str, interpreter: str, agent_index: str, *requirements: str) -> Non
             sys.exit(f"packages cannot be added to {python.prefix}; build the image with its Python outside of /tmp")
         # The image's TMPDIR may be a directory that becomes part of the layer.
         with tempfile.TemporaryDirectory(dir="/tmp", ignore_cleanup_errors=True) as work:
-            modules = PackageInstaller(uv, interpreter, Path(work), agent_index).add(requirements)
+            modules = PackageInstaller(uv, interpreter, Path(work), agent_index).add(requirements, json.loads(samples))
         choice = "" if interpreter == IMAGE_PYTHON else "chosen"
         lines = os.path.realpath(python.prefix), choice, *map(" ".join, modules.items())
         Path(ADDED_MODULES).write_bytes(os.fsencode("".join(f"{line}\n" for line in lines)))
-    except (UvFailed, OSError, subprocess.CalledProcessError) as error:
+    except (UvFailed, OSError, ValueError, subprocess.CalledProcessError) as error:
         sys.exit(str(error).rstrip() or 1)
 
 

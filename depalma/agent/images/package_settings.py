@@ -6,9 +6,12 @@ import configparser
 import contextlib
 import os
 import re
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
+
+import tomli
+
+from depalma.files.public_indexes import is_public
 
 DEFAULT_INDEX = "UV_DEFAULT_INDEX"
 #: Stands for an agent's index with a login, which an image does not get. PyPI may have other packages of its names.
@@ -30,6 +33,12 @@ def index_of_pip(prefix: str) -> str:
     return os.environ.get("PIP_INDEX_URL") or _configured(prefix, "index-url")
 
 
+def extra_indexes_of_pip(prefix: str, uv: str, python: str) -> list[str]:
+    """Returns the further indexes that the image gives pip, apart from those that everybody knows."""
+    urls = (os.environ.get("PIP_EXTRA_INDEX_URL") or _configured(prefix, "extra-index-url")).split()
+    return [url for url in urls if not is_public(url, uv, python)]
+
+
 def has_index_for_uv() -> bool:
     """Returns whether the image gives uv an index in place of PyPI. A variable of ours would overrule it."""
     of_user = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
@@ -37,7 +46,7 @@ def has_index_for_uv() -> bool:
     named = os.environ.get("UV_CONFIG_FILE")
     for file in [named] if named else ["uv.toml", *(f"{directory}/uv/uv.toml" for directory in directories)]:
         with contextlib.suppress(OSError, ValueError):  # uv reports a file that is damaged.
-            settings = tomllib.loads(Path(file).read_text("utf-8"))
+            settings = tomli.loads(Path(file).read_text("utf-8"))
             has_default = any(one.get("default") for one in settings.get("index", ()) if isinstance(one, dict))
             if has_default or "index-url" in settings or "index-url" in settings.get("pip", {}):
                 return True

@@ -94,7 +94,7 @@ class Installation:
         remove_recursively(self._path)
         if self._wanted.conda:
             self._create_with_micromamba()
-            activated = activation.activate(self._path)
+            activated = activation.activate(self._path) | self._wanted.variables
             (self._path / ACTIVATION).write_bytes(activation.encode(activated))
             variables = Variables(os.environ)
             activation.apply(activated, variables)

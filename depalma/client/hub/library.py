@@ -13,8 +13,9 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
+from depalma.client.project import indexes
 from depalma.client.project.cache import WatchedFiles
-from depalma.client.project.pip_index import pip_index_variables
+from depalma.client.project.uv_files import machine_settings
 from depalma.errors import ConfigError
 from depalma.files import hub_listing
 from depalma.files.hub_listing import ListedFile
@@ -92,9 +93,9 @@ def download(repository: Repository, commit: str, names: Sequence[str] = (), *, 
 def _index_variables() -> dict[str, str]:
     """Returns the variables that give uv pip's index, unless the user has set up another one for uv."""
     watched = WatchedFiles()
-    configuration = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
-    watched.watch(Path(os.environ.get("UV_CONFIG_FILE") or configuration / "uv" / "uv.toml"))
-    return pip_index_variables(watched)
+    of_uv = indexes.of_uv_variables().before(indexes.of_uv(machine_settings(watched)))
+    index = "" if of_uv.replaces_pypi else indexes.pip_setting("index-url", watched)
+    return {"UV_DEFAULT_INDEX": index} if index else {}
 
 
 def _run(action: str, repository: Repository, names: Sequence[str] = (), *, shows_progress: bool) -> dict[str, Any]:

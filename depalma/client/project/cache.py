@@ -24,9 +24,18 @@ from depalma.model.environments import ClusterNeeds
 from depalma.model.package_sources import COMPILED_SUFFIXES
 from depalma.model.projects import Environment
 
-_FORMAT = 5  #: Raise it when the same files would be resolved differently, so that old entries are not used.
+_FORMAT = 6  #: Raise it when the same files would be resolved differently, so that old entries are not used.
 #: How the names of variables begin that can change a resolution.
-_VARIABLES = ("UV_", "PIP_", "CONDA_OVERRIDE_", "POETRY_", "PDM_", "PIXI_ENVIRONMENT_NAME", "PIXI_PROJECT_ROOT")
+_VARIABLES = (
+    "UV_",
+    "PIP_",
+    "CONDA_OVERRIDE_",
+    "CONDA_CHANNELS",
+    "POETRY_",
+    "PDM_",
+    "PIXI_ENVIRONMENT_NAME",
+    "PIXI_PROJECT_ROOT",
+)
 _UNUSED_S = 30 * 86400
 _HASHED_BYTES = 4 << 20  #: Larger files are told apart by their size and times.
 
@@ -196,7 +205,9 @@ def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
     Concurrent submissions wait for the lock, and then reuse the result.
     """
     variables = sorted(item for item in os.environ.items() if item[0].startswith(_VARIABLES))
-    key = short_hash((request._replace(here=""), variables, sys.prefix, sys.version_info[:2], _FORMAT))
+    # Without a snapshot, the indexes are those of the caller's directory.
+    here = "" if request.root else request.here
+    key = short_hash((request._replace(here=here), variables, sys.prefix, sys.version_info[:2], _FORMAT))
     directory = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "projects", key)
     with ExitStack() as stack:
         try:

@@ -161,7 +161,7 @@ class ClientProjects:
         if request is None:
             return prepared
         if self._task_image and "image" not in prepared.project_options:
-            prepared = _with_image(prepared, with_more_packages(self._task_image, request))
+            prepared = _with_image(prepared, with_more_packages(self._task_image, request, _samples_of(request)))
             if kept := project_in_image(request, self._options | prepared.project_options):
                 return _with_project(prepared, kept)
         elif request.image:
@@ -192,9 +192,8 @@ class ClientProjects:
         if image is None or not (in_loop and is_current):
             from depalma.client.images import ImageSender
 
-            if request.packages:
-                _check_package_settings(request)
-            image = ImageSender(self._cluster, run, self._tell).send(request)
+            samples = _samples_of(request)
+            image = replace(ImageSender(self._cluster, run, self._tell).send(request), samples=samples)
             self._images[request] = image, time.time(), version
         return image
 
@@ -284,14 +283,12 @@ def _with_image(prepared: PreparedJob, image: Image) -> PreparedJob:
     return replace(prepared, spec=replace(prepared.spec, image=image, python="", host_cwd=of_cwd))
 
 
-def _check_package_settings(request: ProjectRequest) -> None:
-    try:
-        from depalma.client.unused_package_settings import refuse_unused_settings, warning_of_own_index
-    except ImportError:  # A task with another version of Python than its agent's gets fewer libraries.
-        return
-    refuse_unused_settings(request)
-    if warning := warning_of_own_index(request):
-        _warn_once(warning)
+def _samples_of(request: ProjectRequest) -> dict[str, str]:
+    if not request.packages:
+        return {}
+    from depalma.client.image_package_check import samples_of
+
+    return samples_of(request)
 
 
 def _with_project(prepared: PreparedJob, project: Project) -> PreparedJob:

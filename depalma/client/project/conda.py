@@ -23,6 +23,8 @@ from depalma.model.projects import CondaPackage
 
 #: Well-known packages that PyPI has under another name.
 _PYPI_NAMES = {"pytorch": "torch", "matplotlib-base": "matplotlib", "pytables": "tables", "msgpack-python": "msgpack"}
+#: The sections that are used, and those that only say where the environment is at home.
+_SECTIONS = frozenset({"channels", "dependencies", "variables", "name", "prefix"})
 
 
 class CondaSolution(NamedTuple):
@@ -32,7 +34,7 @@ class CondaSolution(NamedTuple):
     python: str  #: empty if it has no Python
     provided: dict[str, str]  #: the version of each Python package in it
     pip: list[str]  #: the lines of its section `pip`, which are still to be resolved
-    has_variables: bool  #: it has a section `variables`
+    variables: dict[str, str]
 
 
 def micromamba_program() -> str:
@@ -49,7 +51,12 @@ def solve(file: Path, python: str, platforms: Sequence[Platform], watched: Watch
     document = yaml_files.parse(watched.text(file), Any, where=str(file))
     if not isinstance(document, dict) or not isinstance(document.get("dependencies"), list):
         raise ProjectError(f"{file} needs a list of packages under 'dependencies:'")
-    channels = _texts(document.get("channels") or ["conda-forge"], file, "channels")
+    if unknown := sorted(map(str, document.keys() - _SECTIONS)):
+        raise ProjectError(f"{file} has the section '{unknown[0]}', which a job would lack. Remove it")
+    variables = document.get("variables") or {}
+    if not isinstance(variables, dict):
+        raise ProjectError(f"{file}: 'variables' must have lines like 'NAME: value', but has {variables!r}")
+    channels = _texts(document.get("channels") or _configured_channels(), file, "channels")
     specs, pip = [], []
     for entry in document["dependencies"]:
         if isinstance(entry, dict) and set(entry) == {"pip"}:
@@ -77,7 +84,13 @@ def solve(file: Path, python: str, platforms: Sequence[Platform], watched: Watch
         provided |= python_packages(records)
     if not packages:
         raise ProjectError(f"{file} cannot be used: conda's packages need glibc, and no host has that")
-    return CondaSolution(packages, python, provided, pip, bool(document.get("variables")))
+    return CondaSolution(packages, python, provided, pip, {str(name): str(value) for name, value in variables.items()})
+
+
+def _configured_channels() -> list[str]:
+    """Returns the channels of `.condarc`, which may be private. Errors: ProjectError, PackageProblem."""
+    settings = json.loads(run_tool(micromamba_program(), "config", "list", "channels", "--json")) or {}
+    return settings.get("channels") or ["conda-forge"]
 
 
 def python_packages(records: Sequence[dict[str, Any]]) -> dict[str, str]:

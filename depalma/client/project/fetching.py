@@ -9,12 +9,16 @@ import tomllib
 from collections.abc import Callable
 from pathlib import Path
 
-from depalma.client.project.cache import CacheEntry, Delivery, Resolution, short_hash
+from msgspec.structs import replace
+
+from depalma.client.project.cache import CacheEntry, Delivery, Resolution, WatchedFiles, short_hash
 from depalma.client.project.conda import micromamba_program
 from depalma.client.project.credentials import Credentials, server_of, without_credentials, without_login
 from depalma.client.project.local_packages import local_interpreter
 from depalma.client.project.lock import file_entries
 from depalma.client.project.request import ProjectError, ProjectRequest
+from depalma.client.project.uv_files import read_settings
+from depalma.client.project.uv_setup import UvSetup
 from depalma.files import package_downloads, package_files
 from depalma.files.package_builds import build_wheel
 from depalma.files.package_files import PackageFile, PackageProblem, Target
@@ -123,7 +127,9 @@ class Fetcher:
         if target.wheel_for(source, os.listdir(built)) is None:
             self._tell(f"building {source.package}, which has no wheel")
             try:
-                build_wheel(self._downloads / source.name, local_interpreter(python), built, settings)
+                with UvSetup(read_settings(Path.cwd(), WatchedFiles()), WatchedFiles()).in_file() as variables:
+                    here = replace(settings, variables=variables | settings.variables)
+                    build_wheel(self._downloads / source.name, local_interpreter(python), built, here)
             except PackageProblem as problem:
                 self._tell(f"that failed here, so a host will try it:\n{without_credentials(str(problem))}")
         name = target.wheel_for(source, os.listdir(built))

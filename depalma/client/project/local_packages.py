@@ -21,11 +21,13 @@ from depalma.client.project.cache import BuiltSource, CacheEntry, OwnPackage, Wa
 from depalma.client.project.clean_copy import clean_copy
 from depalma.client.project.credentials import Credentials, server_of, without_login
 from depalma.client.project.lock import Package
-from depalma.client.project.pip_index import pip_index_variables
 from depalma.client.project.project_snapshot import ProjectSnapshot, files_of_package
-from depalma.client.project.request import ProjectError
-from depalma.files.package_files import PackageProblem, run_tool, uv_program
+from depalma.client.project.request import ProjectError, table_at
+from depalma.client.project.uv_setup import run_uv
+from depalma.client.project.workspace import pyproject_of
+from depalma.files.package_files import PackageProblem, run_tool
 from depalma.files.walker import walk
+from depalma.model.images import package_name
 from depalma.model.projects import BuildSettings
 
 _ARCHIVE_TIME = 10**9  #: Any fixed time will do, but wheels cannot hold one before 1980.
@@ -220,7 +222,8 @@ class LocalPackages:
             self._uv(source, "build", "--sdist", "--wheel", "--python", self._interpreter, "--out-dir", directory)
 
     def _uv(self, directory: Path, *words: str | Path) -> None:
-        run_tool(uv_program(), "--directory", directory, *words, variables=pip_index_variables(self._watched))
+        requires = table_at(pyproject_of(directory), "build-system").get("requires", ())
+        run_uv(directory, self._watched, *words, needs=map(package_name, requires))
 
     @cached_property
     def _interpreter(self) -> str:
@@ -232,7 +235,7 @@ def local_interpreter(version: str) -> str:
     if version == f"3.{sys.version_info.minor}":
         return sys.executable
     try:
-        return run_tool(uv_program(), "python", "find", "--no-project", version)
+        return run_uv(Path.cwd(), WatchedFiles(), "python", "find", "--no-project", version)
     except PackageProblem:
         return sys.executable
 

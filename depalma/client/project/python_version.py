@@ -13,6 +13,8 @@ from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.request import ProjectError
 
 _MINOR_VERSIONS = range(8, 30)
+#: For `3.14t`, `uv python pin` writes `3.14+freethreaded`, or a whole name like `cpython-3.14.0+freethreaded-linux-…`.
+_PINNED = r"(?m)^\s*(?:c?python[-@]?)?(3\.([0-9]+)(?:\.[0-9]+)?t?)\b(\S*)"
 
 
 def choose_python(
@@ -39,13 +41,13 @@ def choose_python(
     for directory in directories:
         file = directory / ".python-version"
         # The file may also name an environment of pyenv, and then has no version.
-        pinned = re.search(r"(?m)^\s*(?:c?python[-@]?)?(3\.([0-9]+)(?:\.[0-9]+)?t?)\b", watched.text(file))
+        pinned = re.search(_PINNED, watched.text(file))
         if pinned and int(pinned[2]) not in fitting:
             raise ProjectError(
                 f"{file} asks for Python {pinned[1]}, but the project needs {requires or '3.8 or later'}"
             )
         if pinned:
-            return pinned[1]
+            return pinned[1] + ("t" if "+freethreaded" in pinned[3] and not pinned[1].endswith("t") else "")
     for prefix in filter(None, [environment, *(directory / ".venv" for directory in directories)]):
         used = re.search(r"(?m)^version(?:_info)? = 3\.([0-9]+)", watched.text(prefix / "pyvenv.cfg"))
         if used and int(used[1]) in fitting:

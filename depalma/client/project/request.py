@@ -135,9 +135,9 @@ def layered(*layers: Mapping[str, Any]) -> dict[str, Any]:
     return options
 
 
-def _nearest_with(*names: str) -> Path | None:
-    """Returns the nearest directory, at or above the current one, that has one of these files."""
-    here = Path.cwd()
+def _nearest_with(*names: str, here: Path | None = None) -> Path | None:
+    """Returns the nearest directory, at or above `here` or the current one, that has one of these files."""
+    here = here or Path.cwd()
     for directory in (here, *here.parents):
         # Anybody can put a file into /tmp, and would then choose the packages of those who work below it.
         is_public = os.name == "posix" and directory != here and directory.stat().st_mode & 0o1002 == 0o1002
@@ -148,11 +148,14 @@ def _nearest_with(*names: str) -> Path | None:
 
 def parse_toml(text: str, where: object) -> dict[str, Any]:
     """Parses a TOML document. Errors: ProjectError that begins with `where`."""
-    import tomllib
+    try:
+        import tomli  # Like uv it reads TOML 1.1, which tomllib does only from Python 3.15 on.
+    except ImportError:  # Tasks are not lent it.
+        import tomllib as tomli  # type: ignore[no-redef]
 
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+        return tomli.loads(text)
+    except tomli.TOMLDecodeError as error:
         raise ProjectError(f"{where} is not valid TOML: {error}") from None
 
 
@@ -224,10 +227,10 @@ def _image_name(image: str | os.PathLike[str], directory: Path) -> str:
     return os.path.abspath(path) if is_path or is_refused_file else text
 
 
-def nearest_project() -> Path:
+def nearest_project(here: Path | None = None) -> Path:
     """Returns the nearest directory that lists packages, or else the current one. It never leaves a repository."""
-    here = Path.cwd()
-    listing = _nearest_with(*_PROJECT_FILES)
+    here = here or Path.cwd()
+    listing = _nearest_with(*_PROJECT_FILES, here=here)
     for directory in (here, *here.parents) if listing else ():
         if directory == listing or (directory / ".git").exists():
             # A stray file in the home directory does not make all of that a project.

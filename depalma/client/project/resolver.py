@@ -11,21 +11,25 @@ import os
 import platform
 import re
 import shlex
+import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import tomli_w
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 from packaging.version import VERSION_PATTERN
 
-from depalma.client.project import conda
+from depalma.client.project import conda, indexes
 from depalma.client.project.cache import WatchedFiles
-from depalma.client.project.credentials import Credentials
+from depalma.client.project.credentials import Credentials, server_of
+from depalma.client.project.indexes import Indexes
 from depalma.client.project.installed import installed_in
 from depalma.client.project.lock import Package, file_entries, file_name, lock_text, overlaid, read_lock
 from depalma.client.project.managers import pixi, poetry_groups
@@ -33,17 +37,26 @@ from depalma.client.project.managers.pdm import PdmLock
 from depalma.client.project.managers.pins import Pin, PinnedLock, keep_locked_files
 from depalma.client.project.managers.pipenv import PipenvLock
 from depalma.client.project.managers.poetry import PoetryLock
+from depalma.client.project.managers.sources import pdm_sources
 from depalma.client.project.managers.tool import unusable
-from depalma.client.project.pip_index import names_index, pip_index_variables
 from depalma.client.project.python_version import choose_python
-from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest, parse_toml, table_at
+from depalma.client.project.request import (
+    INSTALLED,
+    ProjectError,
+    ProjectRequest,
+    nearest_project,
+    parse_toml,
+    table_at,
+)
 from depalma.client.project.resolving_place import resolving_place
-from depalma.client.project.uv_files import read_settings
-from depalma.client.project.uv_settings import settings_for_hosts
+from depalma.client.project.uv_files import PLACES_OF_PACKAGES, merged, read_settings
+from depalma.client.project.uv_setup import UvSetup, run_uv
 from depalma.client.project.workspace import members_of
 from depalma.errors import ConfigError
 from depalma.files.package_files import PackageProblem, is_needed, run_tool, uv_program
+from depalma.files.public_indexes import is_pypi, is_pytorch_index
 from depalma.model.environments import Platform
+from depalma.model.images import is_address, package_name
 from depalma.model.package_sources import inline_metadata
 from depalma.model.projects import FETCHED_LOCK, CondaPackage, FetchedSettings
 
@@ -57,6 +70,13 @@ _PINNED_LOCKS: dict[str, Callable[[Path, WatchedFiles], PinnedLock]] = {
 }
 #: The files that only their own tool can resolve, with that tool and its lock.
 _NEED_A_LOCK = {"Pipfile": ("pipenv", "Pipfile.lock"), "pixi.toml": ("pixi", "pixi.lock")}
+#: The settings of Poetry and PDM that are honoured without their locks, or that have no bearing on what is installed.
+_WITHOUT_A_LOCK = {
+    "poetry": """authors build classifiers dependencies description dev-dependencies documentation exclude extras group
+        homepage include keywords license maintainers name package-mode packages plugins readme repository
+        requires-poetry scripts urls version""",
+    "pdm": "build distribution package-type scripts version",
+}
 
 
 class Resolver:
@@ -69,12 +89,12 @@ class Resolver:
         self.watched = WatchedFiles()
         self.python = request.python
         self.conda: dict[str, tuple[CondaPackage, ...]] = {}
+        self.variables: dict[str, str] = {}  #: those of a manifest of conda or pixi
         self.is_locked = False  #: resolving again later would give the same versions
-        self.indexes: list[str] = []  #: those of another tool's lock, with their logins
+        self.indexes: list[str] = []  #: those that uv's settings do not name, with their logins
         self.warnings: list[str] = []
         self.fetched: FetchedSettings | None = None  #: set if the packages are those of a job whose code was fetched
         self._requirement_files: list[Path] = []  #: the copies for the next call of uv
-        self._requirements = ""  #: the text of all requirements files that were read
         self._request = request
         self._added = list(request.packages)  #: the requirements of `--with` that are still to be resolved
         self._scratch = scratch
@@ -82,6 +102,8 @@ class Resolver:
         self._from_conda: dict[str, str] = {}  #: the versions of the Python packages that conda provides
         #: where uv runs, and so finds its settings
         self._directory = Path(request.root or scratch)
+        #: Its indexes serve added packages and scripts, even if the job does not get the project.
+        self._around = Path(request.root) if request.root else nearest_project(Path(request.here or scratch))
         if os.path.basename(request.packages_from) in (
             "uv.lock",
             "pyproject.toml",
@@ -89,10 +111,13 @@ class Resolver:
             *_PINNED_LOCKS,
             *_NEED_A_LOCK,
         ):
-            self._directory = Path(request.packages_from).parent
+            self._directory = self._around = Path(request.packages_from).parent
         self._pyproject = self._read_pyproject()
         self._workspace = self._find_workspace()
         self.uv_settings = read_settings(self._workspace, self.watched)
+        if not (request.root or request.packages_from.endswith((".toml", ".lock"))):
+            around = read_settings(self._around, self.watched)
+            self.uv_settings = {key: around[key] for key in around.keys() & {*PLACES_OF_PACKAGES, "pip", "sources"}}
         self.source = request.packages_from or self._find_source()  #: a file or INSTALLED; empty if there is none
         self.source_name = os.path.basename(self.source)  #: for the user, and for `model/missing_modules.py`
 
@@ -103,15 +128,49 @@ class Resolver:
             if not self.python:
                 raise ProjectError(f"packages cannot be added, because {self.source} has no Python")
             self.is_locked = False
-            # With these indexes, an old copy in PyTorch's or a build for other GPUs could replace a project's package.
-            if names_index(self._requirements):
-                self.warnings.append(
-                    "added packages are not looked for in the indexes of the project's requirements; "
-                    "list a package there to get it from them"
-                )
-            added = self._compile([*self._special_builds(packages), *self._added], preferred=packages)
-            packages = overlaid(packages, added)
+            lines = [*self._index_lines(self._added), *self._offered(packages), *self._added]
+            with_added = overlaid(packages, self._compile(lines, preferred=packages))
+            self._refuse_namesakes(packages, [one for one in with_added if one not in packages])
+            packages = with_added
         return packages
+
+    def needed_by(self, addresses: Sequence[str]) -> list[str]:
+        """Returns the exact requirements of what these packages need from indexes. Nothing is built for that."""
+        self._choose_python(None)
+        packages = self._compile([*self._index_lines(addresses), *addresses], "--no-build")
+        return [f"{one['name']}=={one['version']}" for one in packages if one.keys() & {"wheels", "sdist"}]
+
+    def _index_lines(self, requirements: Sequence[str]) -> list[str]:
+        """Returns the project's indexes as lines for further requirements. Addresses can do without them."""
+        try:
+            return indexes.of_project(self._around, self.watched, self.source).as_lines()
+        except indexes.SeveralIndexes:
+            if all(is_address(one) or os.path.isabs(one) for one in requirements):
+                return []
+            raise
+
+    def _refuse_namesakes(self, of_project: list[Package], added: list[Package]) -> None:
+        """Raises ProjectError if an added package is not from where the project takes the package of that name."""
+        earlier = {one["name"]: one for one in of_project}
+        sources = {*table_at(self.uv_settings, "sources"), *table_at(self._pyproject, "tool", "uv", "sources")}
+        for package in added:
+            name = package["name"]
+            if not package.keys() & {"wheels", "sdist"}:  # It has an address.
+                continue
+            is_moved = name in earlier and _place_of(earlier[name]) != _place_of(package)
+            if name in map(canonicalize_name, sources) or (is_moved and not self._is_public(earlier[name])):
+                raise ProjectError(
+                    f"the added packages need {name} {package['version']}, which would not come from the project's "
+                    f"source for {name}. Add them to the project, or name its address, as in '{name} @ URL'"
+                )
+
+    def _is_public(self, package: Package) -> bool:
+        """Returns whether a package is one of PyTorch's builds, or has a file that the main index has too."""
+        file = next(file_entries(package), {})
+        if not file or is_pytorch_index(file.get("url", "")):
+            return bool(file)
+        sha256 = file.get("hashes", {}).get("sha256", "")
+        return UvSetup(self.uv_settings, self.watched).is_on_main_index(package["name"], file_name(file), sha256)
 
     def credentials(self) -> Credentials:
         """Returns the logins of indexes in all files and options that were read so far."""
@@ -129,15 +188,11 @@ class Resolver:
         return document
 
     def _find_workspace(self) -> Path:
-        """Returns the directory of the project's `uv.lock`. Watches uv's settings, and all members of a workspace."""
-        configuration = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))
-        self.watched.watch(Path(os.environ.get("UV_CONFIG_FILE") or configuration / "uv" / "uv.toml"))
-        for directory in (self._directory, *self._directory.parents, Path("/etc/uv")):
-            self.watched.watch(directory / "uv.toml")
+        """Returns the directory of the project's `uv.lock`. Watches all members of a workspace."""
         workspace = self._directory
         above = [parent for parent in workspace.parents if self.watched.watch(parent / "pyproject.toml")]
         if above and "project" in self._pyproject:
-            workspace = Path(self._uv(self._directory, "workspace", "dir"))
+            workspace = Path(run_uv(self._directory, self.watched, "workspace", "dir"))
         for member in (workspace, *members_of(workspace)):
             self.watched.watch(member / "pyproject.toml")
         return workspace
@@ -218,7 +273,8 @@ class Resolver:
         if file.name == "uv.lock":
             requires = self.watched.toml(file).get("requires-python")
             self._choose_python(requires)
-            return self._export(file, requires, *(f"--extra={extra}" for extra in self._take_extras()))
+            setup = UvSetup(self.uv_settings, self.watched)
+            return self._export(setup, file, requires, *(f"--extra={extra}" for extra in self._take_extras()))
         if re.fullmatch(r"pylock(\..+)?\.toml", file.name):
             self._choose_python(self.watched.toml(file).get("requires-python"))
             self.is_locked = True
@@ -246,7 +302,7 @@ class Resolver:
         if self.python and self.python.split(".")[:2] != fetched.python.split(".")[:2]:
             raise unusable(file, f"it does not have Python {self.python}", "Delete it to resolve anew")
         self._refuse_edits(file, fetched)
-        self.fetched, self.conda, self.is_locked = fetched, fetched.conda, True
+        self.fetched, self.conda, self.variables, self.is_locked = fetched, fetched.conda, fetched.variables, True
         self.python = self.python or fetched.python
         self.watched.watch(file.with_name("requirements.txt"))  # It may have the login of an index.
         packages = read_lock(self.watched.text(file), file.parent, self.python, file)
@@ -280,7 +336,10 @@ class Resolver:
         """Resolves a `pyproject.toml` or `setup.py` that has no lock, with its default groups and the extras that were
         asked for.
         """
-        self._note_other_tool(file)
+        self._check_other_tool(file)
+        # `uv sync` reads nothing in `[tool.uv.pip]`. Its indexes stay, so that no private package is replaced.
+        of_pip = table_at(self.uv_settings, "pip")
+        self.uv_settings["pip"] = {key: of_pip[key] for key in of_pip.keys() & PLACES_OF_PACKAGES}
         groups, lines = self._default_groups()
         options = [f"--group=pyproject.toml:{name}" for name in groups]
         extras = self._take_extras()
@@ -297,35 +356,41 @@ class Resolver:
         if poetry_groups.is_poetry_project(self._pyproject) and "default-groups" not in of_uv:
             groups = poetry_groups.installed_groups(self._pyproject, self._directory)
             if lacking := ", ".join(groups.left_out):
-                self.warnings.append(f"the job lacks {lacking}, which only Poetry can resolve. Run `poetry lock`")
-            if stable := ", ".join(groups.with_prereleases):
-                self.warnings.append(f"allow-prereleases of {stable} needs poetry.lock, which `poetry lock` makes")
+                raise unusable(Path(self.source), f"only Poetry can resolve {lacking}", "Run `poetry lock`")
             return groups.standard, groups.requirements
-        defaults = of_uv.get("default-groups", ["dev"])
-        names = table_at(self._pyproject, "dependency-groups")
-        return [name for name in names if defaults == "all" or name in defaults], []
+        defaults = of_uv.get("default-groups", "all" if self.source_name.endswith("(PDM)") else ["dev"])
+        names = [*table_at(self._pyproject, "dependency-groups"), *(["dev"] if "dev-dependencies" in of_uv else [])]
+        wanted = names if defaults == "all" else defaults
+        return sorted({*map(canonicalize_name, names)} & {*map(canonicalize_name, wanted)}), []
 
-    def _note_other_tool(self, file: Path) -> None:
-        """Warns if a project without a lock has settings of Poetry or PDM, which uv does not read.
+    def _check_other_tool(self, file: Path) -> None:
+        """Raises ProjectError if a project without a lock has settings of Poetry or PDM, which uv would pass over.
 
-        It also adds the tool to `source_name`. Errors: ProjectError if only that tool can resolve the dependencies.
+        It also adds the tool to `source_name`.
         """
         project = table_at(self._pyproject, "project")
         for tool, name in (("poetry", "Poetry"), ("pdm", "PDM")):
             table = table_at(self._pyproject, "tool", tool)
-            if table.keys() - {"build", "version"}:  # These two are for PDM's build backend, which any tool can use.
-                self.source_name = f"pyproject.toml ({name})"
-            has_own_list = "dependencies" in table and (
-                "project" not in self._pyproject
-                or (table_at(table, "dependencies").keys() - {"python"} and not project.get("dependencies"))
-            )
-            if has_own_list and not self._is_package:
-                raise unusable(file, f"only {name} can resolve it", f"Run `{tool} lock`")
-            if table.keys() & ({"source"} if tool == "poetry" else {"dev-dependencies", "source", "resolution"}):
-                unused = "sources" if tool == "poetry" else "groups and sources"
-                self.warnings.append(
-                    f"the {unused} of [tool.{tool}] are used only with {tool}.lock, which `{tool} lock` makes"
-                )
+            # These two keys are for PDM's build backend, which any tool can use.
+            if not (
+                table.keys() - {"build", "version"}
+                or (tool == "pdm" and self.watched.watch(file.with_name("pdm.toml")))
+            ):
+                continue
+            self.source_name = f"pyproject.toml ({name})"
+            unused = [
+                f"[tool.{tool}] {key}" for key in table if table[key] and key not in _WITHOUT_A_LOCK[tool].split()
+            ]
+            if tool == "pdm" and not all(is_pypi(one["url"]) for one in pdm_sources(file.parent, self.watched)):
+                unused.append("its indexes")
+            # Only a build reads Poetry's own list, and only if there is no standard one.
+            listed = table_at(table, "dependencies")
+            is_built = self._is_package and not project.get("dependencies")
+            if not is_built and (listed.keys() - {"python"} or (listed and not project)):
+                unused.append("[tool.poetry.dependencies]")
+            unused += poetry_groups.untranslatable(listed)
+            if unused:
+                raise unusable(file, f"only {name} can resolve it with {unused[0]}", f"Run `{tool} lock`")
 
     def _take_extras(self) -> list[str]:
         """Takes `.[gpu]` out of the added packages: the project's own extras are resolved together with it."""
@@ -352,17 +417,27 @@ class Resolver:
         lock = script.with_name(f"{script.name}.lock")
         has_lock = self.watched.watch(lock)
         self._directory = script.parent
-        self.uv_settings = read_settings(script.parent, self.watched) | table_at(document, "tool", "uv")
+        self._around = self._around if self._request.root else nearest_project(script.parent)
+        around = read_settings(script.parent, self.watched)
+        self.uv_settings = merged(table_at(document, "tool", "uv"), around)
+        requirements = document.get("dependencies", [])
+        if not isinstance(requirements, list) or not all(isinstance(one, str) for one in requirements):
+            raise ProjectError(f'the dependencies of {script.name} must be a list, such as ["numpy"]')
+        index_lines = [] if has_lock else self._index_lines(requirements)
         if not (has_lock or table_at(document, "tool", "uv")):
-            requirements = document.get("dependencies", [])
-            if not isinstance(requirements, list) or not all(isinstance(one, str) for one in requirements):
-                raise ProjectError(f'the dependencies of {script.name} must be a list, such as ["numpy"]')
-            return self._compile(requirements)
-        if not script.is_file():  # uv cannot read a pipe again.
+            return self._compile([*index_lines, *requirements])
+        # uv cannot read a pipe again, and no other setting overrules a script's pin of uv.
+        if table_at(document, "tool", "uv").pop("required-version", None) or not script.is_file():
             script = self._scratch / "script.py"
-            lines = ["/// script", *metadata.splitlines(), "///"]
+            lines = ["/// script", *tomli_w.dumps(document).splitlines(), "///"]
             script.write_text("".join(f"# {line}\n" for line in lines), encoding="utf-8")
-        return self._export(lock if has_lock else None, document.get("requires-python"), script=script)
+            if has_lock:
+                shutil.copyfile(lock, f"{script}.lock")
+        setup = self._setup(index_lines, self._directory, around)
+        export = partial(
+            self._export, setup, lock if has_lock else None, document.get("requires-python"), script=script
+        )
+        return export() if has_lock else _with_extras_of_pip(setup, requirements, export)
 
     def _of_installed(self) -> list[Package]:
         """Returns the packages of the caller's own environment, at exactly their installed versions."""
@@ -371,7 +446,8 @@ class Resolver:
         self.is_locked = True
         # An environment does not record its indexes, but a version such as `2.5.0+cu121` identifies PyTorch's.
         backends = re.findall(r"(?m)^torch==.*\+(cpu|xpu|cu[0-9]+|rocm[0-9.]+)$", "\n".join(installed.requirements))
-        return self._compile(installed.requirements, "--no-deps", *(f"--torch-backend={one}" for one in backends))
+        lines = [*self._index_lines(installed.requirements), *installed.requirements]
+        return self._compile(lines, "--no-deps", *(f"--torch-backend={one}" for one in backends))
 
     def _of_conda(self, file: Path) -> list[Package]:
         """Solves an `environment.yml`, stores its conda packages in `conda`, and returns the packages of its section
@@ -379,8 +455,7 @@ class Resolver:
         """
         solution = conda.solve(file, self.python, self.platforms, self.watched)
         self.conda, self.python, self._from_conda = solution.packages, solution.python, solution.provided
-        if solution.has_variables:
-            self.warnings.append(f"the section 'variables' of {file.name} is not used; set them with --env")
+        self.variables = solution.variables
         return self._compile(solution.pip, base=file.parent) if solution.pip else []
 
     def _of_pixi(self, file: Path) -> list[Package]:
@@ -392,7 +467,7 @@ class Resolver:
             raise unusable(file, f"it does not have Python {self.python}", f"Run `pixi add python={self.python}`")
         self.conda, self.python = locked.conda, locked.python
         self._from_conda = conda.python_packages(locked.conda_records)
-        self.warnings += locked.warnings
+        self.variables = locked.variables
         self.uv_settings |= pixi.uv_settings_of(manifest)
         return locked.packages
 
@@ -406,11 +481,9 @@ class Resolver:
             self._choose_python(lock.requires_python, lock.environment())
             pins = [pin for pin in lock.pins(self.python, self._take_extras()) if is_needed(pin.marker, self.python)]
         packages = []
-        for indexes in dict.fromkeys(pin.indexes for pin in pins):
+        for urls in dict.fromkeys(pin.indexes for pin in pins):
             try:
-                packages += self._look_up(
-                    [pin for pin in pins if pin.indexes == indexes and pin.name != "depalma"], indexes
-                )
+                packages += self._look_up([pin for pin in pins if pin.indexes == urls and pin.name != "depalma"], urls)
             except PackageProblem as error:
                 remedy = (
                     f"If the index needs a login, put it into ~/.netrc. If a package is gone, run `{lock.tool} update`"
@@ -420,54 +493,39 @@ class Resolver:
             keep_locked_files(packages, lock, file)
         return self._with_itself(packages, lock.own_name)
 
-    def _look_up(self, pins: list[Pin], indexes: tuple[str, ...]) -> list[Package]:
+    def _look_up(self, pins: list[Pin], urls: tuple[str, ...]) -> list[Package]:
         """Has uv find the files of exactly these pinned packages on these indexes, without their dependencies."""
-        find_links = sorted({url for pin in pins for url in pin.find_links})
-        self.indexes += [*indexes, *find_links]
-        variables = {}
-        if indexes:  # They go into variables, since other users could read their logins on a command line.
-            *first, last = indexes
-            variables = {"UV_DEFAULT_INDEX": last} | ({"UV_INDEX": " ".join(first)} if first else {})
-        lines = [*(f"--find-links {url}" for url in find_links), *(pin.line for pin in pins)]
+        named = Indexes(urls[:-1], "".join(urls[-1:]), tuple(sorted({url for pin in pins for url in pin.find_links})))
         # Searching further indexes is safe here, because only files with the lock's hashes are accepted.
         options = ["--no-deps", "--no-sources", "--generate-hashes", "--index-strategy=unsafe-first-match"]
-        return self._compile(lines, *options, indexes=variables)
+        return self._compile([*named.as_lines(), *(pin.line for pin in pins)], *options)
 
-    def _special_builds(self, packages: list[Package]) -> list[str]:
-        """Returns a line of requirements that offers the project's builds such as `torch 2.5.1+cu121` to uv.
+    def _offered(self, packages: list[Package]) -> list[str]:
+        """Returns a line of requirements that offers uv the files of the project.
 
-        Without it, an added package that needs torch would bring the dependencies of PyPI's build.
+        Without it, an added package that needs `torch 2.5.1+cu121` or a private package would get PyPI's.
         """
         credentials, links = self.credentials(), []
-        for package in packages:
-            for file in file_entries(package) if "+" in package.get("version", "") else ():
-                url = credentials.with_login(file["url"]) if "url" in file else Path(file["path"]).as_uri()
-                links.append(f'<a href="{html.escape(url)}">{html.escape(file_name(file))}</a>\n')
+        for file in (file for package in packages for file in file_entries(package)):
+            url = credentials.with_login(file["url"]) if "url" in file else Path(file["path"]).as_uri()
+            if sha256 := file.get("hashes", {}).get("sha256"):  # uv would download each file to compute it.
+                url = f"{url.partition('#')[0]}#sha256={sha256}"
+            links.append(f'<a href="{html.escape(url)}">{html.escape(file_name(file))}</a>\n')
         page = self._scratch / "builds.html"
         page.write_text("".join(links), encoding="utf-8")
         return [f"--find-links {page.as_uri()}"] if links else []
 
     # ------------------------------------------------------------ uv
 
-    def _uv(
-        self,
-        directory: Path,
-        *words: str | Path,
-        requirements: Sequence[str] = (),
-        indexes: Mapping[str, str] | None = None,
-    ) -> str:
-        """Runs uv in a directory and returns its output.
+    def _setup(self, lines: Sequence[str], base: Path, settings: dict[str, Any]) -> UvSetup:
+        """Returns the setup of uv for the lines of a requirements file in the directory `base`."""
+        named = indexes.of_requirements("\n".join(lines), base, self.watched)
+        self.indexes += [*named.own, *named.links]
+        return UvSetup(settings, self.watched, named)
 
-        Unless `indexes` are given, it uses the index that pip is configured for.
-        """
-        variables = {"UV_FROZEN": "0"}  # With UV_FROZEN set, uv would accept a stale lock.
-        if "--locked" not in words:  # With another index, uv would take a lock for stale.
-            variables |= indexes or pip_index_variables(
-                self.watched, [*requirements, self._request.script_metadata or ""]
-            )
-        return run_tool(uv_program(), "--directory", directory, *words, variables=variables)
-
-    def _export(self, lock: Path | None, requires: object, *options: str, script: Path | None = None) -> list[Package]:
+    def _export(
+        self, setup: UvSetup, lock: Path | None, requires: object, *options: str, script: Path | None = None
+    ) -> list[Package]:
         """Returns the packages from `uv export` of the project or of a script.
 
         Errors also: ProjectError if `lock` is out of date.
@@ -483,12 +541,16 @@ class Resolver:
                 directory = place.of(self._directory)
                 if script:
                     place.redirect(place.of(script))
-                text = self._uv(directory, *words, *(["--script", str(place.of(script))] if script else []))
+                    words += ["--script", str(place.of(script))]
+                with setup.in_file(for_lock=lock is not None) as in_file:
+                    # With UV_FROZEN set, uv would accept a stale lock.
+                    variables = setup.variables() | in_file | {"UV_FROZEN": "0"}
+                    text = run_tool(uv_program(), "--directory", directory, *words, variables=variables)
         except PackageProblem as error:
             if "needs to be updated" not in str(error):
                 raise
             causes = "".join(f" ({cause})" for cause in re.findall("cause: (.*)", str(error)))
-            command = shlex.join(["uv", "lock", *(["--script", str(script)] if script else [])])
+            command = shlex.join(["uv", "lock", *(["--script", str(lock).removesuffix(".lock")] if script else [])])
             raise ProjectError(f"{lock} is out of date{causes}. Run `{command}`, and submit again") from error
         return place.with_original_paths(read_lock(text, directory, self.python, "the lock that uv has made"))
 
@@ -498,40 +560,60 @@ class Resolver:
         *options: str,
         preferred: Sequence[Package] = (),
         base: Path | None = None,
-        indexes: Mapping[str, str] | None = None,
     ) -> list[Package]:
         """Resolves requirements with `uv pip compile`, and returns the packages that conda does not provide already.
 
         `lines` are those of a requirements file in the directory `base`. The versions of `preferred` are kept wherever
-        they fit. `indexes` are variables of uv that replace the usual indexes.
+        they fit.
         """
         self._requirement_files = []
         requirements = self._plain_copy("\n".join(lines), base or self._directory, ())
         # uv keeps the versions that its output file has already, wherever they fit.
         versions = self._from_conda | {one["name"]: one["version"] for one in preferred if "version" in one}
         pins = [{"name": name, "version": version} for name, version in versions.items()]
-        output = self._scratch / "pylock.toml"
-        output.write_text(lock_text([pin for pin in pins if _is_version(pin["version"])]), encoding="utf-8")
-        words = ["--quiet", "--universal", "--python-version", self.python.rstrip("t"), "--python", sys.executable]
-        # uv takes `environments` only from a project, so it gets a project with a copy of the user's settings.
-        settings = Path(tempfile.mkdtemp(dir=self._scratch), "pyproject.toml")
-        settings.write_text(settings_for_hosts(self.uv_settings, self.python, self._requirements), encoding="utf-8")
-        words += ["--project", str(settings.parent), "--output-file", str(output)]
         mentions = [line for file in self._requirement_files for line in file.read_text("utf-8").splitlines()]
+        needed = list(mentions)
+        if "pyproject.toml" in options or "-e ." in lines:
+            needed += table_at(self._pyproject, "project").get("dependencies", ())
         if "pyproject.toml" in options:
             mentions.append(".")
-        try:
+        setup = self._setup(lines, base or self._directory, self.uv_settings)
+
+        def run() -> list[Package]:
+            output = self._scratch / "pylock.toml"
+            output.write_text(lock_text([pin for pin in pins if _is_version(pin["version"])]), encoding="utf-8")
+            words = ["--quiet", "--universal", "--python-version", self.python.rstrip("t"), "--python", sys.executable]
+            # uv takes `environments` only from a project, so it gets a project with a copy of the user's settings.
+            project = Path(tempfile.mkdtemp(dir=self._scratch))
+            variables = setup.in_project(project, self.python)
+            words += ["--project", str(project), "--output-file", str(output), str(requirements), *options]
             with resolving_place(self._directory, mentions, self._request.root) as place:
                 for file in self._requirement_files:
                     place.redirect(file)
-                directory = place.of(self._directory)
-                self._uv(
-                    directory, "pip", "compile", *words, requirements, *options, requirements=lines, indexes=indexes
+                run_tool(
+                    uv_program(),
+                    "--directory",
+                    place.of(self._directory),
+                    "pip",
+                    "compile",
+                    *words,
+                    variables=variables,
                 )
+            text = output.read_text("utf-8")
+            return place.with_original_paths(read_lock(text, self._scratch, self.python, "the lock that uv has made"))
+
+        try:
+            packages = _with_extras_of_pip(setup, needed, run)
         except PackageProblem as error:  # uv's hint names a flag, which users cannot pass through Depalma.
             raise PackageProblem(re.sub(r"--index-strategy\s+", "UV_INDEX_STRATEGY=", str(error))) from None
-        packages = read_lock(output.read_text("utf-8"), self._scratch, self.python, "the lock that uv has made")
-        packages = place.with_original_paths(packages)
+        torch = next((one.get("version", "+") for one in packages if one["name"] == "torch"), "+")
+        is_chosen_already = "--no-deps" in options or "+" in torch or torch == versions.get("torch")
+        if setup.asks_this_machines_gpu and not is_chosen_already:
+            raise ProjectError(
+                'uv\'s torch-backend is "auto", which would choose torch for this machine and not for the hosts. Name '
+                "their backend, as in UV_TORCH_BACKEND=cu128 or UV_TORCH_BACKEND=cpu, or name the oldest of their "
+                "drivers, as in UV_CUDA_DRIVER_VERSION=570.86"
+            )
         return [one for one in packages if self._from_conda.get(one["name"], "") != one.get("version")]
 
     def _plain_copy(self, text: str, directory: Path, including: tuple[Path, ...]) -> Path:
@@ -556,12 +638,35 @@ class Resolver:
             copy = self._plain_copy(self.watched.text(file), file.parent, (*including, file))
             return f"{line['option']} {copy}"
 
-        self._requirements += f"{text}\n"
         # The copy has the name of the original, because uv's messages mention that name.
         target = Path(tempfile.mkdtemp(dir=self._scratch), including[-1].name if including else "packages.txt")
         target.write_text(re.sub(_INCLUDED_FILE, include, text.replace("\xa0", " ")) + "\n", encoding="utf-8")
         self._requirement_files.append(target)
         return target
+
+
+def _with_extras_of_pip(setup: UvSetup, requirements: Iterable[str], run: Callable[[], list[Package]]) -> list[Package]:
+    """Resolves with pip's extra indexes if one of them has a package of its own that is needed, and else without.
+
+    The direct requirements are looked up first, so that uv does not build a stranger's package to find that out.
+    """
+    names = {name for name in map(package_name, requirements) if re.fullmatch(r"[a-z0-9][a-z0-9-]*", name)}
+    if setup.has_extras_of_pip and not setup.look_for(sorted(names)):
+        try:
+            packages = run()
+        except PackageProblem as problem:  # A dependency may be only there. If not, the first cause is the better one.
+            setup.uses_extras_of_pip = True
+            with suppress(PackageProblem):
+                return run()
+            raise problem from None
+        if not setup.look_for(one["name"] for one in packages if one["name"] not in names):
+            return packages
+    return run()
+
+
+def _place_of(package: Package) -> str:
+    """Returns the server that a package's files come from; empty if they are on this machine."""
+    return next((server_of(file["url"]) for file in file_entries(package) if "url" in file), "")
 
 
 @contextmanager

@@ -7,6 +7,7 @@ import re
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ from depalma.client.project.cache import CacheEntry, Resolution, WatchedFiles
 from depalma.client.project.credentials import public_url, without_credentials
 from depalma.client.project.local_packages import LocalPackages
 from depalma.client.project.lock import Package, file_entries, lock_text
-from depalma.client.project.request import ProjectError, ProjectRequest
+from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest
 from depalma.client.project.resolver import Resolver
 from depalma.client.project.uv_settings import build_settings
 from depalma.files.package_files import PackageProblem
@@ -37,6 +38,13 @@ def resolve(request: ProjectRequest, entry: CacheEntry, platforms: Sequence[Plat
             words = re.sub(rf"[./]*{re.escape(str(scratch)[1:])}/(\w+/)?", "", without_credentials(str(error)))
             words += _advice_for_fetched_code(Path(request.root)) if request.root else ""
             raise ProjectError(f"the packages of the project cannot be resolved:\n{words}") from None
+
+
+def dependencies_of(addresses: list[str], request: ProjectRequest) -> list[str]:
+    """Returns what these packages need from indexes, as exact requirements; nothing if that cannot be resolved here."""
+    with tempfile.TemporaryDirectory(prefix="depalma-") as temporary, suppress(PackageProblem, ProjectError):
+        return Resolver(ProjectRequest(request.root, packages_from=INSTALLED), Path(temporary), ()).needed_by(addresses)
+    return []
 
 
 def _advice_for_fetched_code(root: Path) -> str:
@@ -79,7 +87,11 @@ def _resolve(request: ProjectRequest, entry: CacheEntry, resolver: Resolver) -> 
         watched=resolver.watched.fingerprints,
         expires_at=None if resolver.is_locked else time.time() + _UNLOCKED_S,
         environment=Environment(
-            python=resolver.python, pylock=lock_text(packages) if packages else "", conda=conda, builds=builds
+            python=resolver.python,
+            pylock=lock_text(packages) if packages else "",
+            conda=conda,
+            builds=builds,
+            variables=resolver.variables,
         ),
         packages_from=" and ".join(filter(None, [resolver.source_name, *added])),
         package_count=len({package["name"] for package in packages}) + max(map(len, conda.values()), default=0),

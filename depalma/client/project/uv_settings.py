@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 import tomli_w
@@ -12,11 +11,8 @@ from depalma.client.project.request import table_at
 from depalma.files.package_files import is_needed
 from depalma.model.projects import BuildSettings
 
-#: An index of PyTorch, or a mirror of one.
-_PYTORCH_INDEX = r"https://download\.pytorch\.org/.*|.*/whl/(nightly/)?(cpu|xpu|cu[0-9]+|rocm[0-9.]+)/?"
 
-
-def settings_for_hosts(settings: dict[str, Any], python: str, requirements: str = "") -> str:
+def settings_for_hosts(settings: dict[str, Any], python: str) -> str:
     """Returns a table `[tool.uv]` with which uv resolves only for Linux and one minor version of Python.
 
     Otherwise uv also solves for all later versions, which old pins seldom allow.
@@ -25,15 +21,8 @@ def settings_for_hosts(settings: dict[str, Any], python: str, requirements: str 
     marker = f"sys_platform == 'linux' and python_version == '{minor}'"
     own = settings.get("environments", [])
     fitting = [one for one in ([own] if isinstance(own, str) else own) if is_needed(one, python)]
-    table = {key: value for key, value in settings.items() if key not in ("workspace", "sources")}
+    table = {key: value for key, value in settings.items() if key not in ("workspace", "sources", "dev-dependencies")}
     table["environments"] = [f"({one}) and {marker}" for one in fitting] or [marker]
-
-    # PyTorch's indexes have old copies of common packages, so all indexes are compared, as pip does. With a private
-    # index, that would let anybody replace its packages by publishing their names on PyPI.
-    extra_indexes = re.findall(r"""(?m)^\s*--extra-index-url[\s="']+([^\s"']+)""", requirements)
-    has_others = {"index", "extra-index-url"} & {*table, *table_at(table, "pip")}
-    if extra_indexes and not has_others and all(re.fullmatch(_PYTORCH_INDEX, url) for url in extra_indexes):
-        table.setdefault("index-strategy", "unsafe-best-match")
     return tomli_w.dumps({"tool": {"uv": table}})
 
 

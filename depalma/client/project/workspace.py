@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import glob
 import os
-import tomllib
 from pathlib import Path
 from typing import Any
 
-from depalma.client.project.request import table_at
+from depalma.client.project.request import ProjectError, parse_toml, table_at
 
 
 def pyproject_of(directory: Path) -> dict[str, Any]:
     """Returns a directory's `pyproject.toml`; empty if it cannot be read, which uv reports where it matters."""
     try:
-        return tomllib.loads((directory / "pyproject.toml").read_text("utf-8-sig"))
-    except (OSError, ValueError):
+        return parse_toml((directory / "pyproject.toml").read_text("utf-8-sig"), directory)
+    except (OSError, ValueError, ProjectError):
         return {}
 
 

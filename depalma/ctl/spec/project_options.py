@@ -116,8 +116,7 @@ def image_of(
         if inherited := _image_of_task(given, defaults=defaults):
             if not is_plain:
                 added = request_in_image(inherited, default_options(), given)._replace(script_metadata=metadata)
-                _check_package_settings(session, added, script)
-                inherited = with_more_packages(inherited, added)
+                inherited = with_more_packages(inherited, added, _samples_of(added, script))
             return replace(inherited, python="")
         if is_plain and inherited_project():
             return None
@@ -125,24 +124,23 @@ def image_of(
         if request is None or not request.image:
             return None
         request = request._replace(script_metadata=metadata)
-        _check_package_settings(session, request, script)
+        samples = _samples_of(request, script)
         if options.get("image") is None and (earlier := earlier_job(options).image):
-            return with_new_packages(earlier, request)
+            return with_new_packages(earlier, request, samples)
         if not upload:
             return Image(request.image)
         from depalma.client.images import ImageSender
 
         sender = ImageSender(" ".join(session.connection.masters), session.run, session.narrate)
-        return session.upload(lambda: sender.send(request))
+        return replace(session.upload(lambda: sender.send(request)), samples=samples)
 
 
-def _check_package_settings(session: CliSession, request: ProjectRequest, script: Script | None) -> None:
-    if request.packages or request.script_metadata:
-        from depalma.client.unused_package_settings import refuse_unused_settings, warning_of_own_index
+def _samples_of(request: ProjectRequest, script: Script | None) -> dict[str, str]:
+    if not (request.packages or request.script_metadata):
+        return {}
+    from depalma.client.image_package_check import samples_of
 
-        refuse_unused_settings(request, script.path if script else None)
-        if warning := warning_of_own_index(request):
-            session.warn(warning)
+    return samples_of(request, script.path if script else None)
 
 
 def _image_of_task(given: Mapping[str, Any], *, defaults: bool) -> Image | None:

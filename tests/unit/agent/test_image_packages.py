@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import configparser
+import hashlib
 import io
 import os
 import shutil
@@ -18,6 +19,7 @@ from depalma.agent.images.package_installer import PackageInstaller, UvFailed
 from depalma.agent.images.package_settings import NO_INDEX
 from depalma.files.package_files import uv_program
 from tests.support.package_server import serving
+from tests.support.user_projects import make_wheel, package_index
 from tests.support.vendor_wheels import wheel
 
 VENDORS = "2.6.0a0+nv25"
@@ -42,9 +44,9 @@ class ImagePython:
         file.write_bytes(wheel(name, version, *requires, data=data))
         return file.as_uri()
 
-    def add(self, *requirements: str, agent_index: str = "") -> dict[str, str]:
+    def add(self, *requirements: str, agent_index: str = "", samples: dict[str, str] | None = None) -> dict[str, str]:
         (self.top / "work").mkdir()
-        return PackageInstaller(uv_program(), self.python, self.top / "work", agent_index).add(requirements)
+        return PackageInstaller(uv_program(), self.python, self.top / "work", agent_index).add(requirements, samples)
 
     def write(self, path: str, text: str = "of the image") -> Path:
         file = self.top / path
@@ -248,3 +250,34 @@ def test_no_other_index_stands_in_for_one_with_a_login(image, tmp_path):
     (tmp_path / "uv.toml").write_text("offline = true")
     with pytest.raises(UvFailed, match="index lookups were disabled"):
         image.add("six", agent_index=NO_INDEX)
+
+
+@pytest.fixture
+def two_indexes(image, tmp_path, monkeypatch):
+    """Yields the URLs of a public and a private index, whose newest `apple` has the same name and other contents."""
+    monkeypatch.delenv("UV_CONFIG_FILE")
+    with package_index(tmp_path / "public") as public, package_index(tmp_path / "private") as private:
+        (tmp_path / "private/apple/apple-2.0-py3-none-any.whl").write_bytes(wheel("apple", "2.0", module="ours"))
+        yield public, private
+
+
+@pytest.mark.parametrize("in_image", ["", "0.5"])
+@pytest.mark.parametrize("file", ["apple-2.0-py3-none-any.whl", "apple-3.0-cp39-cp39-linux_x86_64.whl"])
+def test_a_namesake_of_the_users_package_is_refused(image, two_indexes, tmp_path, file, in_image):
+    if in_image:
+        image.has("apple", in_image)
+    ours = hashlib.sha256((tmp_path / "private/apple/apple-2.0-py3-none-any.whl").read_bytes()).hexdigest()
+    with pytest.raises(UvFailed, match=f"Your index has {file}"):
+        image.add("apple>=1", agent_index=two_indexes[0], samples={file: ours})
+
+
+@pytest.mark.parametrize("tag", ["py3-none-any", "cp39-cp39-manylinux_2_17_x86_64", "cp39-abi3-win_amd64"])
+def test_a_mirror_has_the_sample_whatever_python_that_is_for(image, two_indexes, tmp_path, tag):
+    file = make_wheel(tmp_path / "public/apple", "apple", "3.0", tag=tag)
+    samples = {file.name: hashlib.sha256(file.read_bytes()).hexdigest()}
+    assert "apple" in image.add("apple<3", agent_index=two_indexes[0], samples=samples)
+
+
+def test_an_extra_index_of_the_images_pip_comes_first(image, two_indexes, monkeypatch):
+    monkeypatch.setenv("PIP_EXTRA_INDEX_URL", f"https://pypi.ngc.nvidia.com {two_indexes[1]}")
+    assert "ours" in image.add("apple", agent_index=two_indexes[0])

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 from packaging.utils import canonicalize_name, parse_wheel_filename
 
 from depalma.client.project.cache import WatchedFiles
-from depalma.client.project.credentials import with_login
 from depalma.client.project.local_packages import local_interpreter
 from depalma.client.project.lock import file_name
-from depalma.client.project.managers.pins import LockedFile, Pin, configuration_directory, exported_pins
+from depalma.client.project.managers.pins import LockedFile, Pin, exported_pins
+from depalma.client.project.managers.sources import pdm_sources
 from depalma.client.project.managers.tool import ask, unusable
 from depalma.client.project.request import table_at
 
@@ -68,10 +66,8 @@ class PdmLock:
         text = ask(self._file, "pdm", "export", "--no-hashes", "--expandvars", variables=variables)
 
         urls: dict[str, list[str]] = {"index": [], "find_links": []}
-        for source in self._sources():
-            login = (os.path.expandvars(source.get(key, "")) for key in ("username", "password"))
-            url = source["url"].replace("file:///${PROJECT_ROOT}", self._file.parent.as_uri())
-            urls[source.get("type", "index")].append(with_login(os.path.expandvars(url), *login))
+        for source in pdm_sources(self._file.parent, self._watched):  # The export leaves them out.
+            urls[source.get("type", "index")].append(source["url"])
         indexes, find_links = tuple(urls["index"]), tuple(urls["find_links"])
         pins = map(self._with_local_version, exported_pins(text))
         return [pin._replace(indexes=indexes, find_links=find_links) for pin in pins]
@@ -90,25 +86,6 @@ class PdmLock:
         ]
         # A lock for several platforms may list a release twice. Then the entry with the pin's marker wins.
         return pin._replace(requirement=f"{pin.name}==={max(wheels)[1]}") if wheels else pin
-
-    def _sources(self) -> list[dict[str, Any]]:
-        """Returns the project's sources together with those of `pdm config`, which the export leaves out."""
-        sources: dict[str, dict[str, Any]] = {"pypi": {}}
-        of_user = Path(os.environ.get("PDM_CONFIG_FILE") or configuration_directory("pdm") / "config.toml")
-        for file in (of_user, self._file.with_name("pdm.toml")):
-            for key, value in table_at(self._watched.toml(file), "pypi").items():
-                if isinstance(value, dict):
-                    sources.setdefault(key, {}).update(value)
-                else:
-                    sources["pypi"][key] = value
-        for key in ("url", "username", "password"):
-            if value := os.environ.get(f"PDM_PYPI_{key.upper()}"):
-                sources["pypi"][key] = value
-        for source in self._settings.get("source", ()):
-            sources[source["name"]] = sources.pop(source["name"], {}) | source
-        if len(sources) > 1 and "url" not in sources["pypi"]:  # Its place in the order matters then.
-            sources["pypi"]["url"] = ask(self._file, "pdm", "config", "pypi.url", variables=_ONLY_READ)
-        return [source for source in sources.values() if "url" in source]
 
 
 def _name_of(file: dict[str, str]) -> str:

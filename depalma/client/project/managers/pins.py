@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -66,12 +64,6 @@ def exported_pins(requirements: str) -> Iterator[Pin]:
             # `torch==2.5.1` would also match `2.5.1+cpu`. What an extra needs has lines of its own.
             exact = re.sub(r"^([\w.-]+)(\[.*\])?===?", r"\1===", requirement.strip())
             yield Pin(exact, marker.strip())
-
-
-def configuration_directory(tool: str) -> Path:
-    """Returns where Poetry or PDM has the user's settings."""
-    usual = "~/Library/Application Support" if sys.platform == "darwin" else os.environ.get("APPDATA", "~/.config")
-    return Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser(usual), tool)
 
 
 def keep_locked_files(packages: list[Package], lock: PinnedLock, path: Path) -> None:

@@ -20,6 +20,7 @@ from depalma.model.projects import CondaPackage
 
 #: An entry of `pixi list --json`.
 _Record = dict[str, Any]
+_MOVE_VARIABLES = "Move that to a feature which this environment lacks, and give the job its variables with --env"
 
 
 class PixiEnvironment(NamedTuple):
@@ -29,7 +30,7 @@ class PixiEnvironment(NamedTuple):
     conda_records: list[_Record]
     python: str  #: empty if it has no Python
     packages: list[Package]
-    warnings: list[str]
+    variables: dict[str, str]
 
 
 def manifest_in(directory: Path, watched: WatchedFiles) -> dict[str, Any]:
@@ -57,7 +58,7 @@ def read(lock: Path, platforms: Sequence[Platform], watched: WatchedFiles) -> Pi
         wanted = platforms[0].conda_name
         raise unusable(lock, f"it has no packages for {wanted}", f"Run `pixi workspace platform add {wanted}`")
 
-    conda, conda_records, packages, warnings = {}, [], [], []
+    conda, conda_records, packages = {}, [], []
     for platform, machine in machines.items():
         is_plain = locked[platform].keys() == {platform}
         variant = platform if is_plain else _variant_names(lock, name, platform, platforms)[0]
@@ -79,20 +80,34 @@ def read(lock: Path, platforms: Sequence[Platform], watched: WatchedFiles) -> Pi
         raise unusable(lock, "its platforms have different Pythons", f"Run `pixi add python={min(pythons)}`")
     python = min(pythons, default="")
     packages = read_lock(lock_text(packages), lock.parent, python, lock)
-    if _has_activation(manifest_in(lock.parent, watched), name):
-        warnings.append("pixi's table [activation] is not used; set its variables with --env")
-    return PixiEnvironment(conda, conda_records, python, packages, warnings)
+    variables = [_variables_of(lock, manifest_in(lock.parent, watched), name, platform) for platform in machines]
+    if any(one != variables[0] for one in variables):
+        raise unusable(lock, "[activation] sets other variables for each platform of the hosts", _MOVE_VARIABLES)
+    return PixiEnvironment(conda, conda_records, python, packages, variables[0])
 
 
-def _has_activation(manifest: dict[str, Any], environment: str) -> bool:
-    """Returns whether the manifest, an environment, one of its features or a target of these has `[activation]`."""
+def _variables_of(lock: Path, manifest: dict[str, Any], environment: str, platform: str) -> dict[str, str]:
+    """Returns the variables of `[activation]` for an environment. What needs a shell is refused."""
     entry, as_table = (
         table_at(manifest, "environments").get(environment),
         table_at(manifest, "environments", environment),
     )
     features = entry if isinstance(entry, list) else as_table.get("features", [])
-    tables = [manifest, as_table, *(table_at(manifest, "feature", feature) for feature in features)]
-    return any("activation" in each for table in tables for each in (table, *table_at(table, "target").values()))
+    tables = [as_table, *(table_at(manifest, "feature", feature) for feature in features)]
+    variables: dict[str, str] = {}
+    for table in tables if as_table.get("no-default-feature") else [*tables, manifest]:  # The first value wins.
+        targets = table_at(table, "target")
+        # Any target that is not for another system may be for this one, under a name that the manifest has chosen.
+        fitting = [name for name in reversed(targets) if name == platform or not re.match("win|osx|macos|linux-", name)]
+        for part in (*(targets[name] for name in fitting), table):
+            activation = table_at(part, "activation")
+            if any(activation[key] for key in activation.keys() - {"env"}):
+                raise unusable(lock, "a job does not run the scripts of [activation]", _MOVE_VARIABLES)
+            variables = table_at(activation, "env") | variables
+    for name, value in variables.items():
+        if re.search(r"""[$`"\\]""", value):
+            raise unusable(lock, f"a shell would have to expand {name} of [activation]", _MOVE_VARIABLES)
+    return variables
 
 
 def _variants_in(document: dict[str, Any], environment: str) -> dict[str, dict[str, set[str]]]:

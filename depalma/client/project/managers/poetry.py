@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -15,7 +14,8 @@ from packaging.utils import canonicalize_name
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.credentials import with_login
 from depalma.client.project.lock import ALWAYS, NEVER
-from depalma.client.project.managers.pins import LockedFile, Pin, configuration_directory, exported_pins
+from depalma.client.project.managers.pins import LockedFile, Pin, exported_pins
+from depalma.client.project.managers.sources import poetry_login
 from depalma.client.project.managers.tool import ask, unusable
 from depalma.client.project.request import ProjectError, table_at
 
@@ -110,7 +110,7 @@ class PoetryLock:
             return Pin(release)
         url = source["url"]
         if source["type"] == "legacy":
-            return Pin(release, indexes=(with_login(url, *self._login(source["reference"])),))
+            return Pin(release, indexes=(with_login(url, *poetry_login(source["reference"], self._watched)),))
         if source["type"] == "git":
             url = url if "://" in url else f"ssh://{url.replace(':', '/', 1)}"  # It may be `git@server:path`.
             url = f"git+{url}@{source['resolved_reference']}"
@@ -118,15 +118,6 @@ class PoetryLock:
             url = (self._file.parent / url).resolve().as_uri()
         subdirectory = f"#subdirectory={source['subdirectory']}" if "subdirectory" in source else ""
         return Pin(f"{name} @ {url}{subdirectory}")
-
-    def _login(self, source: str) -> tuple[str, str]:
-        """Returns the user and password of one of Poetry's sources, from its variables or from `auth.toml`."""
-        directory = Path(os.environ.get("POETRY_CONFIG_DIR") or configuration_directory("pypoetry"))
-        stored = table_at(self._watched.toml(directory / "auth.toml"), "http-basic", source)
-        prefix = f"POETRY_HTTP_BASIC_{re.sub('[^A-Z0-9]', '_', source.upper())}_"
-        user, password = (os.environ.get(prefix + key.upper(), stored.get(key, "")) for key in ("username", "password"))
-        # With a password in the keyring, the file has only the name. That must not hide an entry of `.netrc`.
-        return (user, password) if password or not stored else ("", "")
 
     def _content_hash(self) -> str:
         """Returns Poetry's hash of `pyproject.toml`. Poetry keeps it stable, since a change would outdate all locks."""

@@ -17,7 +17,7 @@ _PLATFORM = re.compile(r"(!=|==?)?\s*(\w+)")
 _REFERENCES = ("rev", "tag", "branch")
 _KNOWN_KEYS = {
     "version", "extras", "markers", "python", "platform", "git", *_REFERENCES, "subdirectory", "path", "develop", "url",
-    "optional", "allow-prereleases",
+    "optional",
 }  # fmt: skip
 
 
@@ -27,7 +27,6 @@ class Groups(NamedTuple):
     standard: list[str]  #: names in `[dependency-groups]`, which uv reads by itself
     requirements: list[str]  #: those of the groups in `[tool.poetry]`
     left_out: list[str]  #: the packages that no requirement can describe
-    with_prereleases: list[str]  #: those of which Poetry would prefer a newer pre-release, as uv does not
 
 
 def is_poetry_project(pyproject: dict[str, Any]) -> bool:
@@ -49,16 +48,22 @@ def installed_groups(pyproject: dict[str, Any], directory: Path) -> Groups:
 
     tables = [table_at(settings, "group", name, "dependencies") for name in names]
     tables += [table_at(settings, "dev-dependencies")] if "dev" in names else []
-    groups = Groups([name for name in names if name in standard], [], [], [])
+    groups = Groups([name for name in names if name in standard], [], [])
     for name, given in (entry for table in tables for entry in table.items() if entry[0] != "python"):
         try:
             alternatives = given if isinstance(given, list) else [given]
             groups.requirements.extend([_requirement(name, one, directory) for one in alternatives])
-            if any(isinstance(one, dict) and one.get("allow-prereleases") for one in alternatives):
-                groups.with_prereleases.append(name)
         except (ValueError, TypeError):
             groups.left_out.append(name)
     return groups
+
+
+def untranslatable(dependencies: dict[str, Any]) -> list[str]:
+    """Returns the packages in a table of Poetry that have keys of which its build backend tells uv nothing."""
+    tables = [
+        (name, one) for name, given in dependencies.items() for one in (given if isinstance(given, list) else [given])
+    ]
+    return [name for name, one in tables if isinstance(one, dict) and {key for key in one if one[key]} - _KNOWN_KEYS]
 
 
 def _requirement(name: str, given: object, directory: Path) -> str:
@@ -67,7 +72,7 @@ def _requirement(name: str, given: object, directory: Path) -> str:
     Errors: ValueError or TypeError if there is none.
     """
     table: dict[str, Any] = given if isinstance(given, dict) else {"version": given}
-    if table.keys() - _KNOWN_KEYS:  # With a `source`, another index might have a stranger's package of that name.
+    if {key for key in table if table[key]} - _KNOWN_KEYS:  # Such are `source` and `allow-prereleases`.
         raise ValueError(name)
     extras = f"[{','.join(table['extras'])}]" if table.get("extras") else ""
     if url := _url(table, directory):

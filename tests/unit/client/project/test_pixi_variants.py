@@ -109,7 +109,17 @@ def test_packages_that_are_not_those_of_the_lock_are_refused(url, root):
 
 @pytest.mark.parametrize("features", ["['gpu']", "{features = ['gpu']}"])
 @pytest.mark.parametrize("table", ["", "feature.gpu.", "feature.gpu.target.linux.", "feature.unused."])
-def test_the_activation_of_any_feature_in_use_is_warned_of(root, table, features):
+def test_the_variables_of_the_features_in_use_are_set(root, table, features):
     write(root, {"pixi.toml": f"[environments]\ndefault = {features}\n[{table}activation.env]\nPRECISION = 'double'"})
     lock(PLAIN)
-    assert ("[activation]" in "".join(resolved().warnings)) == ("unused" not in table)
+    assert resolved().environment.variables == ({} if "unused" in table else {"PRECISION": "double"})
+
+
+@pytest.mark.parametrize("activation", ["scripts = ['setup.sh']", "env.DATA = '$PIXI_PROJECT_ROOT/data'"])
+def test_an_activation_that_needs_a_shell_is_refused(root, activation):
+    lock(PLAIN)
+    write(root, {"pixi.toml": f"[target.win-64.activation]\n{activation}"})
+    resolved()
+    write(root, {"pixi.toml": f"[activation]\n{activation}"})
+    with pytest.raises(ProjectError, match=r"(?s)\[activation\].*--env"):
+        resolved()

@@ -244,6 +244,7 @@ def test_credentials_are_used_here_and_are_not_in_the_environment(place, root, t
         ({"conda-lock.yml": "version: 1", "environment.yml": "name: lab"}, "--project environment.yml"),
         *(({lock: "", "requirements.txt": "pie"}, f"{lock} cannot be used: it is damaged") for lock in OTHER_LOCKS),
         ({"environment.yml": "name: lab"}, "needs a list of packages"),
+        ({"environment.yml": "dependencies: []\nplatforms: [linux-64]"}, "the section 'platforms'"),
     ],
 )
 def test_a_mistake_is_named(files, words, root):
@@ -257,6 +258,8 @@ def test_a_mistake_is_named(files, words, root):
     ("files", "python"),
     [
         ({".python-version": "# ours\r\n3.12.1\r\n".encode("utf-16")}, "3.12.1"),
+        ({".python-version": "3.14+freethreaded\n"}, "3.14t"),
+        ({".python-version": "cpython-3.13.2+freethreaded-linux-x86_64-gnu\n"}, "3.13.2t"),
         ({".venv/pyvenv.cfg": "version_info = 3.13.2\n"}, "3.13"),
         ({"pyproject.toml": pyproject("lab").replace(">=3.11", "==3.10.*")}, "3.10"),
     ],
@@ -308,6 +311,10 @@ def test_conda_is_solved_for_each_platform_and_pip_adds_only_the_rest(root, inde
     assert f"{index}/lab/linux-aarch64/python-3.12.2-0.conda" in str(resolution.environment.conda["linux-aarch64"])
     assert "secret" not in str(resolution.environment)
     assert "/t/secret/" in resolution.private_urls[f"{index}/lab/noarch/apple-1.0-0.conda"]
+    write(root, {"environment.yml": "dependencies: [apple]"})
+    (tmp_path / "index/open").symlink_to("t/secret/lab")
+    monkeypatch.setenv("CONDA_CHANNELS", f"{index}/open")
+    assert "/noarch/apple-1.0-0.conda" in str(resolved().environment.conda)
     write(root, {"environment.yml": text.replace("- apple", "- pear")})
     with pytest.raises(ProjectError, match="pear"):
         resolved()
@@ -374,14 +381,6 @@ def test_an_old_copy_in_the_index_of_pytorch_hides_no_release_but_a_private_pack
     write(root, {"requirements.txt": f"--extra-index-url {index}/private\napple==2.0"})
     with pytest.raises(ProjectError, match="UV_INDEX_STRATEGY=unsafe-best-match"):
         resolved()
-
-
-def test_an_added_package_does_not_come_from_the_projects_index_and_a_warning_says_so(root, index, tmp_path):
-    make_wheel(tmp_path / "index/private/apple", "apple", "0.5")
-    for text, is_warned in ((f"--extra-index-url {index}/private", True), ("", False)):
-        write(root, {"requirements.txt": "-r base.txt", "base.txt": text})
-        resolution = resolved(request_of(".", ["apple"]))
-        assert (versions(resolution), "not looked for" in str(resolution.warnings)) == ({"apple": "2.0"}, is_warned)
 
 
 @pytest.mark.parametrize(("added", "version"), [("pie", "2.0"), ("apple>=2", "2.0"), ("apple", "1.0")])
@@ -508,9 +507,10 @@ def test_a_bound_on_python_means_what_it_does_to_poetry(python, is_installed, ro
     assert Requirement(requirement).marker.evaluate(running) is is_installed
 
 
-@pytest.mark.parametrize("given", ["{version = '*', source = 'lab'}", "'^1 || ^3'", "3", "'latest'"])
-def test_what_only_poetry_can_resolve_is_left_out_of_a_group_with_a_warning(given, root):
+@pytest.mark.parametrize(
+    "given", ["{version = '*', source = 'lab'}", "{allow-prereleases = true}", "'^1 || ^3'", "3", "'latest'"]
+)
+def test_what_only_poetry_can_resolve_in_a_group_is_refused(given, root):
     write(root, {"pyproject.toml": pyproject("lab") + f"[tool.poetry.dev-dependencies]\napple = '1.0'\npie = {given}"})
-    resolution = resolved()
-    assert versions(resolution) == {"apple": "1.0"}
-    assert resolution.warnings == ["the job lacks pie, which only Poetry can resolve. Run `poetry lock`"]
+    with pytest.raises(ProjectError, match=r"only Poetry can resolve pie\nRun `poetry lock`"):
+        resolved()

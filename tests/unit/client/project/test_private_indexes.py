@@ -1,0 +1,259 @@
+"""Two real indexes have a package `apple`. A job gets the private one or is refused, and never gets the public one."""
+
+from __future__ import annotations
+
+import configparser
+import io
+import os
+import shutil
+import tomllib
+from pathlib import Path
+
+import pytest
+import tomli_w
+
+from depalma.client.project.cache import Resolution, cache_entry
+from depalma.client.project.request import ProjectError, ProjectRequest, request_of
+from depalma.client.project.resolving import resolve
+from depalma.files.public_indexes import pypi_url
+from depalma.model.environments import Platform
+from tests.support.user_projects import PASSWORD, library, make_wheel, package_index, pyproject, uv, uv_variables, write
+
+EXPLICIT = "[tool.uv]\nindex = [{name = 'lab', url = 'PRIVATE', explicit = true}]\nsources.apple.index = 'lab'\n"
+POETRY = "[tool.poetry]\nsource = [{name = 'lab', url = 'PRIVATE', priority = 'supplemental'}]"
+PDM = "[tool.pdm]\nsource = [{name = 'lab', url = 'PRIVATE'}]"
+PIPFILE = "source = [{name = 'pypi', url = 'PYPI'}, {name = 'lab', url = 'PRIVATE'}]"
+
+
+def pip_settings(extra_indexes: str, links: str) -> str:
+    settings, text = configparser.RawConfigParser(), io.StringIO()
+    settings["global"] = {"extra-index-url": extra_indexes, "find-links": links}
+    settings.write(text)
+    return text.getvalue()
+
+
+class Lab:
+    """A project, and a machine whose mirror of PyPI is `public`. PRIVATE, PUBLIC and PYPI in texts stand for URLs."""
+
+    def __init__(self, top: Path, public: str, private: str, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.top, self.root, self.public, self.private, self._monkeypatch = (
+            top,
+            top / "lab",
+            public,
+            private,
+            monkeypatch,
+        )
+
+    def has(self, settings: dict[str, str]) -> None:
+        """Writes files of the project, and sets the variables, whose names are in capitals."""
+        for name, text in settings.items():
+            text = text.replace("PRIVATE", self.private).replace("PUBLIC", self.public).replace("PYPI", pypi_url())
+            if name.isupper():
+                self._monkeypatch.setenv(name, text)
+            else:
+                write(self.root, {name: text})
+
+    def resolve(self, request: ProjectRequest | None = None) -> Resolution:
+        request = request or request_of(".")
+        with cache_entry(request) as entry:
+            return resolve(request, entry, [Platform("x86_64", "glibc 2.36")])
+
+    def gets(self, request: ProjectRequest | None = None) -> dict[str, str]:
+        """Returns the version of each package, or `private` for one from that index."""
+        resolution = self.resolve(request)
+        assert not resolution.warnings
+        packages = tomllib.loads(resolution.environment.pylock).get("packages", ())
+        return {one["name"]: "private" if f"{self.private}/" in str(one) else one["version"] for one in packages}
+
+    def script(self, metadata: str) -> ProjectRequest:
+        return ProjectRequest(packages_from=str(self.root / "fit.py"), script_metadata=metadata)
+
+
+@pytest.fixture
+def lab(tmp_path, monkeypatch):
+    with package_index(tmp_path / "public") as public, package_index(tmp_path / "private") as private:
+        for name in os.listdir(tmp_path / "private"):
+            shutil.rmtree(tmp_path / "private" / name)
+        make_wheel(tmp_path / "private/apple", "apple", "1.0", "peel; python_version < '3'")
+        variables = {"XDG_CONFIG_HOME": str(tmp_path / "config"), "PIP_CONFIG_FILE": str(tmp_path / "pip.conf")}
+        for name, value in (uv_variables(public, tmp_path / "cache") | variables).items():
+            monkeypatch.setenv(name, value)
+        write(tmp_path, {"pip.conf": pip_settings("", ""), "lab/fit.py": ""})
+        monkeypatch.chdir(tmp_path / "lab")
+        yield Lab(tmp_path, public, private, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"requirements.txt": "-r base.txt", "base.txt": "--extra-index-url PRIVATE"},
+        {"requirements.txt": "--index-url PRIVATE\n--extra-index-url PYPI"},
+        {"requirements.txt": "--extra-index-url PRIVATE", "../config/uv/uv.toml": "[[index]]\nurl = 'PUBLIC'"},
+        {"uv.toml": "[[index]]\nurl = 'PRIVATE'"},
+        {"pyproject.toml": POETRY},
+        {"pyproject.toml": PDM},
+        {"Pipfile": PIPFILE},
+        {"pixi.toml": "pypi-options.extra-index-urls = ['PRIVATE']"},
+        {"environment.yml": "dependencies:\n- pip:\n  - --extra-index-url PRIVATE"},
+        {"PIP_EXTRA_INDEX_URL": "PRIVATE"},
+        {"../pip.conf": pip_settings("file:///gone\n  PRIVATE", "/gone")},
+        {"UV_DEFAULT_INDEX": "", "PIP_INDEX_URL": "PRIVATE", "PIP_EXTRA_INDEX_URL": "PYPI"},
+        {"UV_DEFAULT_INDEX": "", "PIP_INDEX_URL": "PRIVATE", "pyproject.toml": "[tool.other]\ndefault = true"},
+        {"UV_INDEX": "PRIVATE", "requirements.txt": "--extra-index-url PUBLIC/whl/cpu"},
+        {"../other.toml": tomli_w.dumps({"extra-index-url": ["PRIVATE"]}), "UV_CONFIG_FILE": "../other.toml"},
+    ],
+    ids=str,
+)
+def test_added_packages_and_scripts_get_the_private_package(lab, settings):
+    lab.has(settings)
+    for request in (request_of(None, ["apple"]), lab.script("dependencies = ['apple']")):
+        assert lab.gets(request) == {"apple": "private"}
+
+
+@pytest.mark.parametrize(
+    "settings", [{"requirements.txt": "--extra-index-url PRIVATE"}, {"PIP_EXTRA_INDEX_URL": "PRIVATE"}]
+)
+def test_so_do_dependencies_and_a_script_with_settings(lab, settings):
+    lab.has(
+        settings | {"fit.py": "# /// script\n# dependencies = ['pie']\n# [tool.uv]\n# prerelease = 'allow'\n# ///\n"}
+    )
+    script = lab.script("dependencies = ['pie']\n[tool.uv]\nprerelease = 'allow'")
+    for request in (request_of(".", ["pie"]), script):
+        assert lab.gets(request) == {"apple": "private", "pie": "1.0"}
+
+
+def test_the_index_of_a_requirements_file_replaces_the_mirror_of_the_machine(lab):
+    lab.has({"requirements.txt": "-i PRIVATE\napple"})
+    assert lab.gets() == {"apple": "private"}
+    with pytest.raises(ProjectError, match="pie was not found"):
+        lab.gets(request_of(".", ["pie"]))
+
+
+def test_old_copies_on_an_extra_index_of_pip_hide_no_release(lab):
+    shutil.copy(lab.top / "public/apple/apple-1.0-py3-none-any.whl", lab.top / "private/apple")
+    lab.has({"PIP_EXTRA_INDEX_URL": "PRIVATE", "requirements.txt": "pie\napple"})
+    assert lab.gets() == {"apple": "2.0", "pie": "1.0"}
+
+
+def test_a_lock_from_another_mirror_gives_way_to_an_added_version(lab):
+    with package_index(lab.top / "other") as other:
+        shutil.copytree(lab.top / "public", lab.top / "other", dirs_exist_ok=True)
+        lab.has({"wanted.in": "apple==1.0"})
+        uv(lab.root, "pip", "compile", "wanted.in", "--default-index", other, "-o", "pylock.toml")
+        assert lab.gets(request_of(".", ["apple>=2"])) == {"apple": "2.0"}
+
+
+def test_an_extra_index_of_pip_that_refuses_the_login_is_not_passed_over(lab):
+    with package_index(lab.top / "locked", private=True) as url:
+        make_wheel(lab.top / "locked/apple", "apple", "2.1")
+        lab.has({"PIP_EXTRA_INDEX_URL": url, "requirements.txt": "apple"})
+        with pytest.raises(ProjectError, match="HTTP 401"):
+            lab.gets()
+        lab.has({"PIP_EXTRA_INDEX_URL": url.replace("//", f"//ann:{PASSWORD}@")})
+        assert lab.gets() == {"apple": "2.1"}
+        assert PASSWORD not in lab.resolve().environment.pylock
+
+
+@pytest.mark.parametrize("lock", ["", "uv.lock", "pylock.toml"])
+def test_an_added_package_keeps_a_private_package_of_the_project_or_is_refused(lab, lock):
+    lab.has({"pyproject.toml": pyproject("lab", "apple") + EXPLICIT})
+    if lock:
+        uv(lab.root, "export", "-o", "pylock.toml")
+    if lock == "pylock.toml":
+        for name in ("uv.lock", "pyproject.toml"):
+            os.remove(name)
+    assert lab.gets(request_of(".", ["pie", "apple"])) == {"apple": "private", "pie": "1.0"}
+    with pytest.raises(ProjectError, match="apple"):
+        lab.gets(request_of(".", ["apple>=2"]))
+
+
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        ({"pyproject.toml": pyproject("lab", "apple") + POETRY}, "poetry lock"),
+        ({"pyproject.toml": pyproject("lab", "apple") + "[tool.poetry.dependencies]\napple.git = 'a'"}, "poetry lock"),
+        ({"pyproject.toml": pyproject("lab", "apple") + "[tool.poetry]\nof-next-year = 1"}, "of-next-year"),
+        ({"pyproject.toml": pyproject("lab", "apple") + PDM}, "pdm lock"),
+        ({"pyproject.toml": pyproject("lab", "apple") + "[tool.pdm.resolution]\nexcludes = ['a']"}, "pdm lock"),
+        ({"pyproject.toml": pyproject("lab", "apple"), "pdm.toml": "pypi.url = 'PRIVATE'"}, "pdm lock"),
+    ],
+)
+def test_settings_that_only_another_tool_reads_need_its_lock(lab, settings, named):
+    lab.has(settings)
+    with pytest.raises(ProjectError, match=named):
+        lab.gets()
+
+
+def test_several_indexes_of_another_tool_leave_only_addresses(lab):
+    lab.has({"Pipfile": PIPFILE.replace("PYPI", "PUBLIC")})
+    with pytest.raises(ProjectError, match="only Pipenv can tell"):
+        lab.gets(request_of(None, ["apple"]))
+    assert lab.gets(request_of(None, [f"apple @ {lab.private}/apple/apple-1.0-py3-none-any.whl"])) == {
+        "apple": "private"
+    }
+
+
+# ---------------------------------------------------------------- uv's other settings
+
+
+@pytest.mark.parametrize("is_locked", [False, True])
+@pytest.mark.parametrize("file", ["pyproject.toml", "uv.toml", "../config/uv/uv.toml"])
+def test_a_pin_of_uv_stops_no_project(lab, file, is_locked):
+    write(lab.top, {"pyproject.toml": ""})  # uv is then asked for the workspace.
+    lab.has(library("lab", "pie", "apple", more=EXPLICIT + "exclude-dependencies = ['window']\n"))
+    lab.has({"../config/uv/uv.toml": "resolution = 'lowest-direct'\n"})
+    if is_locked:
+        uv(lab.root, "lock")
+    with open(file, "a") as stream:
+        stream.write("required-version = '==0.5.1'\n")
+    resolution = lab.resolve(request_of(".", ["dough"]))
+    assert [one.name for one in resolution.own_packages] == ["lab"]
+    assert lab.gets() == {"apple": "private", "pie": "1.0"}
+
+
+def test_a_pin_of_uv_stops_no_script(lab):
+    lab.has({"fit.py": "# /// script\n# dependencies = ['apple']\n# ///\n"})
+    uv(lab.root, "lock", "--script", "fit.py", "--upgrade-package", "apple==1.0")
+    assert lab.gets(lab.script("dependencies = ['apple']\ntool.uv.required-version = '==0.5.1'")) == {"apple": "1.0"}
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"UV_TORCH_BACKEND": "auto"},
+        {"uv.toml": "torch-backend = 'auto'"},
+        {"../config/uv/uv.toml": "pip.torch-backend = 'auto'"},
+    ],
+)
+def test_the_gpu_of_this_machine_never_chooses_torch(lab, settings):
+    make_wheel(lab.top / "public/torch", "torch", "2.5")
+    make_wheel(lab.top / "public/metrics", "metrics", "1.0", "torch")
+    lab.has({"pyproject.toml": pyproject("lab", "torch"), "requirements.txt": "apple"})
+    uv(lab.root, "lock")
+    lab.has(settings)
+
+    assert lab.gets(request_of(".", ["metrics"])) == {"torch": "2.5", "metrics": "1.0"}
+    assert lab.gets(request_of("requirements.txt")) == {"apple": "2.0"}
+    with pytest.raises(ProjectError, match="UV_TORCH_BACKEND=cu128"):
+        lab.gets(request_of("requirements.txt", ["metrics"]))
+    lab.has({"UV_CUDA_DRIVER_VERSION": "560.28", "UV_OFFLINE": "1"})
+    with pytest.raises(ProjectError, match=r"(?s)torch.*network was disabled"):  # uv looks on PyTorch's index now.
+        lab.gets(request_of(None, ["torch"]))
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        EXPLICIT + "dev-dependencies = ['pie', 'apple']",
+        "[dependency-groups]\nDev = ['pie']",
+        "[dependency-groups]\nmy_tools = ['pie']\ndev = ['dough']\n[tool.uv]\ndefault-groups = ['My-Tools']",
+        "[dependency-groups]\ndev = ['pie']\n[tool.uv.pip]\nno-emit-package = ['apple']\nresolution = 'lowest'",
+        "[dependency-groups]\ndev = ['pie']\n[tool.uv]\nexclude-newer-package = {\n  a = '2020-01-01', # TOML 1.1\n}",
+    ],
+)
+def test_without_a_lock_a_job_gets_what_uv_would_lock(lab, more):
+    lab.has({"pyproject.toml": pyproject("lab") + more})
+    without = lab.gets()
+    uv(lab.root, "lock")
+    assert without == lab.gets()
+    assert without.keys() == {"apple", "pie"}
