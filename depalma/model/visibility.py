@@ -95,7 +95,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     ),
     DataVersion: _seen_by(readers="name version tree user path hub"),
     HubPin: _seen_by(readers="commit listing private pattern"),
-    Image: _seen_by(readers="reference digest platforms packages interpreter python skips_entry_point"),
+    Image: _seen_by(readers="reference digest platforms packages interpreter python skips_entry_point samples"),
     PlatformImage: _seen_by(readers="machine", owner="layers env entry_point command working_directory user"),
     Layer: _seen_by(owner="digest size_bytes blob"),
     # Jobs and schedules

@@ -697,6 +697,7 @@ class ImageJson(TypedDict, total=False):
     interpreter: str
     python: str
     skips_entry_point: bool
+    samples: dict[str, str]
 
 
 class IntroductionJson(TypedDict, total=False):
