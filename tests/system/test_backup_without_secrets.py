@@ -96,6 +96,7 @@ def test_variables_are_in_no_backup_and_nothing_runs_without_them(cluster, clien
     assert not ran.exists()
     assert plain.wait(60).state == "succeeded"
     assert list(client.job(call.id).results()) == [200_000]
+    ctl("set", str(call.id), "--keep", "--readers", "all")
 
     assert "(KEY)" in ctl("submit", "--like", str(array.id), code=5).stderr
     assert "variables" in ctl("submit", "--like", str(script), code=5).stderr

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from msgspec.structs import replace
+
 from depalma.model import JobSpec
 from depalma.model.job_changes import MAX_EARLIER_REQUESTS, changed_spec, requests_of
 from depalma.model.releases import RELEASE
@@ -24,7 +26,8 @@ _IS_UNSUCCESSFUL = bytes(code != SUCCEEDED for code in range(256))
 def change_problem(state: ClusterState, job: Job, changes: dict[str, Any], at: float) -> LogCommandRejected | None:
     """Refuses changes that the job cannot take."""
     spec = changed_spec(job.spec, changes)
-    wrong = spec_problem(spec) or readers_problem(state, spec.readers)
+    # Variables cannot be changed, and those that a backup has left out would not pass.
+    wrong = spec_problem(replace(spec, env={})) or readers_problem(state, spec.readers)
     if wrong is not None:
         return wrong
     if spec.start_at > max(at, job.spec.start_at):

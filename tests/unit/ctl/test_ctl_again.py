@@ -68,7 +68,7 @@ def session(master: Master, monkeypatch: pytest.MonkeyPatch) -> Iterator[CliSess
 def between(session: CliSession, monkeypatch: pytest.MonkeyPatch, work: Callable[[], None], left_s: float) -> None:
     """Does something after the first part of a call, and has the second last so long, however slow the machine is."""
 
-    def then(started: float) -> float:
+    def then(started: float, error: NoLeader) -> float:
         work()
         return left_s
 

@@ -117,7 +117,7 @@ FUNCTION = JobSpec(kind="function", function="pkg:f")
         ("python", {"python": "2.7"}),
         ("env", {"env": {"A=B": ""}}),
         ("env", {"env": {"": "x"}}),
-        ("env", {"env": {"A": "\0"}}),
+        ("env", {"env": {"A": "a\0"}}),
         ("cpus", {"cpus": 0.0}),
         ("cpus", {"cpus": float("nan")}),
         ("cpus", {"cpus": float("inf")}),
