@@ -24,6 +24,8 @@ log = logging.getLogger(__name__)
 _FOR_ANY_PYTHON = ("depalma", "cloudpickle")
 #: What a task needs besides, to submit jobs. They serve only projects with the agent's version of Python.
 _FOR_THIS_PYTHON = ("msgspec", "blake3", "pyfastcdc", "pathspec", "typing_extensions", "urllib3")
+#: From 3.15 on, Python complains at each start if the directory that is lent to it does not exist.
+_COMPLAINING_PYTHONS = tuple(f"python3.{minor}{flags}" for minor in range(15, 21) for flags in ("", "t"))
 
 
 class ProjectRuntime:
@@ -36,6 +38,8 @@ class ProjectRuntime:
         try:  # At each start, because an upgrade moves the packages.
             for name, package in lent_packages().items():
                 replace_link(self._directory / name, package)
+            for python in _COMPLAINING_PYTHONS:
+                (self._directory / python / "site-packages").mkdir(parents=True, exist_ok=True)
             _provide_pip(self._directory / PIP_DIRECTORY_NAME)
         except OSError as error:
             log.warning("tasks may be unable to import Depalma, or to run pip: %s", error)

@@ -29,6 +29,8 @@ _FORMAT = 6  #: Raise it when the same files would be resolved differently, so t
 _VARIABLES = (
     "UV_",
     "PIP_",
+    "VIRTUAL_ENV",
+    "CONDA_PREFIX",
     "CONDA_OVERRIDE_",
     "CONDA_CHANNELS",
     "POETRY_",

@@ -216,7 +216,7 @@ def _files_of_pip() -> list[Path]:
     if named == os.devnull:
         return []
     of_system = [Path("/etc/xdg/pip/pip.conf"), Path("/etc/pip.conf")]
-    of_environment = Path(sys.prefix, "pip.conf")
+    of_environment = Path(os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX") or sys.prefix, "pip.conf")
     if os.path.isfile(named):
         return [*of_system, of_environment, Path(named)]
     home = Path(os.path.expanduser("~"))

@@ -39,18 +39,21 @@ _CACHES = IgnoreFile((
     ".cache/", ".hypothesis/", ".coverage", ".idea/", ".vscode/", ".pdm-python", ".pdm-build/", "!node_modules/",
 ))  # fmt: skip
 _SECRET_FILES = IgnoreFile((
-    "*.env", ".env.*", ".envrc", ".netrc", "_netrc", ".pypirc", ".npmrc", ".condarc", ".pgpass", ".git-credentials",
+    "*.env", ".env[._-]*", ".envrc", ".netrc", "_netrc", ".pypirc", ".npmrc", ".condarc", ".pgpass", ".git-credentials",
     "*.pem", "*.key", "*.p12", "*.pfx", "*.ppk", "*.kdbx", "id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*",
     "token", "*.token", "*_token", "token.txt", "token.json", "*api_key", "*api_key.txt", "secret.*", "secrets.*",
     "*.secret", ".secrets*", "credentials", "credentials.*", "client_secret*.json", "service?account*.json",
-    "kaggle.json", "**/secrets/**", "!*.py", "!*.example",
+    "kaggle.json", "*_token.txt", "**/secrets/**", "!*.py", "!*.example", "!*.sample", "!*.template", "!*.pub",
 ))  # fmt: skip
 _SECRET_DIRECTORIES = frozenset({".ssh", ".aws", ".gnupg", ".kube", ".docker", ".azure", ".secrets"})
 _PACKAGE_LIST = re.compile(
-    r"((^|/)(pyproject|uv|pylock|pip|environment)[.-]|requirements|constraints).*(?<=\.)(toml|txt|in|ya?ml|conf)$"
+    r"((^|/)(pyproject|uv|pylock|pip|pixi|pdm|environment)[.-]|requirements|constraints).*"
+    r"(?<=\.)(toml|txt|in|ya?ml|conf)$|(^|/)Pipfile$"
 )
-#: A URL with a password that is written out, unlike `${TOKEN}`.
-_WRITTEN_PASSWORD = re.compile(rb"""://[^\s/:"']*:[^\s/@$"'][^\s/@"']*@""")
+#: A password or a token that is written out, unlike `${TOKEN}`: in a URL, or as a setting of PDM.
+_WRITTEN_PASSWORD = re.compile(
+    rb"""(?m)://[^\s/:"']*:[^\s/@$"'][^\s/@"']*@|https?://[^\s/:@$"']+@|^(pypi\.\S*)?password *= *["'][^$"']"""
+)
 
 
 class _Rules(NamedTuple):
@@ -91,7 +94,7 @@ class ProjectSnapshot:
         table = [f"  to send it: !{line}    to leave it out: {line}" for line in lines]
         more = [f"  and so on for {len(table) - _NAMED_LEFT_OUT} more"] if len(table) > _NAMED_LEFT_OUT else []
         heading = (
-            "these files of the project look like secrets, by their names or by a password in a URL. "
+            "these files of the project look like secrets, by their names or by a password in them. "
             f"Add one of the two lines for each to {self._root / _OWN_IGNORE_FILE}:"
         )
         raise ProjectError("\n".join([heading, *table[:_NAMED_LEFT_OUT], *more]))
@@ -148,7 +151,7 @@ class ProjectSnapshot:
         return is_secret
 
     def _holds_password(self, name: str) -> bool:
-        """Returns whether a file lists packages or indexes, and has a password in a URL."""
+        """Returns whether a file lists packages or indexes, and has a password."""
         if not (_PACKAGE_LIST.search(name) and (file := self._root / name).is_file()):
             return False
         return _WRITTEN_PASSWORD.search(file.read_bytes().replace(b"\0", b"")) is not None  # PowerShell writes UTF-16.

@@ -446,8 +446,24 @@ class Resolver:
         self.is_locked = True
         # An environment does not record its indexes, but a version such as `2.5.0+cu121` identifies PyTorch's.
         backends = re.findall(r"(?m)^torch==.*\+(cpu|xpu|cu[0-9]+|rocm[0-9.]+)$", "\n".join(installed.requirements))
-        lines = [*self._index_lines(installed.requirements), *installed.requirements]
-        return self._compile(lines, "--no-deps", *(f"--torch-backend={one}" for one in backends))
+        by_index: dict[str, list[str]] = {"": []}
+        for requirement in installed.requirements:
+            index = "" if is_address(requirement) else self._index_of_source(package_name(requirement))
+            by_index.setdefault(index, []).append(requirement)
+        others = by_index.pop("")
+        options = (f"--torch-backend={one}" for one in backends)
+        packages = self._compile([*self._index_lines(others), *others], "--no-deps", *options)
+        for index, requirements in by_index.items():
+            packages += self._compile([f"--extra-index-url {index}", *requirements], "--no-deps", f"--index={index}")
+        return packages
+
+    def _index_of_source(self, package: str) -> str:
+        """Returns the URL of the index that `[tool.uv.sources]` names for a package, unless that is PyTorch's."""
+        sources = {canonicalize_name(name): given for name, given in table_at(self.uv_settings, "sources").items()}
+        given = sources.get(canonicalize_name(package), [])
+        names = [one.get("index") for one in (given if isinstance(given, list) else [given])]
+        urls = (one["url"] for one in self.uv_settings.get("index", ()) if one.get("name", "") in names)
+        return next((url for url in urls if not is_pytorch_index(url)), "")
 
     def _of_conda(self, file: Path) -> list[Package]:
         """Solves an `environment.yml`, stores its conda packages in `conda`, and returns the packages of its section

@@ -15,11 +15,11 @@ from depalma.client.project import indexes
 from depalma.client.project.cache import WatchedFiles
 from depalma.client.project.index_pages import IndexPages
 from depalma.client.project.indexes import Indexes
-from depalma.client.project.request import table_at
+from depalma.client.project.request import ProjectError, table_at
 from depalma.client.project.uv_files import machine_settings, merged, read_settings
 from depalma.client.project.uv_settings import settings_for_hosts
 from depalma.files.package_files import run_tool, uv_program
-from depalma.files.public_indexes import is_pypi, is_pytorch_index, pypi_url
+from depalma.files.public_indexes import is_public, is_pypi, is_pytorch_index, pypi_url
 
 #: A project pins the uv of its developers. Ours changes no lock, and refuses one whose format it does not know.
 _PIN = "required-version"
@@ -37,11 +37,12 @@ class UvSetup:
     """
 
     def __init__(self, settings: dict[str, Any], watched: WatchedFiles, named: Indexes | None = None) -> None:
-        self._settings, self._watched, self._named = settings, watched, named or Indexes()
+        self._settings, self._watched = settings, watched
+        self._named = _with_mirror_last(named or Indexes(), watched)
         self._machine = machine_settings(watched)
         of_project = self._named.before(indexes.of_uv(settings))
         of_machine = indexes.of_uv_variables().before(indexes.of_uv(self._machine))
-        self._of_pip = indexes.added_by_pip(of_project, of_machine, watched)
+        self._of_pip = _with_mirror_last(indexes.added_by_pip(of_project, of_machine, watched), watched)
         self._all = of_machine.before(of_project).before(self._of_pip)
         #: Whether pip's extra indexes are searched. They often hold only old copies, which would hide newer releases.
         self.uses_extras_of_pip = any(map(is_pypi, self._of_pip.extra))
@@ -132,6 +133,26 @@ class UvSetup:
                 tomli_w.dumps({key: table[key] for key in table.keys() - {_PIN, *_ONLY_OF_PROJECTS}}), "utf-8"
             )
             yield {"UV_CONFIG_FILE": str(file)}
+
+
+def _with_mirror_last(named: Indexes, watched: WatchedFiles) -> Indexes:
+    """Swaps a private main index with an extra one that mirrors PyPI, which would be searched first.
+
+    For pip their order means nothing, so people write either. Every mirror has pip itself. Errors: ConfigError.
+    """
+
+    def is_mirror(url: str) -> bool:
+        try:
+            return bool(IndexPages(watched, named.own).files(url, "pip"))
+        except ProjectError:  # Some indexes refuse what they lack. If one cannot be read at all, uv says so.
+            return False
+
+    if not (named.main and named.extra) or is_public(named.main):
+        return named
+    mirror = next((url for url in named.extra if not is_public(url) and is_mirror(url)), None)
+    if mirror is None or is_mirror(named.main):
+        return named
+    return named._replace(extra=(*(url for url in named.extra if url != mirror), named.main), main=mirror)
 
 
 def run_uv(directory: Path, watched: WatchedFiles, *words: str | Path, needs: Iterable[str] = ()) -> str:

@@ -6,6 +6,7 @@ import configparser
 import io
 import os
 import shutil
+import sys
 import tomllib
 from pathlib import Path
 
@@ -127,6 +128,38 @@ def test_the_index_of_a_requirements_file_replaces_the_mirror_of_the_machine(lab
     assert lab.gets() == {"apple": "private"}
     with pytest.raises(ProjectError, match="pie was not found"):
         lab.gets(request_of(".", ["pie"]))
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"requirements.txt": "-i PRIVATE\n--extra-index-url PUBLIC\npie"},
+        {"requirements.txt": "-i PUBLIC\n--extra-index-url PRIVATE\npie"},
+        {
+            "requirements.txt": "pie",
+            "UV_DEFAULT_INDEX": "",
+            "PIP_INDEX_URL": "PRIVATE",
+            "PIP_EXTRA_INDEX_URL": "PUBLIC",
+        },
+    ],
+    ids=str,
+)
+def test_a_mirror_of_pypi_comes_last_wherever_it_is_named(lab, settings):
+    make_wheel(lab.top / "public/pip", "pip", "1.0")
+    lab.has(settings)
+    assert lab.gets() == {"apple": "private", "pie": "1.0"}
+
+
+def test_the_settings_of_pip_in_the_active_environment_count(lab):
+    lab.has({"../pip.conf": "", "../env/pip.conf": pip_settings("PRIVATE", ""), "VIRTUAL_ENV": str(lab.top / "env")})
+    assert lab.gets(request_of(None, ["apple"])) == {"apple": "private"}
+
+
+def test_an_installed_package_comes_from_its_source_in_the_project(lab):
+    lab.has({"pyproject.toml": pyproject("lab", "pie", "apple") + EXPLICIT})
+    uv(lab.root, "sync", "--python", sys.executable)
+    request = request_of("installed")._replace(caller_prefix=str(lab.root / ".venv"))
+    assert lab.gets(request) == {"apple": "private", "pie": "1.0"}
 
 
 def test_old_copies_on_an_extra_index_of_pip_hide_no_release(lab):

@@ -66,6 +66,18 @@ def test_either_line_that_is_named_settles_a_secret(tmp_path, name, choice):
     assert (name in sent(tmp_path)) == (choice == "to send it")
 
 
+def test_logins_in_any_list_of_packages_look_secret_and_samples_do_not(tmp_path):
+    secrets = {
+        "Pipfile": 'url = "https://ann:secret@lab/"',
+        "pixi.toml": 'index-url = "https://ann:secret@lab/"',
+        "pdm.toml": 'password = "secret"',
+        "requirements-dev.txt": "git+https://secret@lab/tool",
+    } | dict.fromkeys(["hf_token.txt", ".env-prod", ".env_local"], "")
+    harmless = {"requirements.txt": "git+ssh://git@lab/tool\ngit+https://lab/other@v1\n-i https://${TOKEN}@lab/"}
+    harmless |= dict.fromkeys([".env.sample", ".env.template", "id_rsa.pub"], "")
+    assert set(ProjectSnapshot(write(tmp_path, secrets | harmless)).secrets) == secrets.keys()
+
+
 def test_gitignore_lists_a_secret_as_ignored(tmp_path):
     ProjectSnapshot(write(tmp_path, {".env": "", "keys/a.pem": "", ".gitignore": ".env\nkeys"})).require_choices()
 
