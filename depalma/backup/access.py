@@ -10,6 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.state.cluster_state import ClusterState
+from depalma.state.handlers.readers import drop_reader
 from depalma.state.revocations import Revocations
 from depalma.state.users import User, Users
 
@@ -47,6 +48,10 @@ def impose(access: Access, state: ClusterState) -> None:
     No task may be running in the state.
     """
     if access.people != access_of(state).people:
+        same = {(user.name, user.created_at) for user in access.people}
+        for user in state.users.by_name.values():
+            if (user.name, user.created_at) not in same:  # Whoever has the name now is somebody else.
+                drop_reader(state, user.name)
         state.users = Users()
         for user in access.people:
             state.users.put(user)

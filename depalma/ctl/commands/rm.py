@@ -58,7 +58,8 @@ def remove(session: CliSession, named: list[int], selected: list[int], *, yes: b
             click.confirm(question, abort=True, err=True)
     done = session.run(job_control.remove(named, selected))
     if spared := done.get("spared", []):
-        said = f"spared {_listed_jobs(spared)}, which --keep protects; to remove one, name it: depalmactl rm JOB"
+        why = "since a job with --keep stays with all that it has read"
+        said = f"spared {_listed_jobs(spared)}, {why}; to remove one, name it: depalmactl rm JOB"
         if set(spared) == {*named, *selected}:
             raise Failure(said, exit_code=REFUSED, code="forbidden")
         session.warn(said)

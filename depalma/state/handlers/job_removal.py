@@ -46,6 +46,6 @@ def removal_problem(state: ClusterState, jobs: Collection[int]) -> Steps[LogComm
             return LogCommandRejected("not_finished", f"job {job_id} has not ended; wait for it, or cancel it first")
         if job_id in needed and not job.removed:
             why = f"job {needed[job_id]} has not ended, and needs the files or results of job {job_id}"
-            return LogCommandRejected("job_needed", f"{why}; wait for it, or cancel it first")
+            return LogCommandRejected("job_needed", f"{why}; wait for it, or have its user cancel it")
         yield
     return None
