@@ -23,7 +23,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import msgspec
+import msgspec  # bin/quickstart makes a .venv with it
 import psutil
 from elections import metrics, say, terms
 

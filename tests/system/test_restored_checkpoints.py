@@ -493,9 +493,11 @@ def test_an_heirs_own_commit_beats_a_higher_inherited_version(lab, cluster, clie
     wait_until(lambda: lab.committed("long.0") == 1)
     training.cancel()
     digest = heir.wait(60).tasks()[0].checkpoint.digest
-    late = {note.parts[-4] for note in cluster.directory.glob(f"h*/blobs/commits/{digest}")}
+    notes = f"h*/blobs/commits/{digest}"
+    wait_until(lambda: len(list(cluster.directory.glob(notes))) >= 2)  # A task's end does not wait for them.
 
     lab.lose_masters_and_reboot("h1", "h2", "h3", "h4")
+    late = {note.parts[-4] for note in cluster.directory.glob(notes)}
     (lab.directory / "restored").touch()
     ctl("snapshot", "restore", "saved.snap", "-f", str(lab.file))
     lab.start("m1", *{"h1", "h2", "h3", "h4"} - late)
