@@ -79,6 +79,7 @@ class OldMaster:
             backup = NewBackup(backups, self._config, self._id, self._secrets)
             with snapshot.open("rb") as file:
                 made = backup.save(file, time.time())
+        backups.commit(made)
         backups.keep_only([made])
         busy = [host for host in hosts if host.attempts and host.facts and not is_served(host.facts.version)]
         return Rehearsal(
