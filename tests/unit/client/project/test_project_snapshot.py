@@ -69,7 +69,7 @@ def test_either_line_that_is_named_settles_a_secret(tmp_path, name, choice):
 def test_logins_in_any_list_of_packages_look_secret_and_samples_do_not(tmp_path):
     secrets = {
         "Pipfile": 'url = "https://ann:secret@lab/"',
-        "pixi.toml": 'index-url = "https://ann:secret@lab/"',
+        "pixi.toml": 'extra-index-urls = ["https://ann:secret@lab/"]',
         "pdm.toml": 'password = "secret"',
         "requirements-dev.txt": "git+https://secret@lab/tool",
     } | dict.fromkeys(["hf_token.txt", ".env-prod", ".env_local"], "")
