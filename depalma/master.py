@@ -56,6 +56,7 @@ from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
 from depalma.leader.refusals import CommandRefused
 from depalma.leader.retention import JobRetention
+from depalma.leader.reuse.comparison import Comparer
 from depalma.loop_errors import error_in
 from depalma.model import MasterAddress
 from depalma.model.views import BackupView
@@ -257,6 +258,11 @@ class Master:
     def sessions(self) -> AgentSessions:
         """The connected agents; only a leader has any."""
         return self._leader_services.sessions
+
+    @property
+    def comparer(self) -> Comparer:
+        """Compares tasks with earlier ones."""
+        return self._leader_services.reuse.comparer
 
     def free_capacity(self) -> dict[str, HostOffer]:
         """Returns the free capacity of all hosts that are connected to this master."""

@@ -105,7 +105,8 @@ MAY_IMPORT = {
     "jobarchive": "blobs event_loop state",
     "audit": "event_loop files jobarchive state",
     "history": "event_loop jobarchive state",
-    "leader": "blob_files blobs config consensus dispatcher event_loop jobarchive joining scheduler security state",
+    "leader": "blob_files blobs config consensus dispatcher event_loop files jobarchive joining scheduler security "
+    "state",
     "api": "audit blob_files blobs config consensus event_loop files history http_server images jobarchive joining "
     "leader request_trace scheduler security shipping state",
     "web": "api consensus http_server security",

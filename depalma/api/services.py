@@ -14,6 +14,7 @@ from depalma.jobarchive.archive import JobArchive
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import ChangeNotifier
 from depalma.leader.rates import Rates
+from depalma.leader.reuse.comparison import Comparer
 from depalma.model.views import BackupView
 from depalma.scheduler.placement import HostOffer
 from depalma.security.trust import Trust
@@ -43,6 +44,10 @@ class Services(Protocol):
     @property
     def sessions(self) -> AgentSessions:
         """The connected agents; only a leader has any."""
+
+    @property
+    def comparer(self) -> Comparer:
+        """Compares tasks with earlier ones; only that of a leader knows all keys."""
 
     def free_capacity(self) -> dict[str, HostOffer]:
         """Returns the free capacity of all hosts that are connected to this master."""

@@ -54,6 +54,7 @@ from depalma.client.task_outcome import Downloaded, error_of, value_of
 from depalma.errors import DepalmaError
 from depalma.model import EventView, JobView, ScheduleView
 from depalma.model.accounting import JobUse
+from depalma.model.reuse import ReuseForecast
 from depalma.model.views import ExecGranted
 from depalma.model.wire import TaskResult
 from depalma.request_trace import RequestTrace, noting
@@ -496,6 +497,12 @@ class AsyncGraph(JobGraph):
             name: AsyncJobHandle(self._client, job, count=prepared.count, first=prepared.spec.first_index)
             for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
         }
+
+    async def dry_run(self) -> dict[str, ReuseForecast]:
+        """As `Graph.dry_run`."""
+        prepared_jobs = await _in_thread(with_projects, self._client._core, resolved(self._jobs))
+        await self._client._await_sources(one for job in prepared_jobs.values() for one in job.pickles)
+        return await self._client._run(submitting.try_graph(prepared_jobs))
 
 
 class AsyncTaskHandle(TaskOutcome):

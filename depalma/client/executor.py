@@ -281,7 +281,7 @@ class Executor(StandardExecutor):
     def _add(self, future: TaskFuture, callee: _Callee, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Pickles one call, attaches the user code that it needs, and queues it for the open job."""
         try:
-            call = functions.pack_call(callee.value, args, kwargs, callee.pickled)
+            call = functions.pack_call(callee.value, args, kwargs, callee.pickled, reuse=callee.job.spec.reuse)
         except Exception as error:
             # What a local pool could send must be raised at once, since such a program may never look at its futures.
             if self._job.closed or _can_be_pickled((args, kwargs)):
@@ -311,7 +311,9 @@ class Executor(StandardExecutor):
                 prepared = self._core.with_project(specs.function_job(own, [], is_open=True, options=options))
                 prepared = self._surroundings.added_to(prepared)
                 prepared = self._for_own_workers(prepared)
-                if not isinstance(fn, types.FunctionType) or sources.futures_in([prepared.function]):
+                # With `reuse`, the job's function would count for the calls of other functions too.
+                is_shared = isinstance(fn, types.FunctionType) and not prepared.spec.reuse
+                if not is_shared or sources.futures_in([prepared.function]):
                     prepared = replace(prepared, function=b"")
                 self._prepared = prepared
             elif self._prepared.attached is not None:
@@ -339,16 +341,16 @@ class Executor(StandardExecutor):
         if self._initializer is not None:
             may_be_of_job = isinstance(fn, types.FunctionType) and bool(job.function)
             fn = self._initializer.before(fn)
-            if may_be_of_job and (pickled := functions.dumps(fn)) == job.function:
+            if may_be_of_job and (pickled := functions.dumps(fn, reuse=job.spec.reuse)) == job.function:
                 return _Callee(job, None, pickled)
         if isinstance(fn, str):
             is_of_job = bool(fn) and fn == job.spec.function
             return _Callee(job, None if is_of_job else Reference(fn))
         if isinstance(fn, types.FunctionType):
-            pickled = functions.dumps(fn)
+            pickled = functions.dumps(fn, reuse=job.spec.reuse)
             return _Callee(job, None if pickled == job.function else Pickled(pickled), pickled)
         if may_change:
-            pickled = functions.dumps(fn)
+            pickled = functions.dumps(fn, reuse=job.spec.reuse)
             return _Callee(job, Snapshot(pickled), pickled)
         # In one pickle with the arguments, the object of a method keeps what it shares with them.
         return _Callee(job, fn)

@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from depalma.model.function_names import find, name_of
-from depalma.shipping import initializer, loaded_functions, pickling, results
+from depalma.shipping import initializer, loaded_functions, pickling, repeatable, results
 from depalma.shipping.large_data import REPEATED_BYTES
 from depalma.shipping.pickling import PROTOCOL, Nested, Packed
 
@@ -32,8 +32,10 @@ def python_version() -> str:
     return results.PYTHON
 
 
-def dumps(value: object, name: str = "the function", *, stored: bool = False) -> bytes:
+def dumps(value: object, name: str = "the function", *, stored: bool = False, reuse: bool = False) -> bytes:
     """Returns the pickle of any value. Errors: those of pickling, with the part of `name` that is to blame."""
+    if reuse:
+        return _repeatably(lambda: dumps(value, name, stored=stored))
     try:
         return pickling.dumps(value, stored=stored)
     except Exception as error:
@@ -42,12 +44,19 @@ def dumps(value: object, name: str = "the function", *, stored: bool = False) ->
 
 
 def pack_call(
-    function: object, arguments: tuple[object, ...], keywords: dict[str, object], pickled_function: bytes = b""
+    function: object,
+    arguments: tuple[object, ...],
+    keywords: dict[str, object],
+    pickled_function: bytes = b"",
+    *,
+    reuse: bool = False,
 ) -> bytes:
     """Returns the bytes of one task. Errors: those of pickling, with the argument that is to blame.
 
     `pickled_function` is given if the function was pickled on its own: it may want more of the arguments' classes.
     """
+    if reuse:
+        return _repeatably(lambda: pack_call(function, arguments, keywords, pickled_function), pickled_function)
     if function is None and not keywords and _SCALARS.issuperset(map(type, arguments)):
         data = pickle.dumps((None, arguments, keywords), PROTOCOL)
         if len(data) < REPEATED_BYTES:
@@ -58,6 +67,20 @@ def pack_call(
         named = {f"args[{position}]": value for position, value in enumerate(arguments)}
         _explain(error, {"the function": function, **named, **keywords})
         raise
+
+
+def _repeatably(pack: Callable[[], bytes], pickled_function: bytes = b"") -> bytes:
+    """Returns the pickle that `pack` makes, in the form for a job with `reuse`. A call gives its `pickled_function`."""
+    keys = dict(getattr(pickled_function, "future_keys", None) or {})
+    token = repeatable.future_keys.set(keys)
+    try:
+        pickled = pack()
+    finally:
+        repeatable.future_keys.reset(token)
+    if keys:
+        pickled = pickling.as_packed(pickled)
+        pickled.future_keys = keys
+    return pickled
 
 
 def one_call_each(items: Iterable[object]) -> Iterator[Arguments]:

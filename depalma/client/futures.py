@@ -25,7 +25,7 @@ from depalma.client.task_outcome import Downloaded, pool_error, value_of
 from depalma.errors import DepalmaError, JobCancelled
 from depalma.model import Payload
 from depalma.model.wire import TaskResult
-from depalma.shipping import source_results
+from depalma.shipping import repeatable, source_results
 from depalma.shipping.pickling import PROTOCOL, FutureArgument, Nested, Packed, ResultOfTask
 from depalma.shipping.rebuilding import Applied
 from depalma.shipping.results import Data
@@ -264,10 +264,12 @@ class TaskFuture(Future[R], FutureArgument):
 
         A small value that has arrived already is embedded, so that the other task need not depend on this one.
         """
-        if self._small_result:
+        keys = repeatable.future_keys.get()
+        if self._small_result and keys is None:
             data = Packed(self._small_result)
         else:
-            data = Packed(pickle.dumps(Applied(source_results.value_of, self._key), PROTOCOL))
+            key = self._key if keys is None else keys.setdefault(self, -1 - len(keys))
+            data = Packed(pickle.dumps(Applied(source_results.value_of, key), PROTOCOL))
             data.futures = (self,)
         data.modules = self._modules
         data.has_definitions = True  # The value is not known, so it may hold classes of the script.

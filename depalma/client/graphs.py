@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypedDict, Unpack
+from typing import Any, NamedTuple, NotRequired, TypedDict, Unpack
 
 import msgspec
 
@@ -25,6 +25,7 @@ from depalma.model.jobs import Columns
 from depalma.model.map_rows import argument_of
 from depalma.model.map_template import REPLACEMENT, count_places, refuse_own_arguments
 from depalma.model.names import normalised
+from depalma.model.reuse import ReuseForecast
 from depalma.model.typed_commands import ONE_VALUE, template_of
 
 _WHENS = ("ok", "fail", "any")
@@ -108,6 +109,11 @@ class Graph(JobGraph):
             for (name, prepared), job in zip(prepared_jobs.items(), ids, strict=True)
         }
 
+    def dry_run(self) -> dict[str, ReuseForecast]:
+        """Returns for each name which tasks would be reused, and why the others would run. Nothing is submitted."""
+        prepared_jobs = with_projects(core_of(self._client), resolved(self._jobs))
+        return core_of(self._client).run(submitting.try_graph(prepared_jobs))
+
 
 def with_projects(core: ClientCore, jobs: Mapping[str, PreparedJob]) -> dict[str, PreparedJob]:
     """Returns the jobs of a graph with their projects. They share the snapshot that is taken for the first."""
@@ -132,6 +138,7 @@ class GraphFile(TypedDict):
     """The shape of a YAML file of jobs: where it has texts, and where numbers."""
 
     jobs: dict[str, JobEntry]
+    reuse: NotRequired[bool]
 
 
 def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dict[str, PreparedJob]:
@@ -140,9 +147,15 @@ def specs_of(document: object, defaults: Mapping[str, Any] | None = None) -> dic
     `command` is a list, or a line for the shell; graph_entries.py has the other keys. `defaults` are options for all
     jobs. Errors: GraphError that names the job and the key.
     """
-    if not isinstance(document, dict) or set(document) != {"jobs"} or not isinstance(document["jobs"], dict):
+    if (
+        not isinstance(document, dict)
+        or set(document) - {"reuse"} != {"jobs"}
+        or not isinstance(document["jobs"], dict)
+    ):
         keys = ", ".join(map(repr, document)) if isinstance(document, dict) else type(document).__name__
-        raise GraphError(f"{keys or 'nothing'} given; allowed: one key, jobs, with a job under each name")
+        raise GraphError(f"{keys or 'nothing'} given; allowed: jobs, with a job under each name, and reuse")
+    if "reuse" in document:
+        defaults = {**(defaults or {}), "reuse": document["reuse"]}
     if not document["jobs"]:
         raise GraphError("jobs: none given; allowed: one or more")
     if len(document["jobs"]) > MAX_GRAPH:

@@ -29,7 +29,7 @@ from depalma.model.signals import SignalOption, parse_signal_option
 
 T = TypeVar("T")
 #: These options name what has to be uploaded first, so the caller fills their fields.
-UPLOADED = ("inputs", "stdin", "project", "packages", "python", "image")
+UPLOADED = ("inputs", "stdin", "project", "packages", "python", "image", "uses")
 _ALTERNATIVE_KEYWORDS = ("cpus", "memory", "gpus", "gpu_memory", "gpu_model", "resources")
 _JOB_ID = r"[1-9][0-9]{0,17}"
 #: In `ckpt=job:42`, this parts the directory from the job whose checkpoint it starts with.

@@ -153,6 +153,11 @@ class JobOptions(ChangeOptions, total=False):
     """Patterns of the files to keep; the cluster stores them if the task succeeds.
 
     `task.outputs()` fetches them. Default: none."""
+    reuse: bool
+    """Whether a task that equals an earlier one with this option takes its result, and does not run. Default: False."""
+    uses: str | Sequence[str]
+    """Patterns of the only files of the project that the job gets, so that `reuse` ignores changes of the others.
+    Default: all."""
     stdin: str | os.PathLike[str] | bytes
     """What each task of a command reads: a file on this machine, or the bytes themselves. Default: nothing."""
     stdout: str | os.PathLike[str]

@@ -64,15 +64,16 @@ def source_groups(function: bytes, calls: Sequence[bytes], together: SentTogethe
     error = first_unsent(futures, together)
     if error is not None:
         raise error
-    source_of = {future: Source(future._key, *together.get(future, (future._job, future.index))) for future in futures}
+    task_of = {future: together.get(future, (future._job, future.index)) for future in futures}
     groups: list[SourceGroup] = []
-    previous: list[TaskFuture] = []
+    previous: list[Source] = []
     for position, call in enumerate(calls):
-        needed = futures_in((function, call))
+        keys = getattr(call, "future_keys", None) or {}
+        needed = [Source(keys.get(future, future._key), *task_of[future]) for future in futures_in((function, call))]
         if needed and needed == previous:
             groups[-1] = replace(groups[-1], count=groups[-1].count + 1)
         elif needed:
-            groups.append(SourceGroup(position, 1, tuple(source_of[future] for future in needed)))
+            groups.append(SourceGroup(position, 1, tuple(needed)))
         previous = needed
     total = sum(len(group.sources) for group in groups)
     if total > MAX_SOURCES:

@@ -170,7 +170,8 @@ def _read_stdin(given: object) -> bytes:
 
 def project_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the given options about project and image, which become fields only after an upload to the cluster."""
-    return {name: options[name] for name in ("project", "packages", "python", "image") if options.get(name) is not None}
+    names = ("project", "packages", "python", "image", "uses")
+    return {name: options[name] for name in names if options.get(name) is not None}
 
 
 class AttachedProject(Protocol):
@@ -319,8 +320,9 @@ def function_job(
         values["private_workers"] = setup_method.private_workers()
         values.setdefault("keep_state", True)
     # The function comes first: a map has the values of its start, whatever a generator of its items changes.
-    pickled = b"" if by_reference else functions.dumps(function)
-    arguments = [functions.pack_call(None, args, kwargs, pickled) for args, kwargs in calls]
+    reuse = values.get("reuse", False)
+    pickled = b"" if by_reference else functions.dumps(function, reuse=reuse)
+    arguments = [functions.pack_call(None, args, kwargs, pickled, reuse=reuse) for args, kwargs in calls]
     arguments = _for_each_host(arguments, values)
     values.update(count=len(arguments), open=is_open)
     if by_reference:

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from depalma.client import api_call, deadlocks
 from depalma.client.api_call import ApiCall
+from depalma.client.decoding import decoded
 from depalma.client.display import log_warnings
 from depalma.client.http.transport import MSGPACK, Request
 from depalma.client.named_jobs import spare_sources, with_ids
@@ -20,6 +21,7 @@ from depalma.client.sources import SentTogether, futures_in, source_groups
 from depalma.client.specs import PreparedJob
 from depalma.client.uploads import Confirmed, attached_of, packed_arguments, upload_attachments
 from depalma.model import JobSpec, Payload
+from depalma.model.reuse import ReuseForecast
 from depalma.model.wire import SESSION_HEADER, ResultsRequest
 
 if TYPE_CHECKING:
@@ -66,6 +68,12 @@ def submit(
 def submit_graph(prepared_jobs: Sequence[PreparedJob]) -> ApiCall[list[int]]:
     """Creates jobs that wait for each other, all or none; returns their ids in order."""
     return [job.id for job in (yield from submit_many(prepared_jobs))]
+
+
+def try_graph(prepared_jobs: Mapping[str, PreparedJob]) -> ApiCall[dict[str, ReuseForecast]]:
+    """Returns by name which tasks of the jobs would be reused. Their files are uploaded, but nothing is submitted."""
+    trial = yield from submissions.graph_trial(jobs_body(list(prepared_jobs.values()), lambda specs: {"jobs": specs}))
+    return dict(zip(prepared_jobs, decoded(trial["jobs"], list[ReuseForecast]), strict=True))
 
 
 def submit_many(

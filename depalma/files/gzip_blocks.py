@@ -2,7 +2,8 @@
 
 Each block is compressed by itself, so equal blocks give equal bytes, and the store finds them among the chunks that it
 has. Blocks that would hardly shrink, such as weights and images, are only copied, which is twenty times as fast. The
-result is one ordinary gzip member (RFC 1952), as all releases expect.
+result is one ordinary gzip member (RFC 1952), as all releases expect. An extra field of its header has a digest of the
+contents, so that two archives are compared without being read.
 """
 
 from __future__ import annotations
@@ -13,10 +14,18 @@ from collections.abc import Callable
 from typing import IO
 
 BLOCK_BYTES = 1024 * 1024
-_HEADER = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"  #: deflate, with no name and no time
+DIGEST_BYTES = 32
+#: Deflate, with no name and no time, and with one extra field `Dp` whose bytes follow.
+_HEADER = b"\x1f\x8b\x08\x04\0\0\0\0\0\xff" + struct.pack("<H2sH", 4 + DIGEST_BYTES, b"Dp", DIGEST_BYTES)
+HEAD_BYTES = len(_HEADER) + DIGEST_BYTES
 _RAW_DEFLATE = -zlib.MAX_WBITS
 _SAMPLE_BYTES = 8192
 _WORTHWHILE_RATIO = 0.8
+
+
+def digest_in(head: bytes) -> bytes:
+    """Returns the digest of an archive's contents, given its first HEAD_BYTES; no bytes if it has none."""
+    return head[len(_HEADER) : HEAD_BYTES] if head.startswith(_HEADER) else b""
 
 
 class GzipBlocks:
@@ -29,7 +38,8 @@ class GzipBlocks:
         self._block = bytearray()
         self._size_bytes = 0
         self._checksum = 0
-        target.write(_HEADER)
+        self._digest_at = target.tell() + len(_HEADER)
+        target.write(_HEADER + bytes(DIGEST_BYTES))
 
     def write(self, data: bytes) -> None:
         """Adds uncompressed bytes, and writes a block when enough have come together."""
@@ -62,10 +72,14 @@ class GzipBlocks:
         if self._progress is not None:
             self._progress(self._size_bytes)
 
-    def finish(self) -> None:
-        """Writes the last block and gzip's trailer."""
+    def finish(self, digest: bytes) -> None:
+        """Writes the last block and gzip's trailer, and puts the digest of the contents into the header."""
         self.end_block(zlib.Z_FINISH)
         self._target.write(struct.pack("<II", self._checksum, self._size_bytes % 2**32))
+        end = self._target.tell()
+        self._target.seek(self._digest_at)
+        self._target.write(digest)
+        self._target.seek(end)
 
     def _shrinks(self, block: bytearray) -> bool:
         """Returns whether a block is worth compressing, judged by a sample from its middle."""

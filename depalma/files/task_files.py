@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import IO, NamedTuple
 
+from blake3 import blake3
+
 from depalma.errors import ArchiveError
 from depalma.files import archive, links, names, walker
 from depalma.files.archive import Limits
@@ -73,7 +75,7 @@ def write_archive(
         except walker.Unreadable as error:
             raise ArchiveError(f"{name!r} {error}") from error
     packed.write(bytes(2 * tarfile.BLOCKSIZE))  # the end of a tar archive
-    packed.finish()
+    packed.finish(packer.contents.digest())
 
 
 class _Packer:
@@ -85,6 +87,8 @@ class _Packer:
         self._compact = compact
         self._rereads_recent = rereads_recent
         self._first_names: dict[tuple[int, ...], str] = {}  #: of the files that have several, by inode
+        #: Of all members: their names, kinds and bytes, and whether they may be executed. Times do not count.
+        self.contents = blake3()
 
     def add(self, name: str, source: Source) -> None:
         """Writes one file, directory or link to the archive. A file that changes meanwhile is read again.
@@ -100,11 +104,12 @@ class _Packer:
                 name, found.status, headers, tarfile.SYMTYPE if found.link else tarfile.DIRTYPE, found.link
             )
             return
-        take_back = self._packed.mark()
+        take_back, contents = self._packed.mark(), self.contents
 
         def read(status: os.stat_result, data: FileData) -> os.stat_result:
             """Writes the file to the archive. `read_file` calls this again if the file has changed meanwhile."""
             take_back()  # what an earlier try has written
+            self.contents = contents.copy()
             self._add_file(name, status, dict(headers), data)
             return status
 
@@ -143,6 +148,7 @@ class _Packer:
         size_bytes, checksums = 0, []
         for piece in data.pieces():
             self._packed.write(piece)
+            self.contents.update(piece)
             size_bytes += len(piece)
             if reads_twice:
                 checksums.append(zlib.crc32(piece))
@@ -162,6 +168,7 @@ class _Packer:
         """Writes the PAX header of a member, with its mode and its modification time in nanoseconds."""
         info = tarfile.TarInfo(name)
         info.type, info.linkname, info.size, info.mode = kind, link, size_bytes, walker.mode_of(status)
+        self.contents.update(ascii((name, kind, link, size_bytes, info.mode & 0o100, headers)).encode())
         # A job's script is written anew for each submission. Without times, equal scripts are stored only once.
         if name.partition("/")[0] != OWN_DIRECTORY:
             seconds, nanoseconds = divmod(abs(status.st_mtime_ns), 10**9)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -14,7 +14,6 @@ from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.blob_protocol import LeftBy
 from depalma.model.protocol import JobOutput
 from depalma.model.task_parts import Part, is_array, parts_of, place_of, task_directories
-from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.gangs import checkpoint_owner
@@ -120,29 +119,29 @@ def _below(directory: str, path: str) -> str:
     return posixpath.normpath(f"{directory}/{path}")
 
 
-def job_outputs_for(state: ClusterState, spec: JobSpec) -> tuple[JobOutput, ...]:
+def job_outputs_for(jobs: Mapping[int, Job], spec: JobSpec) -> tuple[JobOutput, ...]:
     """Returns the files that all tasks of a job take from jobs that have succeeded.
 
     These never change, so a host gets them once, with the job's template.
     """
-    return _outputs_for(state, [one for one in spec.after if one.files and not one.takes_some_files])
+    return _outputs_for(jobs, spec, [one for one in spec.after if one.files and not one.takes_some_files])
 
 
-def attempt_outputs_for(state: ClusterState, spec: JobSpec, task: int) -> tuple[JobOutput, ...]:
+def attempt_outputs_for(jobs: Mapping[int, Job], spec: JobSpec, task: int) -> tuple[JobOutput, ...]:
     """Returns the files of other jobs that are sent with each attempt, and not with the job's template.
 
     These depend on the task, or change when the other job is retried.
     """
     wanted = (one for one in spec.after if one.takes_some_files)
-    return _outputs_for(state, [replace(one, task=task) if one.each else one for one in wanted])
+    return _outputs_for(jobs, spec, [replace(one, task=task) if one.each else one for one in wanted])
 
 
-def _outputs_for(state: ClusterState, dependencies: list[Dependency]) -> tuple[JobOutput, ...]:
+def _outputs_for(jobs: Mapping[int, Job], spec: JobSpec, dependencies: list[Dependency]) -> tuple[JobOutput, ...]:
     """Returns the files that these dependencies take, or a single entry whose `problem` says why they cannot be had."""
     outputs: list[JobOutput] = []
     tasks = 0
     for dependency in dependencies:
-        source = state.jobs.get(dependency.job)
+        source = jobs.get(dependency.job)
         if source is None:  # This happens only if a finished job is retried much later.
             return (JobOutput(dependency.job, problem="that job is no longer kept"),)
         if source.removed:
@@ -150,11 +149,11 @@ def _outputs_for(state: ClusterState, dependencies: list[Dependency]) -> tuple[J
         tasks += source.total if dependency.task is None else 1
         if tasks > MAX_SOURCE_TASKS:
             return (JobOutput(source.id, problem=f"a job can take the files of at most {MAX_SOURCE_TASKS:,} tasks"),)
-        outputs += _taken_from(source, dependency)
+        outputs += _taken_from(source, dependency, only_stored=spec.reuse or source.spec.reuse)
     return tuple(outputs)
 
 
-def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
+def _taken_from(source: Job, dependency: Dependency, *, only_stored: bool) -> Iterator[JobOutput]:
     """Yields what an agent has to fetch for one dependency: each stored archive, and the left files of each host.
 
     An entry with a `problem` comes first if the source is being retried, or lacks files that it must have.
@@ -168,10 +167,15 @@ def _taken_from(source: Job, dependency: Dependency) -> Iterator[JobOutput]:
     taken = JobOutput(source.id, directory=target, at_top=at_top, task=task)
 
     files, end = files_of(source, task), end_of(source, task)
+    if only_stored:  # Left files cannot be compared, and a task that is reused has none.
+        files = replace(files, left={}, needed_hosts=set())
     if not end and dependency.when != "ok":
         yield replace(taken, problem=f"{dependency.source} is being retried; retry this job when it has ended")
     elif not files and must_have_files(source, dependency):
-        yield replace(taken, problem=f"that {'job' if task is None else 'task'} {NO_FILES}")
+        lack = (
+            "names no files with --output, and only such files pass to a job with --reuse" if only_stored else NO_FILES
+        )
+        yield replace(taken, problem=f"that {'job' if task is None else 'task'} {lack}")
     for part, archive, directory in files.stored:
         yield replace(taken, part=part, digest=archive.digest, directory=_below(target, directory))
     for host, left in files.left.items():

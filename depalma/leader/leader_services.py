@@ -26,6 +26,7 @@ from depalma.leader.idle_jobs import IdleJobs
 from depalma.leader.kept_workers import end_private_workers, unneeded_workers
 from depalma.leader.leases import Leases
 from depalma.leader.retention import JobRetention
+from depalma.leader.reuse.service import ReuseService
 from depalma.leader.storage_holds import keep_storage_holds
 from depalma.leader.timers import keep_time
 from depalma.leader.webhook_delivery import WebhookDeliveries
@@ -67,6 +68,7 @@ class LeaderServices:
         self._dispatch_loop = DispatchLoop(context, self.sessions, self.host_capacity)
         self.sessions.on_capacity = self._dispatch_loop.wake
         self._job_retention = JobRetention(context)
+        self.reuse = ReuseService(context)
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
         self._tasks: list[asyncio.Task[None]] = []
         self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
@@ -89,6 +91,7 @@ class LeaderServices:
             asyncio.create_task(keep_time(self._context), name="time"),
             asyncio.create_task(keep_storage_holds(self._context), name="storage holds"),
             asyncio.create_task(self._job_retention.run(), name="history"),
+            asyncio.create_task(self.reuse.run(), name="reuse"),
             asyncio.create_task(self._close_idle(), name="idle jobs"),
             asyncio.create_task(self._add_listed_hosts(), name="hosts of the cluster file"),
             asyncio.create_task(self._record_masters(), name="masters"),
@@ -168,6 +171,7 @@ class LeaderServices:
             if job is not None and job.ready and job.request.environment:
                 self.sessions.environments.wake()
             self.sessions.suspensions.changed(job_id)  # after the kill, so that no cancelled task is resumed first
+        self.reuse.changed(changes)
         if changes.masters:
             self.sessions.tell_masters()
         self._host_reconciler.changed(changes.hosts)

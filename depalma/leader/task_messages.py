@@ -227,7 +227,7 @@ class TaskMessages:
         """Returns what all tasks of a job share, adapted to this host, and notes the data that it will fetch."""
         state, job_id = self._context.state, job.id
         self.data_locations.note(session.host, data_of(job.spec))
-        job_outputs = job_outputs_for(state, job.spec)
+        job_outputs = job_outputs_for(state.jobs, job.spec)
         self.data_locations.note(session.host, [output.digest for output in job_outputs if output.digest])
         user = job.spec.user if job.submitted_by else ""
         token = task_token(self._context.secrets.raft_secret, job_id, job.submitted_at)
@@ -344,7 +344,7 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         gang=gang,
         alternative=attempt.alternative,
         worker=attempt.worker,
-        job_outputs=attempt_outputs_for(state, job.spec, ref[1]) if job.spec.after else (),
+        job_outputs=attempt_outputs_for(state.jobs, job.spec, ref[1]) if job.spec.after else (),
         returned_attempts=sum(past.state == "returned" for past in history.attempts) if history else 0,
     )
     kept = job.resumption.checkpoints.get(checkpoint_owner(job, ref[1])) if job.resumption else None

@@ -10,6 +10,8 @@ CHECKPOINT_VARIABLE = "DEPALMA_CHECKPOINT"
 SOCKET_SUFFIX = "-checkpoints"
 #: The variable with the directory in which each attempt may have a file of reported lines.
 REPORT_DIRECTORY = "DEPALMA_REPORT_DIR"
+#: Set in a job whose tasks get no DEPALMA_TASK_INDEX (model/reuse.py).
+HIDES_POSITION = "DEPALMA_HIDES_POSITION"
 REPORT_SUFFIX = ".report"
 MAX_NAME_BYTES = 64
 #: In a task's error, it tells the leader to suspect the host. The monitor cannot import it, so a test compares the two.

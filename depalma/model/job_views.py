@@ -199,6 +199,7 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     never_starts: bool = False
     in_the_way: list[JobView] = []  #: the first running jobs that hold what it needs
     warnings: tuple[str, ...] = ()  #: of its tasks, such as a checkpoint that cannot be committed
+    reuses: bool = False  #: the job has `reuse`, and `/explain` says which of its tasks run
 
 
 class QueuePage(Struct, frozen=True):

@@ -329,6 +329,8 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
         Option("--python PATH", "text", "packages", keyword="python", nested=False,
             help="Use this Python, which the hosts share, and install nothing. "
             "A version such as 3.12 only replaces the project's version."),
+        Option("--uses GLOB", "texts", "packages", keyword="uses", nested=False, not_in=("notebook",),
+            help="Send only these files of the project, so that --reuse ignores changes of the others."),
         Option("--no-project", "switch", "packages", keyword="no_project",
             help="Ignore the project of [tool.depalma], and a script's metadata.")] = None
     data: Annotated[tuple[DataVersion, ...], Option("--data NAME[=PATH]", "texts", "files",
@@ -397,6 +399,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     readers: Annotated[tuple[str, ...], Option("--readers USER[,…]", "texts", "other", label="Readers",
         form="Nobody", changeable=True, copied=False, nested=False,
         help="Let these users, or `all`, read the job's command, output, results and files. '' means nobody.")] = ()
+    reuse: Annotated[bool, Option("--reuse", "switch", "files", label="Reuses results", not_in=("notebook",),
+        nested=False, help="Do not run a task whose command, code and inputs equal those of an earlier one with "
+        "this option: take its result.")] = False
     # fmt: on
 
     def __post_init__(self) -> None:

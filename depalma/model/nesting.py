@@ -12,7 +12,7 @@ JOB_USER = "DEPALMA_JOB_USER"
 AGENT_SOCKET = "DEPALMA_AGENT_SOCKET"
 #: The variables that name a cluster.
 CLUSTER_VARIABLES = ("DEPALMA_MASTERS", "DEPALMA_CONTEXT")
-#: Of a task in an array with gaps: its id, `JOB.TASK`, which cannot be told from its DEPALMA_TASK_INDEX.
+#: A task's id, `JOB.TASK`, where its DEPALMA_TASK_INDEX is another number or is not set.
 TASK_ID = "DEPALMA_TASK_ID"
 #: Of a task: the JSON of its job's `Project`, which the jobs that it submits get too.
 JOB_PROJECT = "DEPALMA_JOB_PROJECT"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from depalma.model.reuse import ReuseForecast
+
 
 class LimitView(Struct, frozen=True, kw_only=True):
     kind: str  #: tag, user or group
@@ -50,3 +52,4 @@ class TrialView(Struct, frozen=True, kw_only=True):
     command_line: str = ""  #: of a copy: what its first task would run, with the task's values written out
     #: of a copy: what to type after `submit --like JOB --` for the same command; empty if nothing gives that
     like_words: tuple[str, ...] = ()
+    reuse: ReuseForecast | None = None  #: of a job with `reuse`; the other fields are about the tasks that run

@@ -30,6 +30,7 @@ class TaskCounts(Struct, frozen=True, gc=False):
     failed: int = 0  #: timed out ones included
     cancelled: int = 0
     lost: int = 0
+    reused: int = 0  #: of those that have succeeded
 
 
 class TaskFailure(Struct, frozen=True, kw_only=True):
@@ -214,6 +215,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()  #: of its running or final attempt, such as that it is about to be ended as idle
     may_have_resumed: bool = False  #: from a checkpoint
     cause: str = ""  #: the exit code, signal, limit or exception that has ended it, in one line
+    reused_from: str = ""  #: the task that has computed its result, if it has not run itself
 
 
 class HostView(Struct, frozen=True, kw_only=True):

@@ -69,7 +69,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "retry_exit_codes timeout_retries lost_retries start_within_s start_at after gang task_start_within_s "
         "alternatives survive_s checkpoint_exit_code checkpoint_every_s warn_signal warn_before_s resume_on_timeout "
         "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
-        "keep share readers",
+        "keep share readers reuse",
         readers="argv line shell script columns function cwd stdout stderr outputs checkpoint project data image "
         "entrypoint preload",
         owner="env function_pickle arguments inputs stdin",
@@ -119,7 +119,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     AskedOption: _seen_by(readers="field label kind value"),
     WarnedTask: _seen_by(readers="task warnings"),
     Advice: _seen_by(readers="purpose command"),
-    TaskCounts: _seen_by(everybody="total queued running succeeded failed cancelled lost"),
+    TaskCounts: _seen_by(everybody="total queued running succeeded failed cancelled lost reused"),
     Progress: _seen_by(everybody="fraction ends_at", readers="values"),
     CurrentUse: _seen_by(everybody="tasks cpus memory_bytes max_memory_bytes gpu"),
     CurrentGpuUse: _seen_by(everybody="busy_percent memory_bytes idle_s"),
@@ -128,7 +128,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     StoredItem: _seen_by(everybody="kind id size_bytes command is_active shared_bytes shared_with"),
     WhyWaiting: _seen_by(
         everybody="job state waiting reason needs asked what_if obstacles ahead_total ahead position starting "
-        "starts_about forecast outages verdict never_starts in_the_way",
+        "starts_about forecast outages verdict never_starts in_the_way reuses",
         readers="warnings",
     ),
     Obstacle: _seen_by(everybody="id text count hosts"),
@@ -138,7 +138,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     TaskView: _seen_by(
         everybody="id job index state attempt host exit_code signal started_at finished_at code_index code_digest "
         "reason attempts error_code gpus gpu_share alternative cpu_s peak_memory_bytes disk_bytes outage memory_bytes "
-        "progress array_index gpu_models gpu_use gpu_busy_s peak_gpu_memory_bytes",
+        "progress array_index gpu_models gpu_use gpu_busy_s peak_gpu_memory_bytes reused_from",
         readers="error outputs failure folder left_files checkpoint warnings may_have_resumed cause",
     ),
     RankedTask: _seen_by(

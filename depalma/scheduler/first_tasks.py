@@ -144,5 +144,5 @@ def _released_by(state: ClusterState, report: Report) -> tuple[Job, SourceGroup]
 
 
 def _is_plain(spec: JobSpec) -> bool:
-    """Returns whether a job can be placed without the rules for gangs, alternatives, nested jobs and data locality."""
-    return not (spec.gang or spec.alternatives or spec.parent or data_of(spec))
+    """Returns whether a job can be placed without the rules for gangs, alternatives, nesting, locality and reuse."""
+    return not (spec.gang or spec.alternatives or spec.parent or spec.reuse or data_of(spec))

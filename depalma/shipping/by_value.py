@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 import cloudpickle
 
-from depalma.shipping import class_parts, code_scan, import_scan, script, standard_objects
+from depalma.shipping import class_parts, code_scan, import_scan, repeatable, script, standard_objects
 from depalma.shipping.rebuilding import Applied, step
 from depalma.shipping.script import SCRIPT, Slot
 from depalma.shipping.standard_objects import Reduction
@@ -81,6 +81,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is FunctionType and value.__module__ == _CLOUDPICKLE:
             return NotImplemented
         if kind is FunctionType or issubclass(kind, type):
+            if kind is not FunctionType and repeatable.future_keys.get() is not None:
+                repeatable.give_id(value)
             reduced = super().reducer_override(value)
             if reduced is not NotImplemented:
                 return self._amend(value, reduced)

@@ -40,6 +40,7 @@ class Packed(bytes):
     blobs: tuple[Blob, ...] = ()  #: its large data
     modules: frozenset[str] = frozenset()  #: those that it refers to, and that may be user code
     futures: tuple[Any, ...] = ()  #: the client's futures whose results it lacks
+    future_keys: dict[object, int] | None = None  #: by which it names them, if not by their own (repeatable.py)
     is_read_only = False  #: how its large arrays arrive
     has_bytecode = False
     has_definitions = False  #: functions or classes that go by value

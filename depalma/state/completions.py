@@ -21,7 +21,7 @@ from sys import intern
 from typing import Any, overload
 
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from depalma.model import Payload, TaskState
 from depalma.model.cards import GpuUse
@@ -174,6 +174,11 @@ class Completions(Sequence[int]):
         """Returns how many tasks are finished. Records that a retry has withdrawn are not counted."""
         return len(self._tasks) + self.bulk_count - self._withdrawn
 
+    @property
+    def has_withdrawn(self) -> bool:
+        """Returns whether a task that had ended has ever been queued again."""
+        return self._withdrawn > 0
+
     def lately_s(self, most: int) -> float | None:
         """Returns the mean run time of the last `most` finished tasks; None if none of them has run."""
         times = zip(self._started[-most:], self._finished[-most:], strict=True)
@@ -259,6 +264,15 @@ class Completions(Sequence[int]):
         columns: tuple[Any, ...] = self._started, self._finished, self._outcomes, self._results, self._tails
         for column in columns:
             column.extend(column[-1:] * len(others))
+
+    def add_copy(self, index: int, other: Completions, other_index: int, at: float) -> None:
+        """Appends the record of a reused task: what another has produced, without where and how that has run."""
+        row = other._ordinals[other_index - other._first] - 1
+        outcome = replace(
+            other._table[other._outcomes[row]],
+            attempt=0, host="", reason="", alternative=0, directory=None, gpu=None, warnings=(),
+        )  # fmt: skip
+        self.add(index, astuple(outcome), None, at, other._results[row], other._tails[row] if other._tails else None)
 
     def add_usage(self, cpu_s: float, peak_memory_bytes: int) -> None:
         """Records the CPU time and peak memory (0 = unknown) of the task added last. Ignores impossible values."""

@@ -30,6 +30,7 @@ from depalma.state.job_sources import JobSources
 from depalma.state.queue.resource_requests import ResourceRequest, request_of
 from depalma.state.resumption import Resumption
 from depalma.state.steps import Steps, batches
+from depalma.state.task_keys import TaskId, TaskKeys
 from depalma.state.task_states import (
     ASSIGNED,
     BLOCKED,
@@ -126,6 +127,7 @@ class Job:
         "histories",
         "id",
         "keeps_arguments",
+        "keys",
         "login",
         "masks",
         "open",
@@ -206,6 +208,7 @@ class Job:
         self.histories: dict[int, AttemptHistory] = {}  #: by position
         self.resumption: Resumption | None = None
         self.sources: JobSources | None = None
+        self.keys = TaskKeys() if spec.reuse else None
         self.done = NOTHING_DONE  #: the outcomes of finished tasks, in order of completion
         self.tally = [0] * len(WORDS)  #: finished tasks by state
         self.exit_code_seen = 0  #: first exit code in order of completion that is not 0
@@ -258,7 +261,18 @@ class Job:
             return False
         if limit and len(self.running) + (self.request.gang or 1) > limit:
             return False
-        return not (self.asleep or (self.unmet and self.waits_for_jobs))
+        return not (self.asleep or (self.unmet and self.waits_for_jobs) or (self.keys is not None and self.awaits_keys))
+
+    @property
+    def awaits_keys(self) -> bool:
+        """Returns whether tasks could start but for `reuse`: the leader has yet to compare them with earlier ones."""
+        if self.keys is None or self.held or self.suspension or self.waits:
+            return False
+        return self.keys.first_due(self.states) >= 0
+
+    def origin_of(self, index: int) -> TaskId | None:
+        """Returns the task that has computed the result of a reused one; None for any other."""
+        return self.keys.origin_of(index - self.first) if self.keys is not None else None
 
     @property
     def finished_order(self) -> Completions:
@@ -318,6 +332,7 @@ class Job:
             failed=tally[FAILED] + tally[TIMED_OUT],
             cancelled=tally[CANCELLED],
             lost=tally[LOST],
+            reused=self.keys.reused if self.keys is not None else 0,
         )
 
     def state(self) -> TaskState:
@@ -632,6 +647,8 @@ class Job:
     def _reopen_range(self, mask: int) -> Steps[None]:
         """Queues the range of cancelled tasks again, or blocks its tasks if `mask` names dependencies on
         other tasks."""
+        if self.keys is not None:
+            self.keys.note_queued(0)
         if self.done.bulk_count and not mask:
             self.cursor = self.total - self.done.bulk_count
         while self.done.bulk_count:
@@ -821,6 +838,8 @@ class Job:
     def _queue(self, position: int) -> None:
         """Queues a task again. When many have come back, the cursor goes back to the first of them instead."""
         self.states[position] = QUEUED
+        if self.keys is not None:
+            self.keys.note_queued(position)
         if position < self.cursor:
             insort(self.requeued, position)
             if len(self.requeued) > MAX_REQUEUED:
@@ -871,6 +890,19 @@ class Job:
             self.first_bad = self.first + positions[0]
         queued = self.states.find(QUEUED, self.cursor)
         self.cursor = len(self.states) if queued < 0 else queued
+
+    def take_result(self, index: int, earlier: Job, earlier_index: int, at: float) -> None:
+        """Lets a queued task succeed without an attempt, with the result, files, values and output of another."""
+        position = index - self.first
+        self._has_ended()
+        self.states[position] = SUCCEEDED
+        self.tally[SUCCEEDED] += 1
+        self.done.add_copy(index, earlier.done, earlier_index, at)
+        if position < self.cursor:
+            del self.requeued[bisect_left(self.requeued, position)]
+        elif position == self.cursor:
+            queued = self.states.find(QUEUED, position)
+            self.cursor = len(self.states) if queued < 0 else queued
 
     def _end_waiting(
         self, positions: list[int], code: int, at: float, reason: str, need: UnmetNeed | None = None

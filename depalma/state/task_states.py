@@ -76,6 +76,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("queued", "assigned"): "AssignTasks",
     ("queued", "cancelled"): "CancelJobs, CancelTasks; PassTime: its start deadline",
     ("queued", "failed"): "FailQueuedTasks",
+    ("queued", "succeeded"): "ReuseTasks",
     ("assigned", "running"): "StartTasks",
     ("assigned", "queued"): _AGAIN,
     ("assigned", "succeeded"): "FinishTasks",

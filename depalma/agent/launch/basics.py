@@ -16,8 +16,9 @@ from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.model import JobSpec
 from depalma.model.images import HOST_CWD, REQUIRED_CWD
-from depalma.model.in_task import REPORT_DIRECTORY
+from depalma.model.in_task import HIDES_POSITION, REPORT_DIRECTORY
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER, PARENT, TASK_ID
+from depalma.model.reuse import hides_position
 from depalma.model.shell_variables import FEW_PROCESSES, MOST_OF_FEW
 from depalma.model.slurm_scripts import SCRIPT_PATH
 from depalma.model.submit_directory import BY_HOST, SUBMIT_DIR, SUBMIT_DIR_ID, SUBMIT_UMASK, may_run_at_caller
@@ -56,7 +57,7 @@ class Basics(Feature):
         variables.submit(spec.env)
         variables.set(Source.DEFAULT, thread_variables(spec.cpus, variables.submitted))
         variables.set(Source.JOB, _of_options(spec) | _of_directory(spec, plan.scratch))
-        variables.withhold(TASK_ID, FEW_PROCESSES)  # They would be those of the task that has submitted this job.
+        variables.withhold(TASK_ID, FEW_PROCESSES, HIDES_POSITION)  # They would be those of a submitting task.
         facts = {
             **self._of_agent,
             "DEPALMA_JOB_ID": str(plan.job.id),
@@ -69,6 +70,9 @@ class Basics(Feature):
             facts["DEPALMA_ALTERNATIVE"] = str(plan.job.alternative)
         if 0 < spec.max_processes <= MOST_OF_FEW:
             facts[FEW_PROCESSES] = "1"
+        if hides_position(spec):
+            facts[HIDES_POSITION] = "1"
+            plan.attempt_variables.append((Source.TASK, lambda one: {TASK_ID: f"{one.ref[0]}.{one.ref[1]}"}))
         variables.set(Source.TASK, facts)
         if spec.slurm_script is not None:
             plan.attempt_variables.append((Source.TASK, _of_slurm_script))

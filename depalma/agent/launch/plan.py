@@ -13,6 +13,7 @@ import depalma
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.launch.variables import Source, Variables
 from depalma.model.nesting import TASK_ID
+from depalma.model.reuse import hides_position
 from depalma.model.set_variables import RECORD, record_of
 from depalma.model.typed_commands import typed_words
 
@@ -122,11 +123,9 @@ def _numbers_of(attempt: LocalAttempt) -> dict[str, str]:
     """Returns the variables that say which attempt this is. A worker takes them from its message instead."""
     job, task, number = attempt.ref
     indices = attempt.job.spec.indices
-    variables = {
-        "DEPALMA_TASK_INDEX": str(indices[task] if indices else task),
-        "DEPALMA_ATTEMPT": str(number),
-        "DEPALMA_FENCE": str(attempt.argument.fence),
-    }
+    variables = {"DEPALMA_ATTEMPT": str(number), "DEPALMA_FENCE": str(attempt.argument.fence)}
+    if not hides_position(attempt.job.spec):
+        variables["DEPALMA_TASK_INDEX"] = str(indices[task] if indices else task)
     if indices:
         variables[TASK_ID] = f"{job}.{task}"
     return variables

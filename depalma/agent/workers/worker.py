@@ -370,7 +370,7 @@ class Worker:
     def _enter_task(self, task: WorkerTask, job: WorkerJob) -> None:
         """Sets the variables and the working directory of a task."""
         environment, variables = self._environment, task.variables
-        environment.set(b"DEPALMA_TASK_INDEX", b"%d" % task.task)
+        environment.set(b"DEPALMA_TASK_INDEX", None if job.hides_position else b"%d" % task.task)
         environment.set(b"DEPALMA_ATTEMPT", b"%d" % task.attempt)
         environment.set(b"DEPALMA_FENCE", b"%d" % task.fence)
         if variables != self._task_variables:

@@ -11,7 +11,7 @@ from depalma.agent.workers.messages import CALLER_PYTHON
 from depalma.agent.workers.project_copy import SOURCE_TREE
 from depalma.agent.workers.python_path import PythonPath
 from depalma.model.function_names import find
-from depalma.model.in_task import CHECKPOINT_VARIABLE
+from depalma.model.in_task import CHECKPOINT_VARIABLE, HIDES_POSITION
 from depalma.shipping import loaded_functions, results
 
 #: As in model/submit_directory.py, which workers do not import.
@@ -26,6 +26,7 @@ class WorkerJob:
         self.environment, self.cwd, self.isolation, self.log_levels, self._unset = shared[4:]
         self.user_code, self.has_one_task, self.outputs, self.preload = rest
         self.checkpoint: str = self.environment.get(CHECKPOINT_VARIABLE, "")
+        self.hides_position = HIDES_POSITION in self.environment
         python_path = self.environment.get("PYTHONPATH", "")
         self.search_paths = self.environment.get("PATH"), python_path
         self.python_path = PythonPath(python_path, has_project=SOURCE_TREE in self.environment)

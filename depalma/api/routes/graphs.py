@@ -11,10 +11,12 @@ from depalma.api.job_directories import with_settled_directories
 from depalma.api.job_images import with_pinned_image
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, GraphDecoder, idempotency_key
+from depalma.api.reuse_forecasts import forecasts
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.submission import prepare_spec
 from depalma.event_loop import Slices, in_slices
 from depalma.model import MAX_TASKS, JobSpec
+from depalma.model.reuse import ReuseForecast
 from depalma.model.submit_directory import statement_of
 from depalma.model.wire import SESSION_HEADER
 from depalma.state.commands import Applied, SubmitGraph
@@ -33,6 +35,10 @@ class GraphCreated(Struct, frozen=True, omit_defaults=True):
     ids: list[int]  #: in the order of the jobs
     warnings: list[str] = []  #: about the first jobs that cannot start
     directories: list[str] = []  #: sentences that say where the commands run
+
+
+class GraphTrial(Struct, frozen=True):
+    jobs: list[ReuseForecast]  #: in the order of the graph
 
 
 _GRAPH, _JOB = GraphDecoder(GraphToSubmit), BodyDecoder(JobSpec)
@@ -58,6 +64,12 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     created = GraphCreated(list(applied.value), await in_slices(never_warnings(api.state, applied.value)))
     created = replace(created, directories=_statements(api, created.ids))
     return api.reply(request, created, status=201, version=applied.version, headers=headers)
+
+
+async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
+    """Says for each job of a graph which tasks would run, and which would be reused. Nothing is submitted."""
+    specs = await _prepared(api, request, await api.parsed(request, _GRAPH))
+    return api.reply(request, GraphTrial(await forecasts(api, specs)))
 
 
 def _statements(api: Api, ids: list[int]) -> list[str]:
@@ -99,4 +111,6 @@ async def _prepared(api: Api, request: web.Request, jobs: list[Raw]) -> tuple[Jo
 ROUTES = (
     Route("POST", "/v1/graphs", Permission.SUBMIT, submit, Mode.WRITE,
           "Submit jobs that depend on each other, all or none", body=_GRAPH, returns=GraphCreated, status=201),
+    Route("POST", "/v1/graph-trials", Permission.SUBMIT, dry_run, Mode.WRITE,
+          "Predict which tasks of a graph would run, and which would be reused", body=_GRAPH, returns=GraphTrial),
 )  # fmt: skip

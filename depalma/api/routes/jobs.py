@@ -13,6 +13,7 @@ from depalma.api.job_images import with_pinned_image
 from depalma.api.permissions import check_job, permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
+from depalma.api.reuse_forecasts import forecasts, reuse_lines
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
 from depalma.api.routes.job_listing import MAX_PAGE
@@ -166,6 +167,10 @@ async def try_spec(
         raise bad_field("code_index", spec.code_index, f"-1 (newest) to {api.state.code_index}")
     services = api.services
     (spec,) = await with_settled_directories(api, [spec])
+    reuse = None
+    if spec.reuse:
+        (reuse,) = await forecasts(api, (await prepare_spec(await with_pinned_image(api, spec), services.blobs),))
+        spec = replace(spec, reuse=False, count=spec.count - reuse.reused)  # Only the others need a host.
     await services.barrier()
     spec = spec_as_stored(await spec_with_data_versions(api, spec), api.state)
     if wrong := jobs_after_problem(api.state, spec) or readers_problem(api.state, spec.readers):
@@ -175,6 +180,8 @@ async def try_spec(
         api.state, services.free_capacity(), services.rates.mean_s, spec, now(), quotes, is_personal=api.caller.proven
     )
     trial = await services.compute(work)
+    if reuse is not None:
+        trial = replace(trial, tasks=trial.tasks + reuse.reused, reuse=reuse)
     lines = [*trial.lines, warning] if warning else [*trial.lines]
     if spec.submit_directory is not None and (statement := statement_of(spec)):
         lines.append(f"It {statement}.")
@@ -278,7 +285,8 @@ async def why(api: Api, request: web.Request) -> web.StreamResponse:
     if job.queued and (paused := services.sessions.review.pause_reason(job.id, quotes)):
         lines.insert(1, paused)
     lines[1:1] = ending_lines(api.state, job, None, services.sessions.why_ending)
-    return api.reply(request, Explanation(lines, deadlock_of(api.state, job)))
+    deadlock = deadlock_of(api.state, job)
+    return api.reply(request, Explanation([*await reuse_lines(api, job), *lines], deadlock))
 
 
 async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:

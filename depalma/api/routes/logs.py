@@ -74,6 +74,9 @@ class OutputReader:
 
     def __init__(self, api: Api, job: int, index: int, attempt: int, stream: str, *, count_lines: bool = False) -> None:
         self._api = api
+        # The masters have only the end of a long output. The rest is with the task that has really run.
+        if (found := api.state.jobs.get(job)) and (origin := found.origin_of(index)) and origin[0] in api.state.jobs:
+            job, index = origin
         self._job = job
         self._index = index
         self._stream = stream
@@ -95,6 +98,8 @@ class OutputReader:
             view = self._view()
             self.attempt = self._requested or view.attempt
             host = _host_of(view, self.attempt)
+            if view.reused_from:
+                return await self._kept(f"task {view.reused_from}, which has printed it, is gone", offset, limit)
             if not host:
                 if view.state in FINAL_STATES:
                     return OutputPiece(b"", True, offset, complete=True)  # it never ran and never will

@@ -13,6 +13,7 @@ from depalma.api.blob_download import send_file
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import integer, query_choice, query_integer, query_wait_s
+from depalma.api.reuse_forecasts import reuse_lines
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import archive_line, or_archived, output_gone, result_gone
 from depalma.api.routes.job_listing import MAX_PAGE, STATES
@@ -116,7 +117,7 @@ async def why(api: Api, request: web.Request) -> web.StreamResponse:
     job, index = find_task(api, request.match_info["task"])
     lines = explain_waiting(api.state, job, index, api.caller.quotes(job))
     lines[1:1] = ending_lines(api.state, job, index, api.services.sessions.why_ending)
-    return api.reply(request, Lines(lines))
+    return api.reply(request, Lines([*await reuse_lines(api, job, index), *lines]))
 
 
 async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:

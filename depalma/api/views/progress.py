@@ -51,19 +51,19 @@ async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse
     The curves come from the tasks' hosts, or else from the archive.
     """
     name = text_of(request.query, "name", is_name=False)
-    views = [task_view(api.state, job, index) for index in await _wanted_tasks(api, request, job)]
+    views = [_with_own_attempts(api, job, index) for index in await _wanted_tasks(api, request, job)]
     by_host: dict[str, list[AttemptRef]] = {}
     for view in views:
         started = [attempt for attempt in view.attempts if attempt.state != "returned"]
         for attempt in started[-(_MAX_ATTEMPTS // len(views)) :]:
-            by_host.setdefault(attempt.host, []).append((job.id, view.index, attempt.number))
+            by_host.setdefault(attempt.host, []).append((view.job, view.index, attempt.number))
     found = await _recorded(api, by_host)
     tasks = []
     for view in views:
         recorded = [
             RecordedAttempt(attempt.number, attempt.started_at, found[ref])
             for attempt in view.attempts
-            if (ref := (job.id, view.index, attempt.number)) in found
+            if (ref := (view.job, view.index, attempt.number)) in found
         ]
         lines = await in_slices(lines_of(recorded))
         if name:
@@ -72,6 +72,13 @@ async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse
         await asyncio.sleep(0)
     missing = sorted(host for host, refs in by_host.items() if any(ref not in found for ref in refs))
     return api.reply(request, JobCurves(tasks, missing))
+
+
+def _with_own_attempts(api: Api, job: Job, index: int) -> TaskView:
+    """Returns a task's view. A reused task keeps its id, and has all else from the task that has really run."""
+    if (origin := job.origin_of(index)) and (earlier := api.state.jobs.get(origin[0])):
+        return replace(task_view(api.state, earlier, origin[1]), id=f"{job.id}.{index}")
+    return task_view(api.state, job, index)
 
 
 async def _recorded(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[AttemptRef, AttemptCurves]:

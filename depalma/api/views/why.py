@@ -141,6 +141,7 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         never_starts=bool(never_warning(state, tried)),
         in_the_way=job_rows(api, verdict.in_the_way),
         job=job.id,
+        reuses=job.spec.reuse,
         state=tried.state(),
         waiting=job.queued,
         reason="" if job.is_final else waiting_reason(state, tried, quotes) or review.pause_reason(job.id, quotes),

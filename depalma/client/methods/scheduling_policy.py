@@ -69,6 +69,9 @@ class SchedulingPolicyMethods:
     def dry_run(
         self, argv: Sequence[str], *, array: int | str | None = None, **options: Unpack[JobOptions]
     ) -> ApiCall[TrialView]:
-        """Returns where and when such a command would run; nothing is submitted. Errors: Rejected."""
-        spec = specs.command_job(argv, indices=array, options=options).spec
+        """Returns where and when such a command would run; nothing is submitted. Errors: Rejected.
+
+        What would be reused is told by `Graph.dry_run`, which sends the files.
+        """
+        spec = specs.command_job(argv, indices=array, options={**options, "reuse": None}).spec
         return decoded((yield from submissions.trial(msgspec.to_builtins(spec))), TrialView)

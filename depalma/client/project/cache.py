@@ -209,7 +209,7 @@ def cache_entry(request: ProjectRequest) -> Iterator[CacheEntry]:
     variables = sorted(item for item in os.environ.items() if item[0].startswith(_VARIABLES))
     # Without a snapshot, the indexes are those of the caller's directory.
     here = "" if request.root else request.here
-    key = short_hash((request._replace(here=here), variables, sys.prefix, sys.version_info[:2], _FORMAT))
+    key = short_hash((request._replace(here=here, uses=None), variables, sys.prefix, sys.version_info[:2], _FORMAT))
     directory = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "depalma", "projects", key)
     with ExitStack() as stack:
         try:

@@ -14,12 +14,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from depalma.client.project.request import ProjectError
+from depalma.files.globs import matches
+from depalma.files.names import parents_of
 from depalma.files.tree_packing import scan
 from depalma.files.walker import Found
 from depalma.model import saved_text
 from depalma.model.amounts import size_text
 from depalma.model.ignore_rules import IgnoreFile, checked_patterns
-from depalma.model.projects import FETCHED_LOCK
+from depalma.model.projects import FETCHED_LOCK, OWN_PACKAGES
 
 #: Each task of a command gets a copy, so more than this is a data set.
 MAX_BYTES = 256 << 20
@@ -171,6 +173,21 @@ class ProjectSnapshot:
         lines.append(f"List what is not source in {_OWN_IGNORE_FILE}. If tasks need it, store it once with")
         lines.append("`depalmactl data add NAME DIRECTORY`, and submit with `--data NAME=DIRECTORY`")
         return ProjectError("\n".join(lines))
+
+
+def chosen_files(files: list[Found], uses: Iterable[str], start: str) -> list[Found]:
+    """Returns the files that the option `uses` names from the directory `start`, with Depalma's own.
+
+    Errors: ProjectError for a pattern that matches nothing.
+    """
+    chosen = {found.name for found in files if found.name.partition("/")[0] == OWN_PACKAGES or found.name == start}
+    for pattern in uses:
+        glob = f"{posixpath.normpath(posixpath.join(start, pattern))}/**".removeprefix("./")
+        if not (matching := [found.name for found in files if matches(found.name, glob)]):
+            raise ProjectError(f"uses: {pattern!r} matches no file that is sent with the project")
+        chosen.update(matching)
+    chosen.update([parent for name in chosen for parent in parents_of(name)])
+    return [found for found in files if found.name in chosen]
 
 
 def files_of_package(directory: Path, root: str) -> list[Found]:

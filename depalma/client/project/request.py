@@ -56,6 +56,7 @@ class ProjectRequest(NamedTuple):
     interpreter: str = ""  #: a Python that the hosts share; nothing is installed then
     caller_prefix: str = ""  #: the environment that INSTALLED means; empty = that of this process
     image: str = ""  #: the name of a container image, or the path of its archive; `interpreter` is then inside it
+    uses: tuple[str, ...] | None = None  #: patterns of the only files that are sent, relative to `here`
 
 
 class Settings(NamedTuple):
@@ -182,14 +183,17 @@ def request_of(
     packages: Sequence[str] | None = None,
     python: str | os.PathLike[str] | None = None,
     image: str | os.PathLike[str] | None = None,
+    uses: Sequence[str] | None = None,
 ) -> ProjectRequest | None:
     """Returns the project that these options ask for, with absolute paths; None if they ask for nothing.
 
     Errors: ProjectError.
     """
+    if uses and not project:
+        raise ProjectError("`uses` chooses among the files of a project, but the job has none; give it a project")
     if not (project or packages or python or image):
         return None
-    request = ProjectRequest(here=os.getcwd(), packages=_requirements(packages or ()))
+    request = ProjectRequest(here=os.getcwd(), packages=_requirements(packages or ()), uses=_patterns(uses))
     if project == INSTALLED:
         # Notebooks are often started at home, and nobody means to send all of that.
         is_home = Path.home().resolve().is_relative_to(request.here)
@@ -271,6 +275,16 @@ def _requirements(packages: object) -> tuple[str, ...]:
     return tuple(os.path.abspath(one) if one.startswith(("./", "..")) else one for one in found)
 
 
+def _patterns(uses: object) -> tuple[str, ...] | None:
+    """Returns the option `uses` as a tuple. Errors: ProjectError."""
+    if uses is None:
+        return None
+    given = [uses] if isinstance(uses, str | os.PathLike) else uses
+    if not isinstance(given, Sequence) or not all(isinstance(one, str | os.PathLike) for one in given):
+        raise ProjectError(f"uses must be a list of paths or patterns, such as ['train.py', 'src'], not {uses!r}")
+    return tuple(map(os.fspath, given))
+
+
 def _with_python(request: ProjectRequest, python: object) -> ProjectRequest:
     """Returns the request with the option `python`, which is a version or the path of an interpreter that the hosts
     share.
@@ -310,7 +324,8 @@ def request_in_image(image: Image, defaults: Mapping[str, Any], *given: Mapping[
     new = [package for package in _requirements(defaults.get("packages", ())) if package_name(package) not in of_task]
     project = None if inherited_project() else defaults.get("project")
     options = layered({**defaults, "packages": new, "project": project}, *given)
-    request = request_of(options.get("project"), options["packages"]) or ProjectRequest(here=os.getcwd())
+    request = request_of(options.get("project"), options["packages"], uses=options.get("uses"))
+    request = request or ProjectRequest(here=os.getcwd())
     if request.packages_from:
         raise ProjectError(
             "a job keeps the image of the task that submits it, and an image has its own packages: "

@@ -19,7 +19,7 @@ from depalma.client.http.transport import JSON, Request
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.fetched_code import check_is_sent
 from depalma.client.project.products import fetched_packages, fetched_products, list_of, products_at
-from depalma.client.project.project_snapshot import ProjectSnapshot, git_facts, left_out_line
+from depalma.client.project.project_snapshot import ProjectSnapshot, chosen_files, git_facts, left_out_line
 from depalma.client.project.request import ProjectError, ProjectRequest
 from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
@@ -116,6 +116,8 @@ class SentProject:
                     files = self._files_of(root) if request.root else []  # That may have taken minutes.
                 self._send_environment(resolution, entry)
                 files = self._with_own_packages(files, resolution, entry)
+            if request.uses is not None:
+                files = chosen_files(files, request.uses, self.project.directory)
             if request.root or files:
                 source = self._upload("snapshot", root if request.root else entry.directory, files)
                 self.project = replace(self.project, source=source)

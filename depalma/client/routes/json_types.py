@@ -441,6 +441,10 @@ class GraphEdgeJson(TypedDict, total=False):
     when: str
 
 
+class GraphTrialJson(TypedDict, total=False):
+    jobs: list[ReuseForecastJson]
+
+
 class GroupChangedJson(TypedDict, total=False):
     hosts: list[str]
     changed: int
@@ -877,6 +881,7 @@ class JobSpecJson(TypedDict, total=False):
     unreadable_stdin: bool
     is_array: bool
     readers: list[str]
+    reuse: bool
 
 
 class JobUsageJson(TypedDict, total=False):
@@ -1409,6 +1414,14 @@ class RetriedJson(TypedDict, total=False):
     hosts: list[str]
 
 
+class ReuseForecastJson(TypedDict, total=False):
+    name: str
+    tasks: int | None
+    reused: int
+    running: int
+    lines: list[str]
+
+
 class ScheduleListJson(TypedDict, total=False):
     schedules: list[ScheduleViewJson]
 
@@ -1539,6 +1552,7 @@ class TaskCountsJson(TypedDict, total=False):
     failed: int
     cancelled: int
     lost: int
+    reused: int
 
 
 class TaskCurvesJson(TypedDict, total=False):
@@ -1640,6 +1654,7 @@ class TaskViewJson(TypedDict, total=False):
     warnings: list[str]
     may_have_resumed: bool
     cause: str
+    reused_from: str
 
 
 class TasksAddedJson(TypedDict, total=False):
@@ -1697,6 +1712,7 @@ class TrialViewJson(TypedDict, total=False):
     no_host: str
     command_line: str
     like_words: list[str]
+    reuse: ReuseForecastJson | None
 
 
 class TrustViewJson(TypedDict, total=False):
@@ -1825,6 +1841,7 @@ class WhyWaitingJson(TypedDict, total=False):
     never_starts: bool
     in_the_way: list[JobViewJson]
     warnings: list[str]
+    reuses: bool
 
 
 class WorkersEndedJson(TypedDict, total=False):

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import (
         DirectoryChoiceJson,
         GraphCreatedJson,
+        GraphTrialJson,
         JobCreatedJson,
         MailStatusJson,
         SlurmSettingsJson,
@@ -54,6 +55,12 @@ def submit_like(job: int, make_body: MakeBody) -> ApiCall[JobCreatedJson]:
 def trial(spec: Mapping[str, object]) -> ApiCall[TrialViewJson]:
     """Returns where and when a job would run. Nothing is submitted."""
     return send("POST", "/v1/trials", spec)
+
+
+def graph_trial(make_body: MakeBody) -> ApiCall[GraphTrialJson]:
+    """Returns which tasks of the jobs that `submit_graph` would create are reused. Nothing is submitted."""
+    trial: GraphTrialJson = (yield from post_with_blobs("/v1/graph-trials", make_body)).json()
+    return trial
 
 
 def directory_choice(spec: object) -> ApiCall[DirectoryChoiceJson]:

@@ -283,11 +283,16 @@ def _task_lines(job: JobViewJson, only_task: TaskViewJson | None) -> Lines:
     """Returns the lines about a job's tasks: their counts by state, or the host and attempt of its `only_task`."""
     if only_task is None:
         tasks = job["tasks"]
-        counts = [f"{number:,} {state}" for state, number in tasks.items() if state != "total" and number]
+        counts = [
+            f"{number:,} {state}" for state, number in tasks.items() if state not in ("total", "reused") and number
+        ]
+        if tasks["reused"]:
+            counts[-1] += f"; {tasks['reused']:,} reused (see: depalmactl why {job['id']})"
         return [("Tasks", f"{tasks['total']:,}" + (f": {', '.join(counts)}" if counts else ""))]
     attempt, outage = only_task["attempt"], only_task["outage"]
     return [
         ("Host", outage_text(outage, "this task") if outage else only_task["host"]),
+        ("Reused", only_task["reused_from"] and f"the result of task {only_task['reused_from']}"),
         ("Attempt", f"{attempt}; see: depalmactl show {only_task['id']}" if attempt > 1 else None),
     ]
 

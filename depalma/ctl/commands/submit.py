@@ -41,7 +41,7 @@ from depalma.model.images import IMAGE_COMMAND
 @spec_options("submit")
 @click.option("--wait", is_flag=True, help="Wait for the job and exit with its code.")
 @LIKE
-@click.option("--dry-run", is_flag=True, help="Print where and when it would run, but submit nothing.")
+@click.option("--dry-run", is_flag=True, help="Print what would run, where and when, but submit nothing.")
 @click.option("-f", "--file", "graph", metavar="GRAPH", help="Submit a YAML file of jobs that wait for each other.")
 @click.argument("words", nargs=-1, metavar="-- CMD ARG… | SCRIPT ARG…", type=click.UNPROCESSED)
 @click.pass_context
@@ -65,7 +65,7 @@ def submit(
     if graph is not None:
         from depalma.ctl.spec.graph import submit_file
 
-        submit_file(ctx, session, graph, words, wait=wait)
+        submit_file(ctx, session, graph, words, wait=wait, dry_run=dry_run)
         return
 
     given = _command(ctx, words) if words else None
@@ -104,6 +104,7 @@ def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: boo
     session: CliSession = ctx.obj
     spec = job_spec(ctx, given, upload=not dry_run)
     if dry_run:
+        spec = job_spec(ctx, given) if spec.get("reuse") else spec  # The leader compares the files.
         show_trial(session, session.run(submissions.trial(spec)))
         return None
     job = post_job(session, spec)
@@ -115,7 +116,9 @@ def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_ru
     """Submits a copy of the job that `--like` names and returns its id, or only prints its forecast."""
     session: CliSession = ctx.obj
     earlier = find_earlier(session, like)
-    changes = changes_of(ctx, earlier.job, given, upload=not dry_run)
+    asked = earlier.job["asked"]
+    reuses = ctx.params["reuse"] or (asked and any(option["field"] == "reuse" for option in asked["options"]))
+    changes = changes_of(ctx, earlier.job, given, upload=bool(reuses) or not dry_run)
     if dry_run:
         body = earlier.request(changes)
         show_trial(session, session.run(submissions.trial_like(earlier.job["id"], body)))

@@ -63,7 +63,7 @@ def why(session: CliSession, /, target: ids.Target | None, verbose: bool, **what
             {"lines": session.run(job_routes.explanation(job))["lines"]} if verbose and session.structured else {}
         )
         show_value(session, {**found, **explained}, _details(found), key="job")
-        if is_prose and (verbose or not found["waiting"]):
+        if is_prose and (verbose or found["reuses"] or not found["waiting"]):
             click.echo()
             _explain(session, job)
         if is_prose and found["state"] in _FAILED:

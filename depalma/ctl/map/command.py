@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 import click
 from msgspec.structs import replace
 
-from depalma.client.routes import hosts, jobs
+from depalma.client.routes import hosts, jobs, submissions
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, CliCommand, command
 from depalma.ctl.commands.submit import announce
@@ -39,6 +39,7 @@ from depalma.ctl.render.output import show_rows
 from depalma.ctl.render.text_format import count
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, follows_dashes, job_spec, read_command
+from depalma.ctl.spec.dry_run import show_trial
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
 from depalma.ctl.spec.job_options import payload_of
 from depalma.ctl.spec.post_job import post_job
@@ -212,6 +213,10 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     )
     if not tasks.numbers:
         session.narrate(f"nothing is left to run by {options['log']}")
+    elif options["dry_run"] and spec.get("reuse"):
+        spec = job_spec(ctx, given, fields=given.fields() | {"columns": tasks.columns})  # The leader compares files.
+        spec |= {"arguments": payload_of(session, _arguments(tasks)), "count": len(tasks.numbers)}
+        show_trial(session, session.run(submissions.trial(spec)))
     elif options["dry_run"]:
         _print_commands(session, tasks)
     elif follows:

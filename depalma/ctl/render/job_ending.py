@@ -55,4 +55,5 @@ def ending(view: JobViewJson, *, with_reason: bool = True) -> str:
     parts = [f"{tasks[state]} {state}" for state in ("succeeded", "failed", "cancelled", "lost") if tasks[state]]
     reason = f": {cause(view)}" if with_reason and view["reason"] else ""
     counted = f" ({', '.join(parts)} of {tasks['total']})" if tasks["total"] > 1 else ""
-    return f"job {view['id']} {view['state']}{counted} after {took}{reason}"
+    reused = f", {tasks['reused']} reused" if tasks["total"] > 1 else ", reused"
+    return f"job {view['id']} {view['state']}{counted} after {took}{reused * bool(tasks['reused'])}{reason}"

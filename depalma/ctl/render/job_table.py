@@ -44,6 +44,8 @@ def remark(job: JobViewJson) -> str:
     """Returns what a job's state does not say: that it can never start, why it waits, or why it failed."""
     if job["never_starts"]:
         return "no host can run it"
+    if (reused := job["tasks"]["reused"]) and job["state"] == "succeeded":
+        return "reused" if reused == job["tasks"]["total"] else f"{reused:,} reused"
     has_ended_by_failure = job["cause"] and job["finished_at"] is not None and not job["is_cancelled"]
     return clean(job["cause"]) if has_ended_by_failure else cause(job)
 

@@ -10,7 +10,7 @@ from depalma.ctl.render.text_format import count, duration, moment
 from depalma.ctl.session import CliSession
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import TrialViewJson
+    from depalma.client.routes.json_types import GraphTrialJson, TrialViewJson
 
 
 def show_trial(session: CliSession, view: TrialViewJson) -> None:
@@ -18,6 +18,11 @@ def show_trial(session: CliSession, view: TrialViewJson) -> None:
     lines: list[tuple[str, object]] = [("Tasks", view["tasks"])]
     if view["command_line"]:
         lines.append(("Runs", view["command_line"]))
+    if reuse := view["reuse"]:
+        lines += [("Reuse", line) for line in reuse["lines"]]
+        if reuse["reused"] == view["tasks"]:
+            show_value(session, view, lines, key="tasks")
+            return
     lines += [("At once", f"{count(tasks, 'task')} on {host}") for host, tasks in view["starting"].items()]
     if view["waiting"]:
         lines.append(("Waiting", count(view["waiting"], "task")))
@@ -25,6 +30,12 @@ def show_trial(session: CliSession, view: TrialViewJson) -> None:
         lines.append(("Starts", _when(view)))
     lines += [("", line) for line in view["lines"]]
     show_value(session, view, lines, key="tasks")
+
+
+def show_graph_trial(session: CliSession, trial: GraphTrialJson) -> None:
+    """Prints for each job of a graph which tasks would be reused, and why the others would run."""
+    lines = [(job["name"], line) for job in trial["jobs"] for line in job["lines"]]
+    show_value(session, trial, lines, key="jobs")
 
 
 def _when(view: TrialViewJson) -> str:

@@ -21,6 +21,7 @@ from depalma.client.submitting import stored
 from depalma.ctl.render.output import show_ids, show_value
 from depalma.ctl.render.text_format import clean, count
 from depalma.ctl.session import CliSession
+from depalma.ctl.spec.dry_run import show_graph_trial
 from depalma.ctl.spec.job_options import keywords_of, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, project_errors
@@ -29,15 +30,24 @@ from depalma.errors import ConfigError
 from depalma.model.graph_size import MAX_GRAPH
 from depalma.model.jobs import JobSpec
 
+_BESIDE_A_FILE = frozenset(
+    ("graph", "wait", "dry_run", "reuse", "project", "packages", "python", "no_project", "image", "entrypoint")
+)
 
-def submit_file(ctx: click.Context, session: CliSession, path: str, words: tuple[str, ...], *, wait: bool) -> None:
-    """Submits the jobs of the file, all or none, and prints their ids in its order."""
+
+def submit_file(
+    ctx: click.Context, session: CliSession, path: str, words: tuple[str, ...], *, wait: bool, dry_run: bool
+) -> None:
+    """Submits the jobs of the file, all or none, and prints their ids in its order; or says which would run."""
     typed = {name for name in ctx.params if ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE}
-    if words or typed - {"graph", "wait", "project", "packages", "python", "no_project", "image", "entrypoint"}:
-        allowed = "no command, no other option than --wait and those of the project"
+    if words or typed - _BESIDE_A_FILE:
+        allowed = "no command, no other option than --wait, --dry-run, --reuse and those of the project"
         raise click.UsageError(f"with -f everything about the jobs stands in the file: {allowed}", ctx)
     specs = _specs(ctx, session, Path(path))
     warn_of_unknown_places(session, list(specs.values()))
+    if dry_run:
+        show_graph_trial(session, session.post_with_uploads(submissions.graph_trial, {"jobs": list(specs.values())}))
+        return
     answer, _ = session.post_with_uploads(submissions.submit_graph, {"jobs": list(specs.values())})
     ids = answer["ids"]
     for warning in answer.get("warnings", ()):

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 def given_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the given options about project and image as keywords of the Python client. Errors: click.UsageError."""
-    given = {name: options[name] for name in ("project", "packages", "python") if options.get(name)}
+    given = {name: options[name] for name in ("project", "packages", "python", "uses") if options.get(name)}
     if options.get("project") == "":
         raise click.BadParameter("it is empty; name a directory, such as .", param_hint="'--project'")
     if options.get("image") is not None:  # An empty one overrules [tool.depalma].

@@ -58,6 +58,7 @@ from depalma.state.commands.jobs import (
 from depalma.state.commands.masters import ChangeMasters, NoteFailedBackup
 from depalma.state.commands.origin import Origin
 from depalma.state.commands.outcomes import Applied, AssignOutcome, FinishOutcome, LogCommandRejected
+from depalma.state.commands.reuse import ReuseTasks
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
 from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.commands.storage import AwaitRoom, SetStorageHolds
@@ -165,6 +166,7 @@ __all__ = [
     "ResumeJobs",
     "RetireWorkers",
     "RetryJobs",
+    "ReuseTasks",
     "RevokeHost",
     "RevokeTokens",
     "SetDataSet",
@@ -235,6 +237,7 @@ AnyLogCommand = (
     | NoteCards
     | NoteEnvironments
     | FailQueuedTasks
+    | ReuseTasks
     | RevokeHost
     | InviteHost
     | JoinHost

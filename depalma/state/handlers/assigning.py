@@ -176,6 +176,8 @@ def _task_problem(job: Job, index: int, number: int) -> str:
         return "unknown_task"
     if states[position] != QUEUED:
         return "not_queued"
+    if job.keys is not None and not job.keys.has_key(position):
+        return "not_compared"
     history = job.histories.get(position) if job.histories else None
     return "" if number == (history.last + 1 if history else 1) else "stale_attempt"
 

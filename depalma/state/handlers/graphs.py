@@ -26,13 +26,13 @@ def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | L
     if known := state.dedup.find("graph", command.request):
         return Applied(known.value, state.version)
     specs = command.specs
-    wrong = (yield from graph_problem(specs)) or (yield from _reference_problem(state, specs))
+    wrong = (yield from graph_problem(specs)) or (yield from reference_problem(state, specs))
     if wrong:
         return wrong
     base = state.next_job
     jobs = []
     for spec in specs:
-        jobs.append(create(state, _with_ids(spec, base), command.at))
+        jobs.append(create(state, with_ids(spec, base), command.at))
         yield
     for job in jobs:
         yield from begin(state, job, command.at)
@@ -76,7 +76,7 @@ def check_acyclic(specs: Sequence[JobSpec]) -> LogCommandRejected | None:
     return LogCommandRejected("bad_field", f"after: a cycle: {' after '.join(labels)}; allowed: {allowed}")
 
 
-def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[LogCommandRejected | None]:
+def reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[LogCommandRejected | None]:
     """Refuses a graph that names jobs, results or a code index that do not exist or cannot be waited for."""
     earlier: list[JobSpec] = []
     for place, spec in enumerate(specs):
@@ -97,7 +97,7 @@ def _reference_problem(state: ClusterState, specs: Sequence[JobSpec]) -> Steps[L
     return None
 
 
-def _with_ids(spec: JobSpec, base: int) -> JobSpec:
+def with_ids(spec: JobSpec, base: int) -> JobSpec:
     """Returns the spec with references within its graph replaced by job ids. `base` is the id of the
     graph's first job."""
     if not (spec.after or spec.sources):

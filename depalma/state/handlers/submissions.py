@@ -6,6 +6,7 @@ Each function checks everything first and then changes the state; a refusal chan
 from __future__ import annotations
 
 from depalma.model import MAX_TASKS, JobSpec
+from depalma.model.reuse import with_all_files_kept
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, ForgetJobs, LogCommandRejected, SubmitJob
 from depalma.state.commands.outcomes import no_such_job
@@ -44,7 +45,7 @@ def _submission_problem(state: ClusterState, spec: JobSpec) -> LogCommandRejecte
 
 def create(state: ClusterState, spec: JobSpec, at: float) -> Job:
     """Creates a job with the next id from a validated spec, and sets its timers. The caller settles the job."""
-    job = state.jobs[state.next_job] = Job(state.next_job, spec, state.code_index_for(spec), at)
+    job = state.jobs[state.next_job] = Job(state.next_job, with_all_files_kept(spec), state.code_index_for(spec), at)
     job.set_submitter(state.authenticated_user)
     # Old rule: the login is not recorded.
     if state.origin is not None and state.origin.login != spec.user and not state.replays_before(6):

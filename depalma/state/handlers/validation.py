@@ -26,6 +26,7 @@ from depalma.model.images import IMAGE_COMMAND, image_problem
 from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, DataVersion, wants_gpus
 from depalma.model.lost_variables import lost_variables_problem
 from depalma.model.ports import MAX_GUESTS, unmet_rule
+from depalma.model.reuse import reuse_problem
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import LogCommandRejected
 from depalma.state.printable_text import is_plain, shown
@@ -154,7 +155,7 @@ def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
         return _work_problem(spec) or _tasks_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
-    wrong = wrong or _image_problem(spec)
+    wrong = wrong or _image_problem(spec) or _reuse_problem(spec)
     wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
     wrong = wrong or _terminal_problem(spec) or _alternatives_problem(spec) or _resumption_problem(spec)
     if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES)) is None:
@@ -175,6 +176,11 @@ def _alternatives_problem(spec: JobSpec) -> LogCommandRejected | None:
         if wrong:
             return LogCommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
     return None
+
+
+def _reuse_problem(spec: JobSpec) -> LogCommandRejected | None:
+    problem = reuse_problem(spec)
+    return LogCommandRejected("bad_field", f"reuse: {problem}") if problem else None
 
 
 def _terminal_problem(spec: JobSpec) -> LogCommandRejected | None:

@@ -32,6 +32,7 @@ from depalma.state.queue.resource_requests import (
     gpu_share,
     needs_of_host,
 )
+from depalma.state.task_keys import TaskId
 from depalma.state.task_states import CANCELLED, QUEUED, RUNNING
 
 #: Hosts that are named one by one.
@@ -98,6 +99,8 @@ def waiting_reason(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) ->
         return waiting_for(job) or next_attempt(job) or ending_line(job, quotes)
     if job.queued == 0:
         return "open: waits for more tasks" if job.open and not job.running else ""
+    if job.awaits_keys:
+        return "is being compared with earlier tasks"
     request = job.request
     if request.on_host and request.on_host not in state.hosts:
         return f"no host {request.on_host} is known"
@@ -292,6 +295,8 @@ def _final_lines(job: Job, index: int, quotes: Quotes) -> list[str]:
     record = job.outcome(index)
     if record is None:
         return []
+    if origin := job.origin_of(index):
+        return [reuse_line(origin)]
     if not record.host and record.state == "failed":
         return [
             "failed before it could start",
@@ -311,6 +316,10 @@ def _final_lines(job: Job, index: int, quotes: Quotes) -> list[str]:
     if record.tail is not None and record.tail.lost:
         lines.append(f"output not kept by the masters: {record.tail.lost}")
     return lines
+
+
+def reuse_line(origin: TaskId) -> str:
+    return f"reused the result of task {origin[0]}.{origin[1]}"
 
 
 def why_never_started(job: Job, record: FinishedTask, quotes: Quotes) -> str:

@@ -63,7 +63,7 @@ def verdict_of(
     reason = waiting_reason(state, job, quotes)
     if job.suspension is not None or job.held:
         return Verdict(f"Job {job.id} is {reason}.")
-    if job.waits or job.waits_for_storage:
+    if job.waits or job.waits_for_storage or job.awaits_keys:
         return Verdict(f"Job {job.id} {reason}.")
     if missing_data:
         return Verdict(f"Job {job.id} {missing_data}.")

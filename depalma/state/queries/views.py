@@ -31,7 +31,13 @@ from depalma.state.completions import FinishedTask
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queries.never_starts import never_warning
-from depalma.state.queries.placement_reasons import suspended_reason, telling_task, waiting_reason, why_never_started
+from depalma.state.queries.placement_reasons import (
+    reuse_line,
+    suspended_reason,
+    telling_task,
+    waiting_reason,
+    why_never_started,
+)
 from depalma.state.queries.progress import job_progress, task_gpu_use, task_progress, task_warnings
 from depalma.state.queue.gangs import checkpoint_owner
 from depalma.state.queue.resource_requests import gpu_share, shown
@@ -146,6 +152,8 @@ def task_view(state: ClusterState, job: Job, index: int, quotes: Quotes = NO_QUO
         view = replace(view, checkpoint=checkpoint, may_have_resumed=_may_have_resumed(job, index, view.attempt))
     if (array_index := job.array_index(index)) is not None:
         view = replace(view, array_index=array_index)
+    if origin := job.origin_of(index):
+        view = replace(view, reused_from=f"{origin[0]}.{origin[1]}", reason=reuse_line(origin))
     if warnings := task_warnings(state, job, index):
         view = replace(view, warnings=warnings)
     progress = task_progress(state, job, index)

@@ -117,6 +117,11 @@ def each_problem(spec: JobSpec, named: Callable[[int], JobSpec]) -> LogCommandRe
     return bad_field("after.each", True, f"false for job {gang}, whose tasks are in gangs") if gang else None
 
 
+def is_met_by(one: Dependency, end: str) -> bool:
+    """Returns whether a dependency is met by this state of the job or the task that it names."""
+    return end in _MEETS[one.when]
+
+
 def doomed(state: ClusterState, spec: JobSpec) -> str:
     """Returns why a job that is submitted now would be cancelled at once; empty if it would not."""
     for one in spec.after:

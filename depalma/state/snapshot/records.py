@@ -24,6 +24,7 @@ from depalma.state.kept_workers import KeptWorker
 from depalma.state.queue.gangs import GangRun
 from depalma.state.queue.user_shares import UserUsageRecord
 from depalma.state.resumption import Resumption
+from depalma.state.task_keys import TaskKeys, TaskKeysRecord
 from depalma.state.task_states import BLOCKED, FINAL_CODES
 from depalma.state.unmet_needs import UnmetNeed
 
@@ -72,6 +73,7 @@ class JobRecord(Struct, array_like=True, gc=False):
     counts_pauses: bool = False
     login: str = ""
     keeps_arguments: bool = False
+    keys: TaskKeysRecord | None = None
 
 
 class HostRecord(Struct, array_like=True, gc=False):
@@ -171,6 +173,7 @@ def job_record(
         job.counts_pauses,
         job.login,
         job.keeps_arguments,
+        job.keys.record() if job.keys is not None else None,
     )
 
 
@@ -202,6 +205,8 @@ def job_of(record: JobRecord, seen: dict[Payload, Payload]) -> Job:
     job.resumption, job.unmet_need = record.resumption, record.unmet_need
     job.sources, job.removed = record.sources, record.removed
     job.keeps_arguments = record.keeps_arguments
+    if record.keys is not None:
+        job.keys = TaskKeys.of(record.keys)
     job.revision, job.earlier_requests = record.revision, record.earlier_requests
     if job.memory_step or job.revision:
         job.request = job.request_at(job.memory_step)

@@ -1,0 +1,66 @@
+"""Which fields of a job decide whether its tasks are equal to earlier ones (docs/adr/0078). [pure]"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from depalma.model.jobs import JobSpec
+
+#: A task is identified by a hash of this size, its *key*.
+KEY_BYTES = 16
+#: These say who runs a task, when, where and with what resources, and not what it computes. Any other field counts, so
+#: a new one is safe until somebody adds it here.
+NOT_COMPARED = frozenset((
+    "name", "priority", "tags", "group", "on_host", "open", "cpus", "memory_bytes", "max_running", "retries",
+    "timeout_s", "grace_s", "restartable", "hold", "cpu_time_s", "max_processes", "max_files", "max_output_bytes",
+    "scratch_bytes", "labels", "prefer", "gpus", "resources", "pack", "limits", "preempt", "backoff_s",
+    "retry_exit_codes", "timeout_retries", "lost_retries", "start_within_s", "start_at", "task_start_within_s",
+    "alternatives", "survive_s", "checkpoint_exit_code", "checkpoint_every_s", "warn_signal", "warn_before_s",
+    "resume_on_timeout", "memory_max_bytes", "idle_s", "gpu_memory_bytes", "gpu_model", "idle_gpu_s", "share", "keep",
+    "mail_type", "mail_user", "parent", "log_levels", "keep_state", "private_workers", "submit_directory", "client",
+    "calls_per_worker", "unreadable_stdin", "readers",
+))  # fmt: skip
+#: These count by what they bring to each task, which leader/reuse/given.py finds out.
+COMPARED_BY_CONTENTS = frozenset((
+    "env", "code_index", "inputs", "data", "project", "image", "attachments", "after", "sources", "arguments",
+    "count", "first_index", "indices", "is_array",
+))  # fmt: skip
+
+
+class ReuseForecast(Struct, frozen=True, kw_only=True):
+    """Which tasks of a job run, and why."""
+
+    name: str
+    tasks: int | None  #: None if their number depends on a job that has yet to run
+    reused: int
+    running: int  #: the rest is decided when the jobs that they wait for have ended
+    lines: list[str]  #: sentences that say which part differs from earlier tasks
+
+
+def with_all_files_kept(spec: JobSpec) -> JobSpec:
+    """Returns a spec whose result can be reused whole: a command that names no outputs keeps all that it writes."""
+    return replace(spec, outputs=("**",)) if spec.reuse and spec.kind == "command" and not spec.outputs else spec
+
+
+def hides_position(spec: JobSpec) -> bool:
+    """Returns whether tasks are not told their index, so that an item keeps its result when others come before it."""
+    return spec.reuse and (spec.kind == "function" or spec.arguments is not None or spec.open)
+
+
+def reuse_problem(spec: JobSpec) -> str:
+    """Returns why a job cannot have `reuse`; empty if it can, or does not ask for it."""
+    if not spec.reuse:
+        return ""
+    is_in_image = spec.image is not None and spec.host_cwd is None
+    is_shared = spec.submit_directory is not None and spec.submit_directory.is_shared
+    if is_shared or (spec.cwd and not is_in_image):
+        return (
+            "a job in a shared directory cannot be reused, since nobody knows which files it reads and writes; "
+            "send it its files with --project or --input, or give --in-scratch (in Python, in_scratch=True)"
+        )
+    if spec.stdout.startswith("/") or spec.stderr.startswith("/"):
+        return "a reused task would not write the file of --stdout or --stderr; name that file with --output too"
+    if spec.terminal:
+        return "a task on a terminal cannot be reused, since nobody knows what will be typed"
+    return "" if spec.durable else "a result that is not durable cannot be reused"
