@@ -57,6 +57,7 @@ nav:
           - images.md
           - map.md
           - jobs/pipelines.md
+          - jobs/reuse.md
           - jobs/failures.md
           - changing-jobs.md
           - jobs/stopping.md

@@ -266,11 +266,14 @@ class Completions(Sequence[int]):
             column.extend(column[-1:] * len(others))
 
     def add_copy(self, index: int, other: Completions, other_index: int, at: float) -> None:
-        """Appends the record of a reused task: what another has produced, without where and how that has run."""
+        """Appends the record of a reused task: what another has produced, without where and how that has run.
+
+        It counts as a first attempt without a host, so that readers ask for its output as for any other.
+        """
         row = other._ordinals[other_index - other._first] - 1
         outcome = replace(
             other._table[other._outcomes[row]],
-            attempt=0, host="", reason="", alternative=0, directory=None, gpu=None, warnings=(),
+            attempt=1, host="", reason="", alternative=0, directory=None, gpu=None, warnings=(),
         )  # fmt: skip
         self.add(index, astuple(outcome), None, at, other._results[row], other._tails[row] if other._tails else None)
 

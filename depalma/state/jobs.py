@@ -892,7 +892,7 @@ class Job:
         self.cursor = len(self.states) if queued < 0 else queued
 
     def take_result(self, index: int, earlier: Job, earlier_index: int, at: float) -> None:
-        """Lets a queued task succeed without an attempt, with the result, files, values and output of another."""
+        """Lets a queued task succeed without running, with the result, files, values and output of another."""
         position = index - self.first
         self._has_ended()
         self.states[position] = SUCCEEDED

@@ -135,7 +135,7 @@ def test_an_item_of_a_map_keeps_its_result_at_another_position(ctl, witness):
 
     assert printed("echo {}{#}", "a", "b") == ["a1", "b2"]
     assert printed("echo {}{#}", "a", "c", "b") == ["a1", "c2", "b3"]
-    assert witness.take() == ["a", "a", "b", "b", "c"][1:]
+    assert witness.take() == ["a", "b", "b", "c"]
 
     samples = printed("echo $RANDOM$RANDOM", "x", "x", "x")
     assert len(set(samples)) == 3
@@ -259,7 +259,7 @@ def test_a_result_that_is_gone_is_computed_again(fresh_cluster, tmp_path):
         def run():
             job = client.command(["sh", "-c", f"echo it >> {witness.path}; echo 1 > one"], reuse=True)
             job.wait(60)
-            return client.task(f"{job.id}.0")
+            return job.tasks()[0]
 
         outputs = run().outputs
         for copy in Path(cluster.directory).rglob(f"*{outputs.digest[2:]}"):

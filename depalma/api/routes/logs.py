@@ -75,14 +75,21 @@ class OutputReader:
     def __init__(self, api: Api, job: int, index: int, attempt: int, stream: str, *, count_lines: bool = False) -> None:
         self._api = api
         # The masters have only the end of a long output. The rest is with the task that has really run.
-        if (found := api.state.jobs.get(job)) and (origin := found.origin_of(index)) and origin[0] in api.state.jobs:
-            job, index = origin
+        origin = found.origin_of(index) if (found := api.state.jobs.get(job)) else None
+        self._is_reused = origin is not None
+        if origin is not None and attempt <= 1 and origin[0] in api.state.jobs:
+            (job, index), attempt = origin, 0
         self._job = job
         self._index = index
         self._stream = stream
         self._count_lines = count_lines
         self._requested = attempt  #: 0: the last one
-        self.attempt = attempt
+        self._number = attempt
+
+    @property
+    def attempt(self) -> int:
+        """The number of the attempt that was read."""
+        return 1 if self._is_reused else self._number
 
     async def read(self, offset: int, limit: int, wait_s: float, search: Search | None = None) -> OutputPiece:
         """Returns the attempt's output from `offset` on, and waits up to `wait_s` if there is none yet.
@@ -96,8 +103,8 @@ class OutputReader:
         pauses_s = pauses(*_POLL_S)
         while True:
             view = self._view()
-            self.attempt = self._requested or view.attempt
-            host = _host_of(view, self.attempt)
+            self._number = self._requested or view.attempt
+            host = _host_of(view, self._number)
             if view.reused_from:
                 return await self._kept(f"task {view.reused_from}, which has printed it, is gone", offset, limit)
             if not host:
@@ -130,7 +137,7 @@ class OutputReader:
     def _ending(self) -> tuple[str, OutputTail | None]:
         """Returns the state in which the attempt ended, and the reference to its saved tail of output, if any."""
         job, index = find_task(self._api, f"{self._job}.{self._index}")
-        return job.end_of(index, self.attempt)
+        return job.end_of(index, self._number)
 
     def _progress(self) -> tuple[str, int] | None:
         """Returns the task's state and the number of its last attempt. A change of either ends a wait for output."""
@@ -156,7 +163,7 @@ class OutputReader:
     def _where(self) -> str:
         """The stream, task and attempt that are being read, in words for a message."""
         what = "the output" if self._stream == "both" else self._stream
-        return f"{what} of task {self._job}.{self._index}, attempt {self.attempt}"
+        return f"{what} of task {self._job}.{self._index}, attempt {self._number}"
 
     async def _piece(self, host: str, offset: int, limit: int, search: Search | None) -> OutputPiece:
         """Reads a piece of output from the attempt's host.
@@ -164,7 +171,7 @@ class OutputReader:
         If that fails and the attempt has ended, the piece comes from the end of the output (its tail), which the
         masters keep.
         """
-        ref = (self._job, self._index, self.attempt)
+        ref = (self._job, self._index, self._number)
         known = self._api.state.hosts.get(host)
         here = known is not None and known.state not in ("lost", "down")
         # A host may stay silent for hours, so a silent one is not asked.
@@ -241,7 +248,7 @@ class OutputReader:
         """Returns whether the attempt is no longer running."""
         job = self._api.state.jobs.get(self._job)
         live = job.running.get(self._index) if job is not None else None
-        return live is None or live.number != self.attempt
+        return live is None or live.number != self._number
 
     async def _kept(self, problem: str, offset: int, limit: int) -> OutputPiece:
         """Returns a piece of the end of the attempt's output (its tail), which the masters keep.

@@ -362,7 +362,7 @@ def _show_task(session: CliSession, task: TaskViewJson) -> None:
         ("GPUs", given(task["gpus"], task["gpu_share"]) if task["gpus"] else None),
         ("GPU model", ", ".join(dict.fromkeys(task["gpu_models"]))),
         ("GPU use", gpus.use_text(task["gpu_use"])),
-        ("Attempt", task["attempt"] or None),
+        ("Attempt", None if task["reused_from"] else task["attempt"] or None),
         ("Exit", _how(task)),
         ("Outputs", _outputs(task)),
         *checkpoint_rows("Checkpoint", task),

@@ -52,7 +52,7 @@ class Follower:
     _failed: int = 0
     _succeeded: int = 0
     _next_in_order: int = 0
-    _unprinted: dict[int, bool] = field(default_factory=dict)  #: tasks that have ended, and whether on a host
+    _unprinted: dict[int, bool] = field(default_factory=dict)  #: tasks that have ended, and whether they have output
 
     def follow(self) -> JobViewJson:
         """Long-polls the job, applies `--halt`, and prints and logs each task that ends.
@@ -68,7 +68,7 @@ class Follower:
             index = None if has_all else next_index
             if self.halt is not None:
                 self._control(self.halt, view, results)
-            self._unprinted |= {result.task: bool(result.host) for result in results}
+            self._unprinted |= {one.task: bool(one.host) or one.state == "succeeded" for one in results}
             self._print_ended(is_over=is_over)
             if self.watcher is not None:
                 self.watcher(view | {"tasks": view["tasks"] | {"total": len(self.arguments)}})

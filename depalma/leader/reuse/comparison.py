@@ -71,7 +71,7 @@ class Comparer:
     def remember(self, command: ReuseTasks) -> None:
         """Adds the keys of a log command that has been applied."""
         if self._index is not None:
-            for task, key in zip(command.tasks, batched(command.keys, KEY_BYTES, strict=True), strict=True):
+            for task, key in zip(command.indices, batched(command.keys, KEY_BYTES, strict=True), strict=True):
                 self._index.add(bytes(key), (command.job, task))
 
     async def compare(self, given: Given, tasks: list[int]) -> ReuseTasks:

@@ -12,7 +12,7 @@ class ReuseTasks(LogCommand, frozen=True, tag="task.reuse"):
     """
 
     job: int
-    tasks: tuple[int, ...]  #: ascending
+    indices: tuple[int, ...]  #: of its tasks, ascending
     keys: bytes  #: of these tasks, one after the other
     equal: tuple[tuple[int, int, int], ...]  #: a task, and the job and the index of the earlier one
     at: float

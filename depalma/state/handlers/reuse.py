@@ -26,7 +26,7 @@ def reuse_tasks(state: ClusterState, command: ReuseTasks) -> Steps[Applied | Log
         return LogCommandRejected("not_queued", f"tasks of job {job.id} have changed since they were compared")
     yield from apply_comparison(state.jobs, job, command)
     if command.equal:
-        refs = tuple((job.id, task, 0) for task, _, _ in command.equal)
+        refs = tuple((job.id, task, 1) for task, _, _ in command.equal)
         state.events.add("task.finished", command.at, refs=refs, words=bytes([SUCCEEDED]) * len(refs))
     yield from state.settle_in_steps(job, command.at)
     return Applied(None, state.version)
@@ -41,17 +41,17 @@ def has_reusable_result(job: Job | None, index: int, key: bytes) -> bool:
 
 
 def _keys_of(command: ReuseTasks) -> dict[int, bytes]:
-    return {task: command.keys[at * KEY_BYTES : (at + 1) * KEY_BYTES] for at, task in enumerate(command.tasks)}
+    return {task: command.keys[at * KEY_BYTES : (at + 1) * KEY_BYTES] for at, task in enumerate(command.indices)}
 
 
 def _fits(jobs: Mapping[int, Job], job: Job, command: ReuseTasks) -> Steps[bool]:
     """Returns whether all tasks still await their keys, all earlier ones can be reused, and no gang is split."""
-    if job.keys is None or not job.awaits_keys or len(command.keys) != KEY_BYTES * len(command.tasks):
+    if job.keys is None or not job.awaits_keys or len(command.keys) != KEY_BYTES * len(command.indices):
         return False
     keys, reused = _keys_of(command), {task for task, _, _ in command.equal}
-    if len(reused) < len(command.equal) or any(first >= second for first, second in pairwise(command.tasks)):
+    if len(reused) < len(command.equal) or any(first >= second for first, second in pairwise(command.indices)):
         return False
-    for batch in batches(command.tasks):
+    for batch in batches(command.indices):
         for task in batch:
             if not job.has(task) or job.states[task - job.first] != QUEUED or job.keys.has_key(task - job.first):
                 return False

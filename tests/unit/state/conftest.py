@@ -30,6 +30,7 @@ from tests.unit.state.job_makers import JobMakers
 from tests.unit.state.join_makers import JoinMakers
 from tests.unit.state.kind_examples import ACCEPTED, REFUSED
 from tests.unit.state.pipeline_makers import recompute
+from tests.unit.state.reuse_makers import reuse
 from tests.unit.state.user_makers import UsersMakers
 from tests.unit.state.webhook_makers import WebhookMakers
 from tests.unit.state.worker_makers import kept_worker
@@ -280,6 +281,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
             self.data_set, self.cards, lambda: recompute(self), lambda: kept_worker(self),
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
+            lambda: reuse(self),
         ]  # fmt: skip
         return rng.choice(makers)()
 

@@ -60,6 +60,7 @@ def set_stage(bench: Any) -> None:
     bench.submit(2, gang=2)
     bench.submit(1)
     bench.ok(c.SuspendJobs("", (6,), bench.tick(), "ann", "night"))
+    bench.submit(1, reuse=True)
 
 
 def packed(count: int) -> Payload:
@@ -117,6 +118,7 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.NoteCards: lambda b: c.NoteCards("h1", "h1-1", (Card("GPU-1", "A100", 1),), b.now),
     c.NoteEnvironments: lambda b: c.NoteEnvironments("h1", "h1-1", (f"@{DIGEST}",), (f"ann@{DIGEST}",), b.now),
     c.FailQueuedTasks: lambda b: c.FailQueuedTasks((2, 4, 5), "no such package", b.now),
+    c.ReuseTasks: lambda b: c.ReuseTasks(b.state.next_job - 1, (0,), bytes(16), (), b.now),
     c.SetHost: lambda b: c.SetHost(AGAIN, "h1", b.now, slots=3),
     c.RemoveHost: lambda b: c.RemoveHost(AGAIN, "h1", True, b.now, "ann"),
     c.DrainHost: lambda b: c.DrainHost(AGAIN, "h1", b.now + 5, b.now, "update", "ann"),
@@ -206,6 +208,7 @@ REFUSED: dict[type[Any], Maker] = {
     c.NoteCards: lambda b: c.NoteCards("h1", "h1-1", (Card("GPU-1", "A100", 1),) * 2, b.now),
     c.NoteEnvironments: lambda b: c.NoteEnvironments("h1", "h1-9", (), (), b.now),
     c.FailQueuedTasks: lambda b: c.FailQueuedTasks((4,), "", b.now),
+    c.ReuseTasks: lambda b: c.ReuseTasks(b.state.next_job - 1, (0,), bytes(16), ((0, 3, 0),), b.now),
     c.SetHost: lambda b: c.SetHost(AGAIN, "h1", b.now, slots=-1),
     c.RemoveHost: lambda b: c.RemoveHost(AGAIN, "h1", False, b.now),
     c.DrainHost: lambda b: c.DrainHost(AGAIN, "h7", None, b.now),

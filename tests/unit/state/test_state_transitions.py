@@ -16,6 +16,7 @@ from depalma.model.sources import Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.task_states import TRANSITIONS, transitions_markdown
 from tests.unit.state.pipeline_makers import CALL, large
+from tests.unit.state.reuse_makers import comparison
 
 pytestmark = pytest.mark.one_python
 
@@ -126,6 +127,16 @@ def moves_from(make_bench, word: str, *, suspended: bool = False) -> set[tuple[s
     return found
 
 
+def moves_by_reuse(make_bench) -> set[tuple[str, str]]:
+    bench = make_bench()
+    bench.host("h1")
+    bench.ok(comparison(bench, bench.submit(reuse=True)))
+    bench.dispatch()
+    bench.finish(REF)
+    bench.ok(comparison(bench, bench.submit(reuse=True)))
+    return bench.seen
+
+
 def moves_in_a_gang(make_bench) -> set[tuple[str, str]]:
     """Returns the moves that the ends of other members can make; a second gang keeps the job alive."""
     found = set()
@@ -202,6 +213,7 @@ def test_moves(word, make_bench):
     legal = {pair for pair in TRANSITIONS if pair[0] == word}
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
     found = moves_from(make_bench, word) | moves_of_dependents(make_bench) | moves_after_lost_results(make_bench)
+    found |= moves_by_reuse(make_bench)
     if word in ("failed", "timed_out", "lost"):
         found |= moves_from(make_bench, word, suspended=True) | moves_of_a_cancelled_job(make_bench, word)
 

@@ -1,0 +1,31 @@
+"""Commands about reuse, for tests and for the fuzzer. Tasks of equal position have equal keys here."""
+
+from __future__ import annotations
+
+from depalma.leader.reuse.comparison import due_tasks
+from depalma.model import Dependency, JobSpec
+from depalma.model.reuse import KEY_BYTES
+from depalma.state import commands as c
+from depalma.state.handlers.reuse import has_reusable_result
+
+
+def comparison(bench, job):
+    tasks = due_tasks(job)
+    keys = {task: (task - job.first).to_bytes(KEY_BYTES) for task in tasks}
+    equal = {
+        task: (task, earlier.id, earlier.first + task - job.first)
+        for earlier in bench.state.jobs.values()
+        for task in tasks
+        if has_reusable_result(earlier, earlier.first + task - job.first, keys[task])
+    }
+    return c.ReuseTasks(job.id, tuple(tasks), b"".join(keys.values()), tuple(equal.values()), bench.now)
+
+
+def reuse(fuzzer):
+    rng, bench = fuzzer.rng, fuzzer.bench
+    if due := [job for job in bench.state.jobs.values() if job.awaits_keys]:
+        return comparison(bench, rng.choice(due))
+    after = (Dependency(fuzzer.job_id(), rng.choice(["ok", "any"]), each=rng.random() < 0.7),)
+    more = rng.choice([{}, {"gang": 2}, {"after": after}, {"open": True}, {"checkpoint": "ckpt"}])
+    spec = JobSpec(kind="command", argv=("true",), count=rng.choice([2, 4]), reuse=True, **more)
+    return c.SubmitJob(fuzzer.request(), spec, bench.now)
