@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """An unchanged pipeline that is submitted again, beside Snakemake's time to find nothing to do; then 10 % more items.
 
-    benchmarks/reuse.py --tasks 1000,10000
+    benchmarks/reuse.py --files 900,9000
 
 The pipeline has a task for each file and one that joins their results. Depalma has three masters, and both are timed as
 whole commands, in turns. Needs Snakemake, which the extra `libraries` brings. Prints a JSON line for each size.
@@ -52,7 +52,7 @@ def seconds_of(call: Callable[[], object]) -> float:
     return time.perf_counter() - started
 
 
-def measure(directory: Path, tasks: int, rounds: int) -> None:
+def measure(directory: Path, items: int, rounds: int) -> None:
     environment = {
         **os.environ,
         "XDG_CONFIG_HOME": str(directory / "config"),
@@ -81,8 +81,6 @@ def measure(directory: Path, tasks: int, rounds: int) -> None:
 
     (directory / "in").mkdir()
     (directory / "Snakefile").write_text(SNAKEFILE)
-    # One job can join the results of 10,000 tasks, and the larger pipeline has to fit too.
-    items = min(tasks, 9_090)
     make_items(items)
     run("depalma.ctl", "dev", "--detach", "--dir", "lab", "--agents", "1", "--slots", "2")
     try:
@@ -91,30 +89,25 @@ def measure(directory: Path, tasks: int, rounds: int) -> None:
         ours, theirs = map(median, zip(*again, strict=True))
         unchanged = tasks_run(depalma())
         make_items(items + items // 10)
-        print_row(
-            "reuse",
-            items=items,
-            first_s=round(first[0], 2),
-            snakemake_first_s=round(first[1], 2),
-            again_s=round(ours, 2),
-            snakemake_again_s=round(theirs, 2),
-            ratio=round(ours / theirs, 2),
-            run_if_unchanged=unchanged,
-            new_items=items // 10,
-            run_with_new_items=tasks_run(depalma()),
+        grown = tasks_run(depalma())
+        note = (
+            f"{unchanged} tasks ran. With {items // 10:,} more files, {grown:,} ran. "
+            f"The first run took {first[0]:.0f} s, and Snakemake's {first[1]:.0f} s."
         )
+        work = f"an unchanged pipeline over {items:,} files, submitted again"
+        print_row(work, "s", ours, {"Snakemake": theirs}, note=note)
     finally:
         run("depalma.ctl", "dev", "--stop", "--dir", "lab")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--tasks", default="1000,10000", help="the sizes, separated by commas")
+    parser.add_argument("--files", default="900,9000", help="the sizes; a job can join the results of 10,000 tasks")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    for tasks in map(int, options.tasks.split(",")):
+    for items in map(int, options.files.split(",")):
         with tempfile.TemporaryDirectory(prefix="depalma-reuse-") as directory:
-            measure(Path(directory), tasks, options.rounds)
+            measure(Path(directory), items, options.rounds)
 
 
 if __name__ == "__main__":

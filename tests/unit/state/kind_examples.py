@@ -269,7 +269,7 @@ EVENTS: dict[str, tuple[Maker, ...]] = {
     ),
     "task.lost": (
         lambda b: c.SubmitJob("", replace(SPEC, restartable=False, code_index=0), b.now),
-        lambda b: c.AssignTasks(1, "h2", "h2-1", ((7, 0, 1),), b.now, "because"),
+        lambda b: c.AssignTasks(1, "h2", "h2-1", ((b.state.next_job - 1, 0, 1),), b.now, "because"),
         lambda b: c.HostLost("h2", "h2-1", "silent", b.now),
     ),
     "webhook.failing": (lambda b: c.DeliverWebhooks((("w", epoch(b), 0, "refused"),), b.now),),
