@@ -41,6 +41,7 @@ from depalma.model.protocol import (
     decode_to_agent,
     encode,
 )
+from depalma.model.reported_values import size_of
 
 log = logging.getLogger(__name__)
 
@@ -183,6 +184,7 @@ class LeaderSession:
         size = 0
         for report in reports:
             size += 256 + len(report.error) + (len(report.result.inline) if report.result is not None else 0)
+            size += size_of(report.values)
             batch.append(report)
             if size > _BATCH_BYTES:
                 frames.append(encode(Reports(tuple(batch))))

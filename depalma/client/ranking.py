@@ -45,17 +45,18 @@ def fetch_ranking(jobs: Iterable[int], sort: str, limit: int | None, *, with_all
         advice = "give ranges, or rank whole jobs with: depalmactl jobs --sort NAME"
         raise Rejected(f"these are too many separate jobs for one comparison; {advice}", code="too_large")
 
-    def page(order: str, offset: int) -> ApiCall[RankedTasks]:
-        rows = min(limit or MAX_RANKED_ROWS, MAX_RANKED_ROWS)
+    def page(order: str, offset: int, rows: int = MAX_RANKED_ROWS) -> ApiCall[RankedTasks]:
         query = {"jobs": ids, "all": int(with_all), "sort": order or None, "offset": offset, "limit": rows}
+        if order != sort:
+            query["also"] = sort.removeprefix("-")
         return decoded((yield from job_reports.ranking_page(query, extra_time_s=RANKING_WAIT_S)), RankedTasks)
 
-    first = yield from page(sort, 0)
+    first = yield from page(sort, 0, min(limit or MAX_RANKED_ROWS, MAX_RANKED_ROWS))
     if len(first.tasks) in (first.total, limit):
         return first
     # Running tasks would move between the pages of an order by value. So all are read by index, and sorted here.
     pages = [(yield from page("", 0)) if sort else first]
-    while (offset := len(pages) * MAX_RANKED_ROWS) < pages[-1].total:
+    while pages[-1].tasks and (offset := pages[-1].offset + len(pages[-1].tasks)) < pages[-1].total:
         pages.append((yield from page("", offset)))
     tasks = list({task.task: task for each in pages for task in each.tasks}.values())
     notes = next((each.notes for each in pages if each.notes), [])

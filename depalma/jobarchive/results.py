@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from depalma.model import JobSpec
 from depalma.state.jobs import Job
+from depalma.state.queries.progress import has_stored_values
 from depalma.state.queries.task_results import TaskResult
 from depalma.upgrades.commands import command_of_results
 
@@ -61,7 +62,7 @@ def results_of(job: Job, packed_tasks: list[bytes]) -> JobResults:
     spec = job.spec
     command = JobSpec(kind=spec.kind, argv=spec.argv, line=spec.line, script=spec.script, columns=spec.columns)
     return JobResults(
-        spec.name, spec.user, job.submitted_by, spec.kind, job.first, job.done.has_values, packed(command),
+        spec.name, spec.user, job.submitted_by, spec.kind, job.first, has_stored_values(job), packed(command),
         packed_tasks, spec.readers, job.finished_at,
     )  # fmt: skip
 

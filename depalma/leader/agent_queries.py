@@ -147,9 +147,11 @@ class AgentQueries:
         finally:
             asking.cancel()
 
-    async def curves(self, host: str, refs: tuple[AttemptRef, ...], timeout_s: float) -> tuple[AttemptCurves, ...]:
-        """Asks a host for the progress curves of attempts, in the order of `refs`; none if it does not answer."""
-        answer = await self._ask_host(host, lambda number: AskCurves(number, refs), timeout_s)
+    async def curves(
+        self, host: str, refs: tuple[AttemptRef, ...], timeout_s: float, name: str = ""
+    ) -> tuple[AttemptCurves, ...]:
+        """Asks a host for the main curves of attempts, or those of one name, by `refs`; none if it does not answer."""
+        answer = await self._ask_host(host, lambda number: AskCurves(number, refs, name), timeout_s)
         return answer.curves if isinstance(answer, CurvesAnswer) else ()
 
     async def rank_files(

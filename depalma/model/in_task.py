@@ -13,7 +13,7 @@ REPORT_DIRECTORY = "DEPALMA_REPORT_DIR"
 #: Set in a job whose tasks get no DEPALMA_TASK_INDEX (model/reuse.py).
 HIDES_POSITION = "DEPALMA_HIDES_POSITION"
 REPORT_SUFFIX = ".report"
-MAX_NAME_BYTES = 64
+MAX_NAME_BYTES = 128
 #: In a task's error, it tells the leader to suspect the host. The monitor cannot import it, so a test compares the two.
 OUTPUT_NOT_WRITTEN = "its output could not be written"
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.model.cards import CardUse
+from depalma.model.reported_values import LastValues as LastValues
 
 #: The name under which a task reports how far it is, from 0 to 1.
 PROGRESS = "progress"
@@ -16,13 +19,15 @@ STEP = "step"
 AXES = (STEP, PROGRESS)
 #: A curve is thinned to at most this many points.
 MAX_POINTS = 256
+#: Only the first so many names of an attempt, beside the axes, get curves of that size. These are its *main* curves.
+MAIN_CURVES = 16
+#: The others are thinned to so many points, are sent only one at a time, and are not archived.
+FURTHER_POINTS = 48
 #: Most tasks whose curves one request asks for.
 MAX_CURVE_TASKS = 20
 #: Most attempts whose curves fit into one frame together with their positions.
 MAX_ATTEMPTS_IN_FRAME = 50
 
-#: The last value of each name. None stands for NaN and infinity, which JSON does not have.
-LastValues = tuple[tuple[str, float | None], ...]
 #: A time in seconds, and the value then.
 Point = tuple[float, float]
 
@@ -74,9 +79,21 @@ class AttemptCurves(Struct, array_like=True, gc=False):
         positions = self.positions.get(name) or [(None, None)] * len(points)
         return [Reading(*point, *position) for point, position in zip(points, positions, strict=False)]
 
+    def main_names(self) -> list[str]:
+        """Returns the axes, and the first names beside them."""
+        return [*AXES, *islice((name for name in self.curves if name not in AXES), MAIN_CURVES)]
+
+    def only(self, name: str) -> AttemptCurves:
+        """Returns the curve of one name, or without a name, the main curves. CPU and memory stay."""
+        names = [name] if name else self.main_names()
+        curves = {each: self.curves[each] for each in names if each in self.curves}
+        positions = {each: self.positions[each] for each in names if each in self.positions}
+        return replace(self, curves=curves, positions=positions)
+
     def extend(self, name: str, added: list[Reading]) -> None:
         """Appends readings to the curve `name`, and downsamples the curve if it has become too long."""
-        readings = thinned(self.readings(name) + added)
+        self.curves.setdefault(name, [])
+        readings = thinned(self.readings(name) + added, MAX_POINTS if name in self.main_names() else FURTHER_POINTS)
         self.curves[name] = [(reading.seconds, reading.value) for reading in readings]
         self.positions[name] = [(reading.step, reading.progress) for reading in readings]
 

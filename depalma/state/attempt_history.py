@@ -9,6 +9,7 @@ from depalma.model import faults
 from depalma.model.cards import GpuUse
 from depalma.model.faults import Fault
 from depalma.model.output_tail import OutputTail, not_kept
+from depalma.model.reported_values import LastValues, PackedValues
 
 #: Attempts that a history keeps; older ones are only counted.
 KEEP_ATTEMPTS = 20
@@ -75,6 +76,7 @@ class AttemptHistory(Struct, gc=False, array_like=True):
     setbacks: Setbacks = NO_SETBACKS
     quick_losses: int = 0  #: attempts in a row whose host was lost soon after their start
     has_unkept_checkpoint: bool = False  #: the report of some attempt has said so
+    values: LastValues = ()  #: of the last attempt that had any; its lowest and highest are those of all attempts
 
     def add(self, past: PastAttempt) -> None:
         """Appends an attempt, keeping only the last `KEEP_ATTEMPTS` attempts and the output of the last
@@ -84,6 +86,11 @@ class AttemptHistory(Struct, gc=False, array_like=True):
         del attempts[:-KEEP_ATTEMPTS]
         if len(attempts) > KEEP_TAILS and attempts[-KEEP_TAILS - 1].tail is not None:
             attempts[-KEEP_TAILS - 1] = replace(attempts[-KEEP_TAILS - 1], tail=_REPLACED)
+
+    def keep_values(self, values: LastValues) -> None:
+        """Keeps what the last attempt has reported, for the next one and for rankings."""
+        if isinstance(values, PackedValues):  # Old rule: the plain pairs of earlier releases are not kept.
+            self.values = values
 
     def count_setback(self, at: float) -> None:
         """Counts the last attempt if a fault has requeued it without using a retry, which is a *setback*.

@@ -13,10 +13,15 @@ from depalma.agent.monitor.output_limit import punch_hole
 from depalma.agent.progress.record import AttemptRecord
 from depalma.model import AttemptRef
 
-#: Of more new lines than this, the older ones are skipped.
+#: Lines are read in pieces of this size.
 MOST_READ_BYTES = 1024 * 1024
+#: Of more unread pieces than this, the older ones are skipped: the agent stands still while it reads those of an
+#: attempt that has ended.
+MOST_PIECES = 8
 #: Where the file system has no holes, a file of this size is emptied, which may lose the lines of that moment.
 _LARGEST_BYTES = 16 * MOST_READ_BYTES
+_SKIPPED = "the task has reported faster than its host can read, so some values were skipped; report less often"
+_NO_NEWLINE = "a reported line was not read; end each line with a newline, and keep it below 1 MiB"
 
 
 @contextmanager
@@ -28,18 +33,25 @@ def _opened(path: Path) -> Iterator[int]:
         os.close(fd)
 
 
-def read_lines(path: Path, record: AttemptRecord) -> bytes:
-    """Returns the whole lines that the record has not taken yet, and moves its offset behind them."""
+def read_lines(path: Path, record: AttemptRecord, *, has_ended: bool = False) -> bytes:
+    """Returns the next piece of whole lines that the record has not taken yet, and moves its offset behind them.
+
+    What can never be read is noted among the problems of the record.
+    """
     try:
         with _opened(path) as fd:
             size_bytes = os.fstat(fd).st_size
             unread = record.read_bytes if record.read_bytes <= size_bytes else 0
-            start = max(unread, size_bytes - MOST_READ_BYTES)
-            data = os.pread(fd, size_bytes - start, start)
+            start = max(unread, size_bytes - MOST_PIECES * MOST_READ_BYTES)
+            data = os.pread(fd, min(size_bytes - start, MOST_READ_BYTES), start)
     except OSError:
         return b""  # most tasks have no such file
     end = data.rfind(b"\n") + 1
     record.read_bytes = start + end
+    if start > unread:
+        record.problems["skipped"] = _SKIPPED
+    if data and not end and (has_ended or len(data) == MOST_READ_BYTES):
+        record.problems["line"] = _NO_NEWLINE
     first = data.find(b"\n") + 1 if start > unread else 0
     return data[first:end]
 

@@ -1,21 +1,21 @@
-"""Turns the lines that an attempt has reported into last values, curves and an estimated end. [pure]"""
+"""Turns the lines that an attempt has reported into values, curves and an estimated end. [pure]"""
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import defaultdict
-from math import isfinite
+from math import isfinite, nan
 
 from msgspec import Struct, field
 
 from depalma.agent.gpus.use import GpuRecord
+from depalma.agent.progress.words import words_in
 from depalma.model.in_task import MAX_NAME_BYTES
-from depalma.model.progress import AXES, MAX_POINTS, PROGRESS, STEP, AttemptCurves, LastValues, Point, Reading
+from depalma.model.progress import AXES, MAX_POINTS, PROGRESS, STEP, AttemptCurves, Point, Reading
+from depalma.model.reported_values import MAX_NAMES, LastValues, extremes_of, packed_values, widen
 
-#: Names that an attempt may have beside `step` and `progress`. Further ones are ignored.
-MAX_NAMES = 16
 #: An end that is further away says nothing: ten years.
 _LONGEST_S = 3e8
+_QUOTED_BYTES = 60
 
 
 class AttemptRecord(Struct):
@@ -29,26 +29,30 @@ class AttemptRecord(Struct):
     first_progress: Point | None = None
     last_progress: Point | None = None
     gpu: GpuRecord | None = None
+    extremes: dict[str, tuple[float, float]] = {}  #: the lowest and the highest value of each name
+    problems: dict[str, str] = {}  #: for its user, by topic: the first thing of each kind that was not recorded
+
+    @classmethod
+    def beginning_with(cls, values: LastValues, at: float) -> AttemptRecord:
+        """Returns the record of an attempt that takes over these values from earlier ones."""
+        return cls(at, values=dict(values), extremes=extremes_of(values))
 
     @property
     def last_values(self) -> LastValues:
         """The values as they are sent."""
-        return tuple(self.values.items())
+        return packed_values(self.values, self.extremes)
 
     def take(self, lines: bytes, at: float, running_s: float) -> None:
-        """Adds reported lines to the last values and the curves.
+        """Adds reported lines to the values and the curves.
 
         The lines were written between `read_at` and `at`, and the attempt had run for `running_s` at the latter time.
         """
         since = min(at, self.read_at)
         split_lines = lines.splitlines()
-        columns = _parse(split_lines)
+        columns = self._columns(split_lines)
         steps, fractions = columns.get(STEP, _Column()), columns.get(PROGRESS, _Column())
         last_step, last_fraction = self.values.get(STEP), self.values.get(PROGRESS)
         for name, column in columns.items():
-            is_full = len(self.values.keys() - AXES) >= MAX_NAMES
-            if is_full and name not in AXES and name not in self.values:
-                continue
             self.values[name] = _finite(column.numbers[-1])
             gap_s = (at - since) / len(split_lines)  # Lines have no times, so they are spread evenly.
             readings = [
@@ -56,8 +60,38 @@ class AttemptRecord(Struct):
                 for line, value in column.sample()
             ]
             self.series.extend(name, readings)
+            if numbers := [reading.value for reading in readings]:  # The sample has the extremes of the column.
+                widen(self.extremes, name, min(numbers), max(numbers))
             if name == PROGRESS and readings:
                 self._note_progress(running_s, readings[-1].value)
+
+    def _columns(self, lines: list[bytes]) -> dict[str, _Column]:
+        """Returns the numbers of each name, and notes the words that cannot be recorded."""
+        columns: dict[str, _Column] = {}
+        names = {*AXES, *self.values, *self.extremes}
+        for index, line in enumerate(lines):
+            for name, number, word in words_in(line):
+                if number is None or not name:
+                    self._note_unreadable(word[0])
+                    if name not in columns and name not in self.values:
+                        continue
+                if name not in columns:
+                    if name not in names and len(names) >= MAX_NAMES + len(AXES):
+                        why = f"a task can report {MAX_NAMES:,} names; write further numbers to a file"
+                        self.problems.setdefault("names", f"{name!r} and later names were not recorded, because {why}")
+                        continue
+                    names.add(name)
+                    columns[name] = _Column()
+                column = columns[name]
+                column.numbers.append(nan if number is None else number)  # An older value must not pass for the last.
+                column.lines.append(index)
+        return columns
+
+    def _note_unreadable(self, word: bytes) -> None:
+        if "word" not in self.problems:
+            text = word[:_QUOTED_BYTES].decode(errors="replace") + "…" * (len(word) > _QUOTED_BYTES)
+            remedy = f"report a name of up to {MAX_NAME_BYTES} bytes without '=', and a plain number, as in loss=0.31"
+            self.problems["word"] = f"the reported value `{text}` cannot be read; {remedy}"
 
     def _note_progress(self, running_s: float, fraction: float) -> None:
         """Records a reported fraction of work done, from which `total_s` estimates the attempt's running time."""
@@ -95,23 +129,6 @@ class _Column(Struct):
             extremes = min(places, key=self.numbers.__getitem__), max(places, key=self.numbers.__getitem__)
             places = sorted({*places[:: 1 + len(places) // MAX_POINTS], places[-1], *extremes})
         return [(self.lines[place], self.numbers[place]) for place in places]
-
-
-def _parse(lines: list[bytes]) -> dict[str, _Column]:
-    """Returns the numbers of each name, from words such as `loss=0.31`. All other words are ignored."""
-    columns: defaultdict[bytes, _Column] = defaultdict(_Column)
-    for index, line in enumerate(lines):
-        for word in line.split():
-            name, _, text = word.partition(b"=")
-            if text and 0 < len(name) <= MAX_NAME_BYTES:
-                try:
-                    number = float(text)
-                except ValueError:
-                    continue
-                column = columns[name]
-                column.numbers.append(number)
-                column.lines.append(index)
-    return {name.decode(errors="replace"): column for name, column in columns.items()}
 
 
 def _finite(number: float) -> float | None:

@@ -1,7 +1,7 @@
 """Follows the running attempts: reads what they report, measures what they use, and tells the leader.
 
-The leader gets at most one frame a second from a host, with last values only, however often tasks report. Curves stay
-here until somebody asks. Only the last values of an attempt that has ended go into the log, with its report.
+The leader gets at most one frame a second from a host, with the last, lowest and highest values, however often tasks
+report. Curves stay here until somebody asks. Values go into the log only with a checkpoint, or when an attempt ends.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import ANNOUNCE_AFTER_S, AgentCore
+from depalma.agent.core.warning_text import as_warning
 from depalma.agent.gpus.use import GpuRecord
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.task_limits import cpu_time_of, resident_bytes_of
@@ -29,14 +30,17 @@ from depalma.agent.runner import Runner
 from depalma.agent.sampler import AttemptPids, Sampler
 from depalma.model import AttemptRef
 from depalma.model.in_task import REPORT_SUFFIX, report_file_name
-from depalma.model.progress import AttemptCurves, LastValues, TaskSample, thinned
-from depalma.model.protocol import AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
+from depalma.model.progress import AttemptCurves, TaskSample, thinned
+from depalma.model.protocol import MAX_FRAME_BYTES, AskCurves, CurvesAnswer, FromAgent, Samples, Welcome
+from depalma.model.reported_values import LastValues, packed_values, size_of
 
 #: CPU and memory are measured this often at first, and less often once all attempts have run for a minute.
 _MEASURE_S, _CALM_MEASURE_S, _CALM_AFTER_S = 2, 5, 60.0
 _SAVE_S = 30.0
 #: The share of a CPU that reading lines may take.
 _READ_SHARE = 0.1
+#: The values in one frame of samples. The attempts that do not fit send only their first names until they end.
+_MOST_SAMPLED_BYTES = MAX_FRAME_BYTES // 2
 
 
 @dataclass(slots=True)
@@ -78,7 +82,14 @@ class ProgressTracker(AttemptListener):
         running = [each for each in running if each.running_s >= ANNOUNCE_AFTER_S or each.executor.suspended]
         cost_s = 0.0
         for attempt, _, running_s in running:
-            cost_s += self._read(attempt.ref, running_s)
+            began_s = time.thread_time()
+            for _ in self._read_pieces(attempt.ref, running_s):
+                cost_s += time.thread_time() - began_s
+                await asyncio.sleep(0)
+                began_s = time.thread_time()
+            cost_s += time.thread_time() - began_s
+            for topic, text in self._problems_of(attempt.ref).items():
+                self._runner.emit(ev.WarnUser(attempt.ref, topic, text))
             # While a gang member is idle, samples are always sent: one member's activity has to save the others at
             # once.
             self._has_news |= attempt.idle_in_gang_s is not None
@@ -101,7 +112,7 @@ class ProgressTracker(AttemptListener):
             # Only a command that outlives its agent can have been followed by an earlier agent.
             saved = files.load(self._runner.output.root, attempt.ref) if attempt.outliving else None
             lines_file = self._spool_of(attempt.job.template.proven_user) / report_file_name(attempt.ref)
-            record = saved or AttemptRecord(now - running_s, values=dict(attempt.argument.checkpoint_values))
+            record = saved or AttemptRecord.beginning_with(attempt.argument.checkpoint_values, now - running_s)
             record.series.has_checkpoint |= bool(attempt.argument.checkpoint)
             self._followed[attempt.ref] = _Followed(record, lines_file, now)
         return self._followed[attempt.ref]
@@ -124,18 +135,35 @@ class ProgressTracker(AttemptListener):
     def _spool_of(self, user: str) -> Path:
         return self._runner.directories.of(user).spool
 
-    def _read(self, ref: AttemptRef, running_s: float) -> float:
-        """Takes the new lines of an attempt that runs or has just ended. Returns the CPU time that this took."""
-        attempt = self._core.attempts.get(ref)
-        if attempt is None or attempt.state != "sent":
-            return 0.0
-        began_s, now = time.thread_time(), time.time()
-        followed = self._follow(attempt, running_s)
+    def _problems_of(self, ref: AttemptRef) -> dict[str, str]:
+        """Returns the warnings about what an attempt has reported, by topic."""
+        problems = self._followed[ref].record.problems if ref in self._followed else {}
+        return {f"report: {topic}": as_warning(text) for topic, text in problems.items()}
+
+    def _read(self, ref: AttemptRef, running_s: float, *, has_ended: bool = False) -> None:
+        """Takes all new lines of an attempt that runs or has just ended."""
+        for _ in self._read_pieces(ref, running_s, has_ended=has_ended):
+            pass
+
+    def _read_pieces(self, ref: AttemptRef, running_s: float, *, has_ended: bool = False) -> Iterator[None]:
+        """Takes the new lines of an attempt, and yields after each piece."""
+        for _ in range(2 * files.MOST_PIECES):  # A piece ends with a line, so it may be short.
+            attempt = self._core.attempts.get(ref)
+            if attempt is None or attempt.state != "sent":
+                return
+            followed, now = self._follow(attempt, running_s), time.time()
+            record = followed.record
+            lines = files.read_lines(followed.lines_file, record, has_ended=has_ended)
+            record.take(lines, now, running_s)
+            record.read_at = now
+            self._has_news |= bool(lines)
+            self._save_if_due(ref, followed, now)
+            if not lines or (len(lines) < files.MOST_READ_BYTES / 2 and not has_ended):
+                return
+            yield
+
+    def _save_if_due(self, ref: AttemptRef, followed: _Followed, now: float) -> None:
         record = followed.record
-        lines = files.read_lines(followed.lines_file, record)
-        record.take(lines, now, running_s)
-        record.read_at = now
-        self._has_news |= bool(lines)
         # A new GPU peak is saved at once: the next agent may never see it again.
         gpu_peak = record.gpu.peak_memory_bytes if record.gpu else None
         # Lines are freed only when their record is saved, and the next agent can read the rest at once.
@@ -147,7 +175,6 @@ class ProgressTracker(AttemptListener):
             files.save(self._runner.output.root, ref, record)
             files.free_read_lines(followed.lines_file, record)
             followed.saved_at, followed.saved_bytes, followed.saved_gpu_peak = now, record.read_bytes, gpu_peak
-        return time.thread_time() - began_s
 
     async def _measure(self) -> None:
         """Adds the current CPU and memory use of each tracked attempt to its curves."""
@@ -181,11 +208,17 @@ class ProgressTracker(AttemptListener):
             awaits_room = self._core.attempts[ref].awaits_room
             outcome = self._core.uploading[ref].outcome if ref in self._core.uploading else ""
             yield TaskSample(*ref, now, warnings=self._warnings[ref], awaits_room=awaits_room, outcome=outcome)
+        room_bytes = _MOST_SAMPLED_BYTES
         for ref, (attempt, _, running_s) in followed.items():
             record, since = self._followed[ref].record, now - running_s
             total_s = record.total_s()
             ends_at = None if total_s is None else round(since + max(total_s, running_s))
-            sample = TaskSample(*ref, since, record.last_values, ends_at, warnings=self._warnings.get(ref, ()))
+            values = record.last_values
+            if (room_bytes := room_bytes - size_of(values)) < 0:
+                names = [name for name in record.series.main_names() if name in record.values]
+                extremes = {name: record.extremes[name] for name in names if name in record.extremes}
+                values = packed_values({name: record.values[name] for name in names}, extremes)
+            sample = TaskSample(*ref, since, values, ends_at, warnings=self._warnings.get(ref, ()))
             sample = replace(sample, idle_s=attempt.idle_in_gang_s)
             if record.series.cpus:
                 sample = replace(
@@ -200,7 +233,7 @@ class ProgressTracker(AttemptListener):
         found = []
         for ref in question.attempts:
             record = self._followed[ref].record if ref in self._followed else files.load(self._runner.output.root, ref)
-            found.append(record.series if record else AttemptCurves())
+            found.append(record.series.only(question.name) if record else AttemptCurves())
         return CurvesAnswer(question.request, tuple(found))
 
     # ------------------------------------------------------------ when they end
@@ -214,8 +247,9 @@ class ProgressTracker(AttemptListener):
                 names_by_user[user] = _lines_files_in(self._spool_of(user))
             names = names_by_user[user]
             if ref in self._followed or attempt.outliving or (names and report_file_name(ref) in names):
-                self._read(ref, running_s)
+                self._read(ref, running_s, has_ended=True)
             if ref in self._followed:
+                attempt.warnings.update(self._problems_of(ref))
                 record = self._finish(ref)
                 attempt.last_values, attempt.gpu_use = record.last_values, record.gpu.total() if record.gpu else None
 

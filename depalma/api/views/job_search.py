@@ -120,8 +120,7 @@ async def _by_reported_value(api: Api, jobs: list[int], sort: str, page: slice) 
     ranking = Ranking(api, sort, page, one_per_job=True)
     await ranking.read(jobs)
     if not ranking.total:
-        reported = f"what these jobs have reported ({', '.join(ranking.names) or 'nothing'})"
-        raise bad_field("sort", sort, f"{', '.join(SORTS)}, or {reported}; with a minus before it for descending order")
+        raise bad_field("sort", sort, f"{', '.join(SORTS)}, or {ranking.choices()}")
     return ranking
 
 

@@ -57,7 +57,7 @@ async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse
         started = [attempt for attempt in view.attempts if attempt.state != "returned"]
         for attempt in started[-(_MAX_ATTEMPTS // len(views)) :]:
             by_host.setdefault(attempt.host, []).append((view.job, view.index, attempt.number))
-    found = await _recorded(api, by_host)
+    found = await _recorded(api, by_host, name)
     tasks = []
     for view in views:
         recorded = [
@@ -81,14 +81,14 @@ def _with_own_attempts(api: Api, job: Job, index: int) -> TaskView:
     return task_view(api.state, job, index)
 
 
-async def _recorded(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[AttemptRef, AttemptCurves]:
+async def _recorded(api: Api, by_host: dict[str, list[AttemptRef]], name: str) -> dict[AttemptRef, AttemptCurves]:
     """Returns the curves of attempts from their hosts, which have more points, or else from the archive."""
-    found = await _ask_hosts(api, {host: refs for host, refs in by_host.items() if host in api.state.hosts})
+    found = await _ask_hosts(api, {host: refs for host, refs in by_host.items() if host in api.state.hosts}, name)
     gone = [ref for refs in by_host.values() for ref in refs if found.get(ref) in (None, AttemptCurves())]
     return found | await api.services.archive.curves.of(gone)
 
 
-async def _ask_hosts(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[AttemptRef, AttemptCurves]:
+async def _ask_hosts(api: Api, by_host: dict[str, list[AttemptRef]], name: str) -> dict[AttemptRef, AttemptCurves]:
     """Returns the curves of the attempts whose hosts answer in time."""
     questions = [
         (host, tuple(refs[start : start + MAX_ATTEMPTS_IN_FRAME]))
@@ -96,7 +96,7 @@ async def _ask_hosts(api: Api, by_host: dict[str, list[AttemptRef]]) -> dict[Att
         for start in range(0, len(refs), MAX_ATTEMPTS_IN_FRAME)
     ]
     ask = api.services.sessions.queries.curves
-    answers = await asyncio.gather(*(ask(host, refs, _ANSWER_S) for host, refs in questions))
+    answers = await asyncio.gather(*(ask(host, refs, _ANSWER_S, name) for host, refs in questions))
     found: dict[AttemptRef, AttemptCurves] = {}
     for (_, refs), answer in zip(questions, answers, strict=True):
         found.update(zip(refs, answer, strict=False))

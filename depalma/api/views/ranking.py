@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from math import inf
 from typing import NamedTuple
 
 from aiohttp import web
@@ -21,17 +22,19 @@ from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.arguments import ArgumentReader
 from depalma.jobarchive.results import DAMAGE, JobResults
 from depalma.model.id_lists import MAX_RANGE
-from depalma.model.progress import Progress
+from depalma.model.progress import AXES, Progress
 from depalma.model.ranking import BY_INDEX, MAX_RANKED_ROWS, RankedTask, RankedTasks, caveat_of, standing
+from depalma.model.reported_values import MAX_NAMES, LastValues, PackedValues, names_in, picked, plain_name
 from depalma.model.task_parameters import named_argument, parameters_of
 from depalma.state.jobs import Job
-from depalma.state.queries.progress import fraction_of, last_values, task_progress
+from depalma.state.queries.progress import fraction_of, has_stored_values, last_values, task_progress
 from depalma.state.queries.task_results import TaskResult, task_results
 from depalma.state.steps import BATCH, Steps, batches
 from depalma.upgrades.commands import with_columns_in
 
-#: Each task may report other names.
-_MAX_NAMES = 100
+#: A page of /v1/ranking ends early when its rows have so many values.
+_MOST_VALUES = 250_000
+_NAMES_IN_ERROR = 30
 #: How long one answer waits for arguments that only other masters have.
 _PATIENCE_S = 0.5
 _TASKS_IN_STEP = 200
@@ -51,11 +54,13 @@ class Ranking:
     """Finds one page of tasks in the order of the reported value `sort`, or without that, of their jobs and indices.
 
     `with_all` includes tasks that have reported nothing. With `one_per_job` only the best task of each job counts, and
-    jobs that are gone or that the caller may not read are left out instead of refused.
+    jobs that are gone or that the caller may not read are left out instead of refused. Each row has the value that is
+    sorted by among its values, even if that is one like `min:loss`.
     """
 
     def __init__(self, api: Api, sort: str, page: slice, *, with_all: bool = False, one_per_job: bool = False) -> None:
         self.name = sort.removeprefix("-") or BY_INDEX
+        self.wanted_names = (self.name, plain_name(self.name))
         self.names: dict[str, None] = {}  #: the names of the values that the tasks have reported
         self.total = 0
         self.notes: list[str] = []
@@ -64,6 +69,7 @@ class Ranking:
         self._page = page
         self._with_all, self._one_per_job = with_all, one_per_job
         self._read_in_step = 0
+        self._noted_names = ""  #: those of the last task, which most others share
         self._entries: list[_Entry] = []  #: the tasks that may still end up on the page
         self._cutoff: tuple[int, float] | None = None  #: a task with a worse standing cannot reach the page
 
@@ -79,7 +85,7 @@ class Ranking:
             if isinstance(source, Job) and caller.may_read(source):
                 if self._with_all and not self._is_sorted:
                     yield from self._add_part_on_page(source)
-                elif self._with_all or source.done.has_values or job in api.state.samples:
+                elif self._with_all or job in api.state.samples or has_stored_values(source):
                     yield from self._add_tasks(job, source, source.first, task_results(source, api.state))
             elif isinstance(source, JobResults) and caller.is_reader(source.user, source.submitted_by, source.readers):
                 try:
@@ -98,7 +104,8 @@ class Ranking:
         state, total = self._api.state, self.total + job.total
         part = slice(max(0, self._page.start - self.total), min(job.total, max(0, self._page.stop - self.total)))
         for batch in batches(last_values(state, job)):
-            self._note_names(dict.fromkeys(name for _, values in batch for name, _ in values))
+            for _, values in batch:
+                self._note_names(values)
             yield
         self.total += part.start
         yield from self._add_tasks(job.id, job, job.first + part.start, task_results(job, state, part))
@@ -114,28 +121,31 @@ class Ranking:
         name, descending, best = self.name, self._descending, None
         for batch in results:
             for index, result in enumerate(batch, first):
-                values = result.values
-                if not (values or self._with_all):
+                if not (result.values or self._with_all):
                     continue
-                if not values.keys() <= self.names.keys():
-                    self._note_names(values)
+                self._note_names(result.values)
+                values = picked(result.values, name)
                 place = standing(index, result.state, values, name, descending=descending)
                 if not self._one_per_job:
                     self._offer(place, job, index, result, source)
                 elif name in values and (best is None or place < best[0]):
                     best = place, job, index, result, source
             first += len(batch)
-            self._read_in_step += len(batch)
+            self._read_in_step += len(batch) * (1 + len(self.names) // 50)
             if self._read_in_step >= _TASKS_IN_STEP:
                 self._read_in_step = 0
                 yield
         if best is not None:
             self._offer(*best)
 
-    def _note_names(self, names: Iterable[str]) -> None:
-        """Collects the names of the values that tasks have reported: up to _MAX_NAMES, and always the one sorted by."""
-        for name in names:
-            if len(self.names) < _MAX_NAMES or name == self.name:
+    def _note_names(self, values: LastValues) -> None:
+        """Collects the names that tasks have reported: as many as one task may have, and always the one sorted by."""
+        if isinstance(values, PackedValues):
+            if values.names == self._noted_names:
+                return
+            self._noted_names = values.names
+        for name in names_in(values):
+            if len(self.names) < MAX_NAMES + len(AXES) or name in self.wanted_names:
                 self.names[name] = None
 
     def _offer(
@@ -158,8 +168,18 @@ class Ranking:
                     del entries[page.stop :]
                     self._cutoff = entries[-1].standing
 
-    async def rows(self) -> list[RankedTask]:
-        """Returns the page, with arguments and parameters. Adds to `notes` if some of those are unknown."""
+    def choices(self) -> str:
+        """Returns for an error message what these tasks can be sorted by."""
+        names = list(self.names)
+        more = f" and {len(names) - _NAMES_IN_ERROR:,} more" if len(names) > _NAMES_IN_ERROR else ""
+        listed = f"a reported name ({', '.join(names[:_NAMES_IN_ERROR]) or 'there is none'}{more})"
+        return f"{listed}, which may follow min: or max:; with a minus before it for descending order"
+
+    async def rows(self, also: str = "", most_values: float = inf) -> list[RankedTask]:
+        """Returns the page, with arguments and parameters. Adds to `notes` if some of those are unknown.
+
+        The rows have the value `also`, such as `min:loss`, too. They end once they have `most_values` values.
+        """
         reader, slices, rows, unknown = ArgumentReader(self._api.services.blobs, _PATIENCE_S), Slices(), [], []
         cut: list[str] = []
         for entry in sorted(self._entries)[self._page] if self._is_sorted else self._entries:
@@ -170,7 +190,9 @@ class Ranking:
                 unknown.append(f"{entry.job}.{entry.task}")
             elif argument.endswith("…"):
                 cut.append(f"{entry.job}.{entry.task}")
-            rows.append(self._row(entry, argument))
+            rows.append(self._row(entry, argument, also))
+            if (most_values := most_values - len(rows[-1].progress.values)) <= 0:
+                break
             await slices.pause_if_due()
         if unknown:
             self.notes.append(f"some arguments were not kept or cannot be read now, such as that of task {unknown[0]}")
@@ -178,7 +200,7 @@ class Ranking:
             self.notes.append(f"long arguments are cut, so parameters may be missing, such as those of task {cut[0]}")
         return rows
 
-    def _row(self, entry: _Entry, argument: str | None) -> RankedTask:
+    def _row(self, entry: _Entry, argument: str | None, also: str) -> RankedTask:
         """Returns the row of a ranked task, with the parameters that are parsed from its `argument`."""
         _, job, index, result, source = entry
         ends_at = None
@@ -195,13 +217,14 @@ class Ranking:
             argument = f"index {result.array_index}"
             parameters = {"array_index": str(result.array_index), **parameters}
         is_done = result.values and result.state == "succeeded"
+        values = dict(result.values) | picked(result.values, self.name) | picked(result.values, also)
         return RankedTask(
             task=f"{job}.{index}",
             index=index,
             state=result.state,
             host=result.host,
             argument=argument or "",
-            progress=Progress(1.0 if is_done else fraction_of(tuple(result.values.items())), ends_at, result.values),
+            progress=Progress(1.0 if is_done else fraction_of(result.values), ends_at, values),
             attempt=result.attempt,
             started_at=result.started_at,
             finished_at=result.finished_at,
@@ -210,7 +233,7 @@ class Ranking:
             name=name,
             archived=isinstance(source, JobResults),
             parameters=parameters,
-            caveat=caveat_of(result.state, result.values, self.name),
+            caveat=caveat_of(result.state, values, self.name),
         )
 
 
@@ -255,15 +278,16 @@ def _job_ids(text: str) -> list[int]:
     return sorted(set(ids))
 
 
-async def ranked_page(api: Api, request: web.Request, jobs: Sequence[int], page: slice) -> RankedTasks:
+async def ranked_page(
+    api: Api, request: web.Request, jobs: Sequence[int], page: slice, most_values: float = inf
+) -> RankedTasks:
     """Returns the page for the `sort` and `all` of a request. Errors: those of `Ranking.read`, Problem bad_field."""
     sort = text_of(request.query, "sort", is_name=False)
     ranking = Ranking(api, sort, page, with_all=query_flag(request, "all"))
     await ranking.read(jobs)
-    allowed = (BY_INDEX, *ranking.names)
-    if ranking.names and ranking.name not in allowed:
-        raise bad_field("sort", sort, f"{', '.join(allowed)}; with a minus before it for descending order")
-    rows = await ranking.rows()
+    if ranking.names and ranking.name != BY_INDEX and not ranking.names.keys() & ranking.wanted_names:
+        raise bad_field("sort", sort, f"{BY_INDEX}, or {ranking.choices()}")
+    rows = await ranking.rows(text_of(request.query, "also", is_name=False), most_values)
     return RankedTasks(list(ranking.names), ranking.total, page.start, rows, ranking.notes)
 
 
@@ -271,10 +295,11 @@ async def rank(api: Api, request: web.Request) -> web.StreamResponse:
     """Ranks the tasks of several jobs in one table."""
     offset = query_integer(request, "offset", 0)
     page = slice(offset, offset + query_integer(request, "limit", 50, least=1, most=MAX_RANKED_ROWS))
-    return api.reply(request, await ranked_page(api, request, _job_ids(request.query.get("jobs", "")), page))
+    jobs = _job_ids(request.query.get("jobs", ""))
+    return api.reply(request, await ranked_page(api, request, jobs, page, _MOST_VALUES))
 
 
 ROUTES = (
     Route("GET", "/v1/ranking", Permission.OUTPUT, rank, Mode.READ, "Rank the tasks of jobs by a reported value",
-          query=PAGE_QUERY | {"jobs", "sort", "all"}, returns=RankedTasks),
+          query=PAGE_QUERY | {"jobs", "sort", "all", "also"}, returns=RankedTasks),
 )  # fmt: skip

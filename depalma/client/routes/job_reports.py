@@ -118,9 +118,9 @@ def progress_page(job_id: int, sort: str | None, limit: int) -> ApiCall[SweepJso
     return get(_path(job_id, "progress"), {"sort": sort, "limit": limit})
 
 
-def curves(job_id: int, indices: tuple[int, ...]) -> ApiCall[JobCurvesJson]:
+def curves(job_id: int, indices: tuple[int, ...], name: str = "") -> ApiCall[JobCurvesJson]:
     """Returns what tasks have reported and used over time. Without indices, the master chooses the tasks."""
-    return get(_path(job_id, "curves"), {"tasks": ",".join(map(str, indices)) or None})
+    return get(_path(job_id, "curves"), {"tasks": ",".join(map(str, indices)) or None, "name": name or None})
 
 
 def ranking_page(query: Mapping[str, object], *, extra_time_s: float) -> ApiCall[RankedTasksJson]:

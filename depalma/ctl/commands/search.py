@@ -37,8 +37,8 @@ HOST = click.option("--host", metavar="HOST", help="List only jobs that run on t
 SORT = click.option(
     "--sort",
     metavar="[-]FIELD",
-    help="Sort by id, name, user, state, priority, tasks, started, finished, or a reported number such as loss. "
-    "A minus reverses the order.",
+    help="Sort by id, name, user, state, priority, tasks, started, finished, or a reported number such as loss, "
+    "min:loss or max:acc. A minus reverses the order.",
 )
 DO = click.option(
     "--do",

@@ -98,7 +98,7 @@ class _Targets(ids.TargetType):
 @click.option(
     "--sort",
     metavar="[-]NAME",
-    help="Rank the tasks of these jobs by a reported number. A minus reverses it.",
+    help="Rank the tasks of these jobs by a reported number: loss, min:loss or max:acc. A minus reverses it.",
 )
 @click.option("--limit", type=Whole(1), metavar="N", help="Print at most N rows (default: 20).")
 @click.option(

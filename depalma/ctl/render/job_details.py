@@ -32,6 +32,9 @@ _TEXT_OF: dict[str, Callable[[Any], str]] = {
     "counts": lambda counts: listed(f"{name}={number}" for name, number in counts.items()),
 }  # fmt: skip
 
+#: The line of reported numbers names so many. `-o json` has all.
+_LISTED_NAMES = 50
+
 
 def command_to_paste(job: JobViewJson) -> str:
     """Returns the command on one line. A word or line with control characters is written as `$'…'`."""
@@ -197,14 +200,16 @@ def progress_lines(view: JobOrTask) -> Lines:
 
 def reported_numbers(view: JobOrTask) -> str:
     """Returns `loss=0.31, epoch=4`."""
-    return listed(f"{name}={reported_number(name, view)}" for name in reported_values(view))
+    return listed((f"{name}={_figure(value)}" for name, value in reported_values(view).items()), limit=_LISTED_NAMES)
 
 
 def reported_number(name: str, view: JobOrTask) -> str | None:
     """Returns the last value of one number, or None if the task has not reported it."""
-    if name not in reported_values(view):
-        return None
-    value = reported_values(view)[name]
+    values = (view.get("progress") or {}).get("values") or {}
+    return _figure(values[name]) if name in values else None
+
+
+def _figure(value: float | None) -> str:
     if value is None:  # JSON has neither NaN nor infinity
         return "nan"
     return f"{value:.0f}" if value == int(value) and abs(value) < 1e12 else f"{value:.5g}"

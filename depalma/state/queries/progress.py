@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from depalma.model.progress import PROGRESS, CurrentGpuUse, CurrentUse, LastValues, Progress, TaskSample
+from depalma.model.progress import PROGRESS, CurrentGpuUse, CurrentUse, Progress, TaskSample
+from depalma.model.reported_values import LastValues, picked
 from depalma.model.task_warnings import WarnedTask, most_varied
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
@@ -24,7 +25,7 @@ def _is_live(job: Job, sample: TaskSample) -> bool:
 
 def fraction_of(values: LastValues) -> float | None:
     """Returns the progress among reported values, within 0 and 1."""
-    fraction = dict(values).get(PROGRESS)
+    fraction = picked(values, PROGRESS).get(PROGRESS)
     return None if fraction is None else min(1.0, max(0.0, fraction))
 
 
@@ -38,6 +39,22 @@ def task_progress(state: ClusterState, job: Job, index: int) -> Progress | None:
         return None
     fraction = 1.0 if record.state == "succeeded" else fraction_of(record.values)
     return Progress(fraction, None, dict(record.values))
+
+
+def task_values(state: ClusterState | None, job: Job, index: int) -> LastValues:
+    """Returns the values of the last attempt of a task that has any. Without `state`, running ones do not count."""
+    if index in job.running:
+        sample = state.samples.get(job.id, {}).get(index) if state is not None else None
+        values = sample.values if sample is not None and _is_live(job, sample) else ()
+    else:
+        values = record.values if job.done.has_values and (record := job.outcome(index)) else ()
+    history = job.histories.get(index - job.first)
+    return values or (history.values if history else ())
+
+
+def has_stored_values(job: Job) -> bool:
+    """Returns whether some attempt of the job has ended with reported values."""
+    return job.done.has_values or any(history.values for history in job.histories.values())
 
 
 def job_progress(state: ClusterState, job: Job) -> Progress | None:

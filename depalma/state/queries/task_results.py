@@ -6,25 +6,33 @@ from collections.abc import Iterator
 
 from msgspec import Struct
 
+from depalma.model.reported_values import LastValues, size_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queries.progress import task_progress
+from depalma.state.queries.progress import has_stored_values, task_values
 from depalma.state.steps import BATCH
 
 _ALL = slice(None)
+#: A batch ends early when its values have so many bytes.
+_BATCH_BYTES = 256 * 1024
 
 
 class TaskResult(Struct, array_like=True, omit_defaults=True, gc=False):
-    """A task with its last values. The archive stores this, so new fields go at the end, with a default."""
+    """A task with its reported values. The archive stores this, so new fields go at the end, with a default."""
 
     state: str
     argument: str | None = ""  #: None = it had one, which was not read or not kept
     array_index: int | None = None
-    values: dict[str, float | None] = {}
+    old_values: dict[str, float | None] = {}  #: the last values, as they were stored before 0.7
     host: str = ""
     attempt: int = 0
     started_at: float | None = None
     finished_at: float | None = None
+    values: LastValues = ()
+
+    def __post_init__(self) -> None:
+        if self.old_values:
+            self.values, self.old_values = tuple(self.old_values.items()), {}
 
 
 def task_results(job: Job, state: ClusterState | None = None, part: slice = _ALL) -> Iterator[list[TaskResult]]:
@@ -32,23 +40,30 @@ def task_results(job: Job, state: ClusterState | None = None, part: slice = _ALL
 
     Without a `state` they are for the archive, where a job that has reported nothing does not repeat hosts and times.
     """
-    indices = range(job.first, job.first + job.total)[part]
-    for start in range(0, len(indices), BATCH):
-        yield [_task_result(state, job, index) for index in indices[start : start + BATCH]]
+    is_long = state is not None or has_stored_values(job)
+    batch, size_bytes = [], 0
+    for index in range(job.first, job.first + job.total)[part]:
+        batch.append(_task_result(state, job, index, is_long=is_long))
+        size_bytes += size_of(batch[-1].values)
+        if len(batch) == BATCH or size_bytes > _BATCH_BYTES:
+            yield batch
+            batch, size_bytes = [], 0
+    if batch:
+        yield batch
 
 
-def _task_result(state: ClusterState | None, job: Job, index: int) -> TaskResult:
-    """Returns one task's state and last reported values. Without `state` it is the shorter form for the archive."""
+def _task_result(state: ClusterState | None, job: Job, index: int, *, is_long: bool) -> TaskResult:
+    """Returns one task's state, and with `is_long`, also its values, its host and its times."""
     result = TaskResult(job.state_of(index), None if job.chunks else "")
     result.array_index = job.array_index(index)
+    if not is_long:
+        return result
+    result.values = task_values(state, job, index)
     if state is not None and (attempt := job.running.get(index)):
         if result.state == "running" and state.hosts[attempt.host].suspends(restartable=job.spec.restartable):
             result.state = "suspended"
-        progress = task_progress(state, job, index)
-        result.values = progress.values if progress else {}
         result.host, result.attempt, result.started_at = attempt.host, attempt.number, attempt.started_at
-    elif (state is not None or job.done.has_values) and (ended := job.outcome(index)):
-        result.values = dict(ended.values)
+    elif ended := job.outcome(index):
         result.host, result.attempt = ended.host, ended.attempt
         result.started_at, result.finished_at = ended.started_at, ended.finished_at
     return result

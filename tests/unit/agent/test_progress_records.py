@@ -11,9 +11,10 @@ import pytest
 
 import depalma
 from depalma.agent.progress import files
-from depalma.agent.progress.record import MAX_NAMES, AttemptRecord
+from depalma.agent.progress.record import AttemptRecord
 from depalma.client import reporting
-from depalma.model.progress import MAX_POINTS
+from depalma.model.progress import FURTHER_POINTS, MAIN_CURVES, MAX_POINTS
+from depalma.model.reported_values import MAX_NAMES, LastValues, extremes_of, handed_on, picked
 
 
 @pytest.fixture
@@ -25,7 +26,8 @@ def lines_file(tmp_path, monkeypatch):
 
 
 def take(path, record):
-    record.take(files.read_lines(path, record), 1.0, 1.0)
+    while lines := files.read_lines(path, record):
+        record.take(lines, 1.0, 1.0)
     return record.values
 
 
@@ -69,14 +71,79 @@ def test_a_record_of_release_0_4_is_continued():
 
 
 def test_bad_arguments_are_named_even_outside_a_task():
-    with pytest.raises(TypeError, match="phase=str"):
-        depalma.report(loss=1, phase="train")
-    with pytest.raises(ValueError, match="'a b'"):
-        depalma.report(**{"a b": 1})
+    with pytest.warns(RuntimeWarning, match="phase=<str>, the name 3, the name 'a=b'"):
+        depalma.report({"loss": 1, "phase": "train", 3: 0.5, "a=b": 1, "later": None})
     with pytest.raises(TypeError, match="a dict or keywords"):
         depalma.report(0.5)
-    with pytest.raises(TypeError, match="name 3 must be a str"):
-        depalma.report({3: 0.5})
+
+
+def test_any_name_without_an_equals_sign_arrives_and_none_is_skipped(lines_file):
+    values = {"Validation Loss": 1, 'a 5" disk': 2, '"quoted"': 3, "iou[a, b];": 4, "tab\tand %s": 5, " ": 6, '"': 7}
+    depalma.report(values)
+    depalma.report({**values, "Validation Loss": None, "never": None})
+    record = AttemptRecord(0)
+    assert take(lines_file, record) == values
+    assert not record.problems
+
+
+@pytest.mark.parametrize("unusable", [{"phase": "train"}, {"a=1": 2}, {"x\ny": 2}, {"x" * 200: 2}, {"big": 10**400}])
+def test_what_cannot_be_recorded_gives_a_warning_and_the_rest_is_kept(lines_file, unusable):
+    depalma.report({"first": 1, **unusable, "last": 2})
+    record = AttemptRecord(0)
+    assert take(lines_file, record) == {"first": 1, "last": 2}
+    assert "cannot be read" in record.problems["word"]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [b"step=5, loss=0.31, acc=0.9", b"done: step=5,loss=0.31;acc=0.9,", b'step=5 "loss"=0.31 acc=.9 x=None'],
+)
+def test_commas_and_other_words_are_no_obstacle(line):
+    record = AttemptRecord(0)
+    record.take(line + b"\n", 1, 1)
+    assert (record.values, record.problems) == ({"step": 5, "loss": 0.31, "acc": 0.9}, {})
+
+
+@pytest.mark.parametrize("word", ["loss=0,31", "loss=93.5%", "loss=NA", "loss="])
+def test_an_unreadable_value_is_named_and_the_older_one_does_not_pass_for_the_last(word):
+    record = AttemptRecord(0)
+    record.take(f"loss=0.1\n{word} acc=1\n".encode(), 1, 1)
+    assert record.values == {"loss": None, "acc": 1}
+    assert f"`{word}` cannot be read" in record.problems["word"]
+    assert picked(record.last_values, "min:loss") == {"min:loss": 0.1}
+
+
+def test_the_lowest_and_highest_values_are_exact_however_many_lines_come_at_once(lines_file):
+    rng = random.Random(1)
+    losses = [rng.random() for _ in range(3000)]
+    lines_file.write_text("once=7\n" + "".join(f"loss={loss!r}{' ' * 1000}\n" for loss in [*losses, float("-inf")]))
+    record = AttemptRecord(0)
+    assert take(lines_file, record) == {"once": 7, "loss": None}
+    sent = msgspec.msgpack.decode(msgspec.msgpack.encode(record.last_values), type=LastValues)
+    assert extremes_of(sent) == {"once": (7, 7), "loss": (min(losses), max(losses))}
+    assert not record.problems
+
+
+def test_an_attempt_takes_over_the_extremes_of_all_before_it_and_the_last_values_of_its_checkpoint():
+    first = AttemptRecord(0)
+    first.take(b"loss=5 best=1\n", 1, 1)
+    of_checkpoint = first.last_values
+    first.take(b"loss=2 late=9\n", 2, 2)
+    second = AttemptRecord.beginning_with(handed_on(of_checkpoint, first.last_values), 0)
+    second.take(b"loss=3\n", 1, 1)
+    assert dict(second.last_values) == {"loss": 3, "best": 1}
+    assert extremes_of(second.last_values) == {"loss": (2, 5), "best": (1, 1), "late": (9, 9)}
+    assert picked(second.last_values, "late") == {}
+
+
+def test_many_names_are_kept_with_short_curves_and_the_first_beyond_the_limit_is_named():
+    record = AttemptRecord(0)
+    record.take(b" ".join(b"x%d=0" % number for number in range(MAX_NAMES + 2)) + b" step=0\n", 0, 0)
+    assert len(record.values) == MAX_NAMES + 1
+    assert record.problems["names"].startswith(f"'x{MAX_NAMES}' and later names were not recorded")
+    record.take(b"".join(b"x0=%d x99=%d\n" % (step, step) for step in range(200)), 200, 200)
+    assert len(record.series.only("x99").curves["x99"]) <= FURTHER_POINTS < len(record.series.curves["x0"])
+    assert len(record.series.only("").curves) == MAIN_CURVES + 1
 
 
 def test_a_full_disk_does_not_fail_the_task_and_the_agent_follows_no_link(lines_file):
@@ -97,8 +164,12 @@ def test_a_task_needs_only_the_standard_library(lines_file):
 def test_half_a_line_waits_for_its_rest_and_read_lines_free_the_disk(lines_file):
     record = AttemptRecord(0)
     with lines_file.open("ab", buffering=0) as file:
-        file.write(b"loss=0.123456789\n" * 1_100_000 + b"loss=1")
+        file.write((b"loss=0.123456789" + b" " * 1000 + b"\n") * 18_000 + b"loss=1")
         assert take(lines_file, record) == {"loss": 0.123456789}
+        assert "some values were skipped" in record.problems.pop("skipped")
+        assert not record.problems
+        files.read_lines(lines_file, record, has_ended=True)
+        assert "end each line with a newline" in record.problems["line"]
         file.write(b"5\n")
     assert take(lines_file, record) == {"loss": 15}
     files.free_read_lines(lines_file, record)
@@ -138,5 +209,5 @@ def test_any_bytes_give_a_bounded_record_that_can_be_sent(seed):
     for second in range(200):
         record.take(b"".join(rng.choices(pieces, k=200)), rng.uniform(0, 100), second)
         assert isfinite(record.total_s() or 0)
-    assert len(record.values) == MAX_NAMES + 1
+    assert dict(record.last_values) == record.values
     assert msgspec.json.decode(msgspec.json.encode(record), type=AttemptRecord) == record

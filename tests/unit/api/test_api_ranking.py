@@ -14,6 +14,7 @@ import msgspec
 import pytest
 
 from depalma import items
+from depalma.api.views import ranking
 from depalma.client.ranking import flat_table
 from depalma.config import Settings
 from depalma.jobarchive import record as records
@@ -22,6 +23,7 @@ from depalma.jobarchive.curve_collector import CurveCollector, CurveSource
 from depalma.model import Payload
 from depalma.model.progress import AttemptCurves
 from depalma.model.ranking import RankedTasks
+from depalma.model.reported_values import packed_values
 from depalma.state.steps import at_once
 from tests.support.maps import map_task
 from tests.support.seeds import SEED
@@ -126,7 +128,7 @@ async def test_only_readers_learn_values_and_their_names(bench: Bench, is_archiv
     for each in headers.values():
         await bench.get("/v1/ranking?jobs=1,2", 403, headers=each)
     assert (
-        "(nothing)" in (await bench.get("/v1/search/jobs?archive=1&sort=loss", 400, headers=headers["vic"]))["detail"]
+        "(there is none)" in (await bench.get("/v1/search/jobs?archive=1&sort=loss", 400, headers=headers["vic"]))["detail"]
     )
 
 
@@ -216,3 +218,24 @@ async def test_curves_are_copied_once_when_their_host_is_back(bench: Bench) -> N
     await collector.collect_new()
     assert answered == [(job, task, 1) for task in range(250)]
     assert (await bench.get("/v1/jobs/1/curves?tasks=249"))["tasks"][0]["curves"]["loss"][0][1] == 249
+
+
+async def test_the_best_value_ranks_live_and_archived_tasks_and_is_unknown_for_those_of_earlier_releases(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sweep(bench, good(0.0))
+    job = bench.submit(count=4)
+    for index, (last, extremes) in enumerate([(0.2, (0.2, 0.9)), (0.5, (0.1, 0.7)), (None, (0.15, 8.0)), (None, None)]):
+        bench.assign(job, index)
+        bench.finish(job, index, values=packed_values({"loss": last}, {"loss": extremes} if extremes else {}))
+    for _ in ("live", "archived"):
+        query = "jobs=1,2&sort=min:loss"
+        assert await ranked(bench, query) == ["2.1", "2.2", "2.0", "2.3", "1.0"]
+        assert await ranked(bench, query, "caveat") == ["", "", "", "nan", "missing"]
+        assert (await ranked(bench, query, "progress"))[0]["values"] == {"loss": 0.5, "min:loss": 0.1}
+        assert await ranked(bench, "jobs=2&sort=-max:loss") == ["2.2", "2.0", "2.1", "2.3"]
+        if job in bench.master.state.jobs:
+            await forget(bench, job)
+    monkeypatch.setattr(ranking, "_MOST_VALUES", 4)
+    rows = await ranked(bench, "jobs=2&also=max:loss", "progress")
+    assert [row["values"]["max:loss"] for row in rows] == [0.9, 0.7], "a page of many values ends early"

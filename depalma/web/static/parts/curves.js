@@ -19,7 +19,7 @@ const TASKS_IN_REQUEST = 10;
 export const jobOf = (task) => parseInt(task);
 
 /** The hosts are asked again only while one of a request's tasks may still change. */
-function curveRequests(rows) {
+function curveRequests(rows, name) {
   const requests = [];
   const sorted = rows.toSorted((one, other) => jobOf(one.task) - jobOf(other.task) || one.index - other.index);
   for (const [job, ofJob] of Map.groupBy(sorted, ({ task }) => jobOf(task)))
@@ -27,7 +27,7 @@ function curveRequests(rows) {
       const some = ofJob.splice(0, TASKS_IN_REQUEST);
       requests.push({
         route: `/v1/jobs/${job}/curves`,
-        query: { tasks: some.map(({ index }) => index).join() },
+        query: { tasks: some.map(({ index }) => index).join(), name },
         watched: some.some(({ state }) => !FINAL.includes(state)),
         version: some.map(({ attempt }) => attempt).join(),
       });
@@ -37,9 +37,12 @@ function curveRequests(rows) {
 
 const unanswered = (host) => `Host ${host} does not answer, so curves may be missing.`;
 
-/** Returns the curves of the `tasks` for rows `{task, index, state, attempt}`, and `notes` about what is missing. */
-export function useCurves(rows) {
-  const answers = useAnswers(curveRequests(rows));
+/**
+ * Returns the curves of the `tasks` for rows `{task, index, state, attempt}`, and `notes` about what is missing. They
+ * are those of the first names, or that of `name`.
+ */
+export function useCurves(rows, name) {
+  const answers = useAnswers(curveRequests(rows, name));
   // A task keeps its curves while it moves to another request, so that its line does not flicker.
   const last = useRef([]);
   const received = [...last.current, ...answers.flatMap(({ data }) => data?.tasks ?? [])];

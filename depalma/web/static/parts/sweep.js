@@ -1,4 +1,4 @@
-// The tasks of one or several jobs side by side: their curves, and a table of their parameters and last values.
+// The tasks of one or several jobs side by side: their curves, and a table of their parameters and values.
 
 import { useAnswers } from "../core/answers.js";
 import { count, figure, NOTHING, number, sum } from "../core/format.js";
@@ -15,8 +15,14 @@ import { offsetOf, Pager, Table } from "./table.js";
 
 /** Up to this many tasks are all drawn. The curves of one task can take 100 KB. */
 const DRAWN_TASKS = 50;
-/** The extremes are looked for in this many names, because the masters rank all tasks twice for each. */
-const SEARCHED_NAMES = 16;
+/** This many names get a column and a chart, as the hosts send their curves together. Any other does when it is sorted by. */
+const MAIN_NAMES = 16;
+/** What can stand before a name to sort by, and the order that puts the best first. */
+const WAYS = [
+  ["", "last value", ""],
+  ["min:", "lowest value", "min:"],
+  ["max:", "highest value", "-max:"],
+];
 
 /** Returns the request for ranked rows. One job has a route of its own. */
 function ranking(jobs, query) {
@@ -46,7 +52,7 @@ function useOtherRows(jobs, sort, total, names) {
   const limit = Math.ceil(DRAWN_TASKS / groups.length);
   const first = useAnswers(total > LOOKS ? groups.map((group) => ranking(group, { sort: isTooMany ? sort : null, limit })) : []);
   // The first and the last task of a grid differ in every parameter, so with them each parameter gets its column.
-  const orders = isTooMany ? ["index", ...names.slice(0, SEARCHED_NAMES)].flatMap((name) => [name, `-${name}`]) : [];
+  const orders = isTooMany ? ["index", ...names].flatMap((name) => [name, `-${name}`]) : [];
   const ends = useAnswers(orders.map((order) => ranking(jobs, { sort: order, all: 1, limit: 1 })));
   const answers = [...first, ...ends];
   return {
@@ -102,25 +108,44 @@ function valueColumn(name, isOnPhone) {
   return { title: name, sort: name, class: `figure ${width}`, cell };
 }
 
-/** A phone has room for one reported number, so the others have no heading there to sort by. */
-const SortMenu = ({ names, sortedBy }) => html`
-  <label class="row phone-only">
-    Sort by
-    <select value=${sortedBy} onChange=${({ target }) => setQuery({ sort: target.value, offset: null })}>
-      <option value="index">Task</option>
-      ${names.map((name) => html`<option value=${name}>${name}</option>`)}
-    </select>
-  </label>
-`;
+/** Offers every name, also those without a heading to sort by, and its last, lowest or highest value. */
+function SortMenu({ names, name, way, children }) {
+  const choose = (name, way) => {
+    const order = name === "index" ? "" : WAYS.find(([prefix]) => prefix === way)[2];
+    setQuery({ sort: order + name, offset: null });
+  };
+  return html`
+    <div class="row">
+      <label class="row">
+        Sort by
+        <select value=${name} onChange=${({ target }) => choose(target.value, way)}>
+          <option value="index">Task</option>
+          ${names.map((each) => html`<option value=${each}>${each}</option>`)}
+        </select>
+      </label>
+      ${name !== "index" &&
+      html`
+        <select aria-label="Which value" value=${way} onChange=${({ target }) => choose(name, target.value)}>
+          ${WAYS.map(([prefix, text]) => html`<option value=${prefix}>${text}</option>`)}
+        </select>
+      `}
+      <small>${children}</small>
+    </div>
+  `;
+}
 
 function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] } }) {
   const [lit, light] = useState(null);
   const sortedBy = sort.replace(/^-/, "");
-  const names = reported.toSorted((one, other) => AXIS_NAMES.includes(one) - AXIS_NAMES.includes(other));
-  const others = useOtherRows(jobs, sort, total, names.filter((name) => !AXIS_NAMES.includes(name)));
+  const sortedName = reported.includes(sortedBy) ? sortedBy : sortedBy.replace(/^(min|max):/, "");
+  const [scores, axes] = [false, true].map((isAxis) => reported.filter((name) => AXIS_NAMES.includes(name) === isAxis));
+  const further = scores.indexOf(sortedName) >= MAIN_NAMES ? sortedName : null;
+  const charted = further ? [further] : scores.slice(0, MAIN_NAMES);
+  const names = [...(sortedBy === sortedName ? [] : [sortedBy]), ...charted, ...axes];
+  const others = useOtherRows(jobs, sort, total, charted);
   const rows = tasks.map((row) => ({ ...row, id: row.task }));
   const drawn = new Map([...others.rows, ...rows].map((row) => [row.task, row]));
-  const curves = useCurves([...drawn.values()]);
+  const curves = useCurves([...drawn.values()], further);
   const parameters = differingParameters([...drawn.values()]);
   // The colour does not follow the row's place, because a task should keep it when it overtakes another.
   const byIndex = rows.toSorted((one, other) => one.index - other.index).map(({ task }) => task);
@@ -151,7 +176,13 @@ function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] }
       lit=${byIndex.includes(lit) ? lit : null}
     />
     <${Notes} notes=${[...new Set([...notes, ...others.notes, ...curves.notes])]} />
-    <${SortMenu} names=${names} sortedBy=${sortedBy} />
+    ${reported.length > 0 &&
+    html`
+      <${SortMenu} names=${[...scores, ...axes]} name=${sortedName} way=${sortedBy.slice(0, -sortedName.length)}>
+        ${scores.length > charted.length &&
+        `This shows ${number(charted.length)} of ${count(scores.length, "name")}. Sort by another to see it.`}
+      <//>
+    `}
     <div class="sweep">
       <${Table} label="Tasks" columns=${columns} rows=${rows} rowKey="id" sort=${sort} onPoint=${(row) => light(row?.id)} />
     </div>
