@@ -31,6 +31,8 @@ FETCH_S = 600.0
 _FETCH_AGAIN_S = 30.0
 #: Rows get their time from the leader's clock, and are written a little later.
 _OVERLAP_S = 60.0
+#: Masters hear from each other every second.
+_SILENT_S = 5.0
 
 
 class RowsRequest(Struct, frozen=True, forbid_unknown_fields=True):
@@ -75,6 +77,7 @@ class ClusterHistory:
         self._recorder = HistoryRecorder(state(), HistoryRows(), wall())
         self._term: tuple[int, str, float, float] | None = None  #: number, leader, first and last seen
         self._snapshot: tuple[int, int] | None = None
+        self._silent: set[str] = set()  #: the other masters that are out of reach
         self._writing = asyncio.Lock()
         self._rows_lost = False
 
@@ -147,6 +150,7 @@ class ClusterHistory:
                 known = replica.term, leader, now, now
                 self._missed.set()
             self._term = (*known[:3], max(known[3], now - replica.contacts().get(leader, 0.0)))
+        self._note_silent_masters()
         if (snapshot := replica.newest_snapshot) and snapshot != self._snapshot:
             self._snapshot = snapshot
             self._mark("master.snapshot", f"saved a snapshot up to entry {snapshot[0]:,} ({snapshot[1]:,} bytes)")
@@ -164,9 +168,23 @@ class ClusterHistory:
             since = rows.until
         return False
 
-    def _mark(self, kind: str, text: str) -> None:
-        """Records an event of this master itself, such as its start, on the history's timeline."""
-        self._recorder.rows.marks.append((self._wall(), kind, self._master_id, f"master {self._master_id} {text}"))
+    def _note_silent_masters(self) -> None:
+        """Marks when another master goes out of reach, and when it is back. Only the leader records that."""
+        contacts = self._replica.contacts()
+        silent = {peer for peer, silent_s in contacts.items() if silent_s > _SILENT_S}
+        if self._replica.leader_id is None or 2 * len(silent) > len(contacts):
+            return  # Without a majority, it is this master that is cut off or has stalled.
+        if self._replica.leader_id == self._master_id:
+            for peer in sorted(silent - self._silent):
+                self._mark("master.lost", "went out of reach", peer, ago_s=contacts[peer])
+            for peer in sorted((self._silent - silent) & contacts.keys()):
+                self._mark("master.recovered", "is within reach again", peer)
+        self._silent = silent
+
+    def _mark(self, kind: str, text: str, master: str = "", ago_s: float = 0.0) -> None:
+        """Records an event of a master, by default of this one, on the history's timeline."""
+        master = master or self._master_id
+        self._recorder.rows.marks.append((self._wall() - ago_s, kind, master, f"master {master} {text}"))
 
     def _begin_again(self) -> None:
         """Starts a new recorder, which records all hosts anew, and has the other masters asked for missed rows.

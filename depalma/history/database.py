@@ -132,6 +132,13 @@ class HistoryDatabase(Connection):
                 columns[number][place] = total if number >= 4 else round(total / seconds, 1)
         return columns
 
+    def peaks(self, since: int, until: float) -> dict[str, float]:
+        """Returns the most running tasks, queued tasks and hosts that are up in any sample within a period."""
+        names = "running", "queued", "hosts_up"
+        highest = ", ".join(f"max(({name} + seconds - 1) / seconds)" for name in names)
+        [row] = self._all(f"SELECT {highest} FROM {_SAMPLES} at >= ? AND at + step <= ?", since, until)
+        return {name: peak or 0 for name, peak in zip(names, row, strict=True)}
+
     def marks(
         self, since: float, until: float, limit: int, host: str = "", kind: str = "", without: str = ""
     ) -> list[Mark]:

@@ -82,3 +82,45 @@ def test_a_sweep_is_ranked_by_the_best_value_of_any_name(page: Page, lab: Lab, t
     page.set_viewport_size(PHONE)
     assert sticks_out(page) == []
     page.set_viewport_size(DESK)
+
+
+def test_values_and_parameters_are_shown_with_what_tells_them_apart(page: Page, lab: Lab) -> None:
+    losses = ["0.0001226", "0.00012341", "0.000123412", "0.99995", "1234.5", "1234.54"]
+    paths = [f"/data/experiments/segmentation/cityscapes/preprocessed/fold-{fold}" for fold in range(len(losses))]
+    job = run(lab, f"map ': --data {{2}}; echo loss={{1}} >&3' ::: {' '.join(losses)} :::+ {' '.join(paths)}")
+    visit(page, f"/jobs/{job}?sort=loss")
+
+    shown = ["1.226e-4", "1.2341e-4", "1.23412e-4", "0.99995", "1,234.5", "1,234.54"]
+    expect(page.locator(".sweep td.figure[data-title=loss]")).to_have_text(shown)
+    cells = page.locator(".sweep [data-title=data]")
+    expect(cells).to_have_text(paths)
+    assert cells.evaluate_all("(cells) => cells.every((cell) => cell.scrollWidth <= cell.clientWidth)")
+    assert [line.split()[-1] for line in ctl(lab, f"show {job} --sort loss").splitlines()[1:]] == losses
+    page.set_viewport_size(PHONE)
+    assert sticks_out(page) == []
+    page.set_viewport_size(DESK)
+
+
+def differences(page: Page, *jobs: int) -> list[list[str]]:
+    visit(page, "/jobs")
+    visit(page, f"/jobs/compare?jobs={','.join(map(str, jobs))}")
+    page.locator(".differences").wait_for()
+    rows = page.locator(".differences tbody tr").all()
+    return [[" ".join(cell.split()) for cell in row.locator("td").all_inner_texts()] for row in rows]
+
+
+def test_jobs_are_compared_by_their_exact_settings(page: Page, lab: Lab) -> None:
+    one, other, same = (
+        run(lab, f"submit --memory {memory} --timeout {limit} true")
+        for memory, limit in (("1030M", "1h"), ("1070M", "2h"), ("1030M", "1h"))
+    )
+    assert differences(page, one, other) == [["Memory", "1030M", "1070M"], ["Time limit", "1h", "2h"]]
+    assert differences(page, one, same) == []
+
+
+def test_sweeps_differ_if_they_pair_or_fill_their_ranges_differently(page: Page, lab: Lab) -> None:
+    one, other = (run(lab, f"map true --lr {{1}} --wd {{2}} ::: 1 2 :::+ {decays}") for decays in ("3 4", "4 3"))
+    assert differences(page, one, other) == [["Combinations", "lr=1 wd=3 lr=2 wd=4", "lr=1 wd=4 lr=2 wd=3"]]
+
+    one, other = (run(lab, f"map true --lr {{}} ::: 1 2 3 4 {rate} 7 8 9 10") for rate in (5, 6))
+    assert differences(page, one, other) == [["lr", *(f"1 … 10 (9 values), among them {rate}" for rate in (5, 6))]]

@@ -15,6 +15,7 @@ from depalma.api.schemas import Health, MasterStatus, Overview, RatesView
 from depalma.leader.known_masters import known_masters
 from depalma.model import MasterAddress, MasterView
 from depalma.state.queries.events import events_after, newest
+from depalma.state.queries.slots import slots_and_use
 
 #: A master with more committed entries than this still to apply is not ready.
 READY_BACKLOG = 1000
@@ -70,6 +71,7 @@ async def overview(api: Api, request: web.Request) -> web.StreamResponse:
     state = api.state
     await api.totals.refresh(state)
     latest = newest(state)
+    slots, used_slots = slots_and_use(state)
     return api.reply(
         request,
         Overview(
@@ -83,6 +85,8 @@ async def overview(api: Api, request: web.Request) -> web.StreamResponse:
             jobs=dict(api.totals.jobs),
             rates=RatesView(services.rates.finished_per_s(), services.rates.submitted_per_s()),
             events=events_after(state, max(0, latest - 20), 20),
+            slots=slots,
+            used_slots=used_slots,
         ),
     )
 

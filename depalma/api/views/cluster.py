@@ -23,10 +23,12 @@ from depalma.model.cluster_views import HostMap, HostRow, HostsFound, HostTask, 
 from depalma.state.hosts import Host
 from depalma.state.queries.job_matches import JobSearch, count_by_state, first_jobs
 from depalma.state.queries.obstacles import public_reason
+from depalma.state.queries.slots import slots_and_use
 from depalma.state.task_states import WAITING_WORDS
 
 _FEW = 8
 _MAX_TASKS = 200
+_BEGUN = ("running", "suspended")
 _TROUBLE = frozenset({"suspect", "lost", "lagging", "kicked", "down"})
 
 
@@ -71,14 +73,18 @@ async def summary(api: Api, request: web.Request) -> web.StreamResponse:
     services, state = api.services, api.state
     tasks = await services.history.task_counts()
     jobs = (await request.app[CACHES].matches(state, JobSearch(sort="finished"))).keys.items()
+    # A job waits as long as one of its tasks does, also while others run.
+    begun = [key for word, keys in jobs if word in _BEGUN for key in keys]
+    partly = sorted(key for key in begun if (job := state.jobs.get(key[1])) and job.queued)
+    with_waiting = [*((word, keys) for word, keys in jobs if word in WAITING_WORDS), ("partly", partly)]
     running, waiting, failed = (
-        job_rows(api, first_jobs(jobs, states, _FEW, descending=True))
-        for states in (("running", "suspended"), WAITING_WORDS, ("failed", "timed_out", "lost"))
+        job_rows(api, first_jobs(keys, states, _FEW, descending=True))
+        for keys, states in ((jobs, _BEGUN), (with_waiting, ()), (jobs, ("failed", "timed_out", "lost")))
     )
     hosts = state.hosts.values()
     words = [host.shown_state for host in hosts]
     troubled = [host for host, word in zip(hosts, words, strict=True) if word in _TROUBLE]
-    slots = [(host.slots, host.used) for host in hosts if host.state == "up"]
+    slots, used_slots = slots_and_use(state)
     answer = Summary(
         cluster=services.config.cluster,
         leader=services.replica.leader_id or "",
@@ -86,12 +92,13 @@ async def summary(api: Api, request: web.Request) -> web.StreamResponse:
         jobs=count_by_state(jobs),
         tasks=tasks,
         hosts=dict(Counter(words).items()),
-        slots=sum([has for has, _ in slots]),
-        used_slots=sum([used if used < has else has for has, used in slots]),
+        slots=slots,
+        used_slots=used_slots,
         finished_per_s=services.rates.finished_per_s(),
         submitted_per_s=services.rates.submitted_per_s(),
         running=running,
         waiting=waiting,
+        waiting_jobs=sum(len(keys) for _, keys in with_waiting),
         failed=failed,
         troubled=[_row(api, host) for host in nlargest(_FEW, troubled, key=lambda host: host.shown_since)],
         code_index=state.code_index,

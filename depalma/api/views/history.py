@@ -36,9 +36,10 @@ from depalma.state.printable_text import moment as in_words
 from depalma.state.queries.job_statistics import ROWS, ran_at
 
 _MOST = 200
+_CLOCK_SKEW_S = 5.0
 _MAX_ARCHIVED_JOBS = 10_000
 #: When a period has more marks than are shown, these come first.
-_NOTABLE = ("host.lost", "cluster.", "code.added")
+_NOTABLE = ("host.lost", "master.lost", "cluster.", "code.added")
 _ROWS = BodyDecoder(RowsRequest)
 
 
@@ -99,15 +100,17 @@ async def bins(api: Api, request: web.Request) -> web.StreamResponse:
     first, term_now, history = int(since // step_s) * step_s, _term_now(api), api.services.history
 
     def look(database: HistoryDatabase) -> HistoryBins:
-        running, queued, slots, up, finished, failed = database.bins(first, step_s, ceil((until - first) / step_s))
+        count, oldest = ceil((until - first) / step_s), database.oldest(now())
+        running, queued, slots, up, finished, failed = database.bins(first, step_s, count)
         terms = [term for term in _terms(database, until, term_now) if term.until is None or term.until >= since]
         marks = dict.fromkeys(_elections(terms, since, until))
         for kind in (*_NOTABLE, ""):
             marks |= dict.fromkeys(database.marks(since, until, _MOST + 1, kind=kind))
         notes = [f"more happened than the {_MOST} marks shown" * (len(marks) > _MOST), history.problem]
         return HistoryBins(
-            oldest=database.oldest(now()), since=first, step_s=step_s, running=running, queued=queued, slots=slots,
+            oldest=oldest, since=first, step_s=step_s, running=running, queued=queued, slots=slots,
             hosts_up=up, finished=finished, failed=failed, leaders=terms[::-1],
+            peaks=database.peaks(first, first + count * step_s), exact_peaks=_finest_step_s(max(first, oldest)) == 1,
             marks=_newest_first(list(marks)[:_MOST])[::-1], notes=list(filter(None, notes)),
         )  # fmt: skip
 
@@ -145,6 +148,8 @@ async def moment(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows the cluster as it was at a moment."""
     at, host = min(now(), number_of(request.query, "at", LAST_MOMENT)), text_of(request.query, "host")
     ran, notes = await _ran(api, request, at)
+    if number_of(request.query, "at", at) > at + _CLOCK_SKEW_S:
+        notes.append("that moment is still to come; this is the present")
     on_hosts = Counter(task.host for tasks in ran.values() for task in tasks)
     ran = {job: [task for task in tasks if host in ("", task.host)] for job, tasks in ran.items()}
     jobs = [PastJob(job.id, job.spec.name, job.spec.user, len(tasks)) for job, tasks in ran.items() if tasks]

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from depalma.ctl.render import gpus
 from depalma.ctl.render.eta import progress_bar
+from depalma.ctl.render.telling_apart import figures
 from depalma.ctl.render.text_format import count, duration, listed, moment, size
 from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
 
@@ -200,19 +201,8 @@ def progress_lines(view: JobOrTask) -> Lines:
 
 def reported_numbers(view: JobOrTask) -> str:
     """Returns `loss=0.31, epoch=4`."""
-    return listed((f"{name}={_figure(value)}" for name, value in reported_values(view).items()), limit=_LISTED_NAMES)
-
-
-def reported_number(name: str, view: JobOrTask) -> str | None:
-    """Returns the last value of one number, or None if the task has not reported it."""
-    values = (view.get("progress") or {}).get("values") or {}
-    return _figure(values[name]) if name in values else None
-
-
-def _figure(value: float | None) -> str:
-    if value is None:  # JSON has neither NaN nor infinity
-        return "nan"
-    return f"{value:.0f}" if value == int(value) and abs(value) < 1e12 else f"{value:.5g}"
+    words = (f"{name}={figures([value])[value]}" for name, value in reported_values(view).items())
+    return listed(words, limit=_LISTED_NAMES)
 
 
 def reported_values(view: JobOrTask) -> dict[str, float | None]:

@@ -7,9 +7,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from depalma.ctl.render.eta import progress_bar
-from depalma.ctl.render.job_details import reported_number, reported_values
+from depalma.ctl.render.job_details import reported_values
 from depalma.ctl.render.job_table import running_time
 from depalma.ctl.render.output import Column
+from depalma.ctl.render.telling_apart import figures
 from depalma.ctl.render.text_format import ago, clean
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ def best_task_columns(tasks: Sequence[BestTask], name: str) -> list[Column[BestT
         Column("NAME", lambda task: task["name"], cut=True),
         Column("BEST", lambda task: task["task"], right=True),
         Column("STATE", lambda task: task["state"]),
-        reported_columns(tasks, first=name)[0] if name == "progress" and tasks else _value_column(name),
+        reported_columns(tasks, first=name)[0] if name == "progress" and tasks else _value_column(name, tasks),
         *with_parameters(tasks, []),
         Column("USER", lambda task: task["user"], optional=True),
         Column("SUBMITTED", lambda task: ago(task["submitted_at"]), optional=True),
@@ -86,13 +87,23 @@ def reported_columns(tasks: Sequence[TaskRow], first: str = "", *, step_last: bo
     """Returns a column for the progress, and one for each number that any of the tasks has reported."""
     names = list(dict.fromkeys(name for task in tasks for name in reported_values(task)))
     names.sort(key=lambda name: (name != first, step_last and name == "step"))
-    columns = [_value_column(name)._replace(optional=name != names[0]) for name in names]
+    columns = [_value_column(name, tasks)._replace(optional=name != names[0]) for name in names]
     has_fraction = any((task.get("progress") or {}).get("fraction") is not None for task in tasks)
     return [Column("PROGRESS", progress_bar, optional=bool(names)), *columns] if has_fraction else columns
 
 
-def _value_column(name: str) -> Column[TaskRow]:
-    return Column(clean(name).upper(), partial(reported_number, name), right=True)
+def _value_column(name: str, tasks: Sequence[TaskRow]) -> Column[TaskRow]:
+    """Returns the column of a reported number, with the digits that tell these tasks apart."""
+
+    def values_of(task: TaskRow) -> dict[str, float | None]:
+        return (task.get("progress") or {}).get("values") or {}
+
+    texts = figures(values_of(task).get(name) for task in tasks)
+
+    def cell(task: TaskRow) -> str | None:
+        return texts[values_of(task)[name]] if name in values_of(task) else None
+
+    return Column(clean(name).upper(), cell, right=True)
 
 
 def _parameter(name: str, task: TaskRow) -> object:

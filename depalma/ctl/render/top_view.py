@@ -305,9 +305,9 @@ def _master_line(master: MasterViewJson, width: int) -> Text:
 def _hosts(overview: OverviewJson) -> Section[HostViewJson]:
     hosts = sorted(overview["hosts"], key=lambda host: (host["state"] == "up", host["name"]))
     up = [host for host in hosts if host["state"] == "up"]
-    slots, used = sum(host["slots"] for host in up), sum(min(host["running"], host["slots"]) for host in up)
+    slots, used = overview["slots"], round(overview["used_slots"], 1)
     # A host in trouble stands first, so that it is seen even when not all fit.
-    return Section("HOSTS", hosts, _host_line, f"{len(up)} of {len(hosts)} up, {used}/{slots} slots busy")
+    return Section("HOSTS", hosts, _host_line, f"{len(up)} of {len(hosts)} up, {used:g}/{slots} slots busy")
 
 
 def _host_line(host: HostViewJson, width: int) -> Text:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from depalma.ctl.render.job_ending import ending
+from depalma.ctl.render.telling_apart import cut_apart, figures
 from depalma.ctl.render.text_format import ago, clean, count, duration, listed, size
 
 
@@ -63,3 +64,15 @@ def test_how_a_job_ended_is_said_once():
     }  # fmt: skip
     assert ending(view) == "job 3 cancelled after 2.0s: it had not started 1 s after its submission"
     assert ending({**view, "reason": "cancelled by ann"}) == "job 3 cancelled after 2.0s: cancelled by ann"
+
+
+def test_numbers_have_the_digits_that_tell_them_apart() -> None:
+    shown = ["0.000122601", "0.000122604", "0.3", "0.30000000000000004", "0.999996", "7", "12345.6", "1e+30"]
+    texts = figures([*map(float, shown), 0.123456789, None])
+    assert [texts[float(text)] for text in shown] == shown
+    assert (texts[0.123456789], texts[None]) == ("0.12346", "nan")
+
+
+def test_long_texts_are_not_cut_where_they_differ() -> None:
+    texts = ["/data/sets/a/fold-1", "/data/sets/b/the/last/fold-1", "/data/sets/b/the/last/fold-2", "other and long"]
+    assert cut_apart(texts, lambda text: text[:9]) == ["…ts/a/fol", "…ld-1", "…ld-2", "other and"]

@@ -50,6 +50,8 @@ def overview(hosts: int = 40, masters: int = 5, events: int = 20) -> dict[str, A
         "tasks": {"queued": 1234567, "running": 24, "assigned": 3, "succeeded": 99, "failed": 4, "lost": 1, "held": 2},
         "jobs": {"running": 2},
         "rates": {"finished_per_s": 1234.5, "submitted_per_s": 0.25},
+        "slots": 12,
+        "used_slots": 8,
         "events": [
             {
                 "index": n, "at": 1000.0 + n, "kind": "task.finished", "job": 42, "task": n, "host": "h1",

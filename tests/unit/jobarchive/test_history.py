@@ -72,6 +72,7 @@ def check(database: HistoryDatabase) -> None:
     assert database.terms(1e11, 9) == [(2, "m2", BEGIN + 65, BEGIN + 128), (1, "m1", BEGIN, BEGIN + 64)]
     assert database.bins(BEGIN, 64, 3)[1:3] == [[7, 7, None], [4, 0, None]]
     assert database.bins(BEGIN, 1024, 1)[2] == [2]
+    assert database.peaks(BEGIN, BEGIN + 1024) == {"running": 0, "queued": 7, "hosts_up": 1}
     assert [mark.text for mark in database.marks(0, 1e11, 9, "h1", "host.l")] == ["h1 was lost: silent"]
 
 

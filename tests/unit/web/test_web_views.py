@@ -161,6 +161,7 @@ async def test_the_summary_and_the_hosts(bench: Bench) -> None:
     run(bench, failed, 0, "failed")
     found = await bench.get("/v1/summary")
     assert [found[kind][0]["id"] for kind in ("running", "waiting", "failed")] == [running, waiting, failed]
+    assert (found["waiting_jobs"], [job["id"] for job in found["waiting"]]) == (2, [waiting, running])
     assert (found["tasks"], found["hosts"]) == ({"queued": 4, "running": 2}, {"up": 2, "lost": 1})
     assert (found["slots"], found["used_slots"], found["troubled"][0]["name"]) == (8, 2, "h2")
     assert (await bench.get("/v1/host-map"))["names"] == ["h1", "h2", "h10"]

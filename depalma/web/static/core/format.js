@@ -13,13 +13,29 @@ export const sum = (values) => values.reduce((total, value) => total + value, 0)
 /** Begins a sentence with a capital, unless it begins with a name such as `h1` or `memory_bytes`. */
 export const capital = (text) => text.replace(/^[a-z](?=[a-z]*([ ,:;]|$))/, (letter) => letter.toUpperCase());
 
-/** Returns a number that a task has reported, which may have any magnitude. The API has null for NaN and infinity. */
-export function figure(value) {
-  if (value == null) return "NaN";
-  const magnitude = Math.abs(value);
-  if (magnitude >= 1e9 || (value && magnitude < 1e-3)) return Number(value.toPrecision(3)).toExponential();
-  return magnitude >= 1000 ? number(value) : String(Number(value.toPrecision(4)));
+const SIGNIFICANT = new Intl.NumberFormat("en", { maximumSignificantDigits: 17 });
+
+/**
+ * Returns a function that shows a reported number with four digits, or as many as tell it from the other `values`. No
+ * fraction looks like a whole number. The API has null for NaN and infinity.
+ */
+export function figures(values) {
+  const rising = [...new Set(values)].filter((value) => value != null).sort((one, other) => one - other);
+  const neighbours = new Map(rising.map((value, place) => [value, rising.slice(Math.max(0, place - 1), place + 2)]));
+  return (value) => {
+    if (value == null) return "NaN";
+    const magnitude = Math.abs(value);
+    const hasExponent = magnitude >= 1e9 || (value && magnitude < 1e-3);
+    const others = [...(neighbours.get(value) ?? []), hasExponent ? value : Math.round(value)].filter((one) => one !== value);
+    let digits = hasExponent ? 4 : Math.max(4, String(Math.round(magnitude)).length);
+    while (digits < 17 && others.some((other) => other.toPrecision(digits) === value.toPrecision(digits))) digits++;
+    const rounded = Number(value.toPrecision(digits));
+    return hasExponent ? rounded.toExponential() : SIGNIFICANT.format(rounded);
+  };
 }
+
+/** Returns a number that a task has reported, which may have any magnitude. */
+export const figure = figures([]);
 
 export function size(bytes) {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, bytes)) / 10));

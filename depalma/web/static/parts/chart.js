@@ -22,11 +22,14 @@ function shapes(values, top) {
   return { line, area };
 }
 
-/** `at` is the index of the value to name; without one, the highest is named. */
-export function Lane({ label, tone, values, top, format = rounded, at, isTotal }) {
-  const peak = Math.max(0, ...values);
-  const { line, area } = useMemo(() => shapes(values, Math.max(top ?? 0, peak) || 1), [values, top]);
-  const highest = isTotal ? `${format(peak)} in all` : `peak ${format(peak)}`;
+/**
+ * `at` is the index of the value to name; without one, the highest is named. The values are means, so the true `peak`
+ * may be above them all. If that is not given, or `isRough`, only a lower bound is known.
+ */
+export function Lane({ label, tone, values, top, peak, isRough = peak == null, format = rounded, at, isTotal }) {
+  const most = Math.max(peak ?? 0, ...values);
+  const { line, area } = useMemo(() => shapes(values, Math.max(top ?? 0, most) || 1), [values, top, most]);
+  const highest = isTotal ? `${format(most)} in all` : `peak ${isRough && most ? "≥ " : ""}${format(most)}`;
   const figure = at == null ? highest : values[at] == null ? "not recorded" : format(values[at]);
   return html`
     <div class="lane ${tone}">

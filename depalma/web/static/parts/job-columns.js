@@ -56,5 +56,6 @@ export const JOB = {
   submitted: { title: "Submitted", sort: "id", class: "figure minor muted", cell: (job) => when(job.submitted_at) },
   ended: { title: "Ended", sort: "finished", class: "figure minor muted", cell: (job) => when(job.finished_at) },
   ran: { title: "Run time", class: "figure minor muted", cell: runTime },
-  waited: { title: "Waited", class: "figure minor muted", cell: (job) => elapsed(job.submitted_at, job.started_at) },
+  // A job that went back to the queue has waited since then.
+  waited: { title: "Waited", class: "figure minor muted", cell: (job) => elapsed(job.paused_since ?? job.submitted_at) },
 };

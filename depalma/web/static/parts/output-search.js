@@ -20,16 +20,23 @@ export function drawPieces(pieces, wanted) {
   );
 }
 
-export function Hits({ route, source, wanted, open }) {
-  const [{ hits, next, size_bytes, error }, setFound] = useState({ hits: [], next: 0 });
-  const searching = next != null && hits.length < ENOUGH_HITS && !error;
+/** `latest` is the newest window of the output. When that has grown, the search goes on. */
+export function Hits({ route, source, wanted, latest, open }) {
+  const [{ hits, next, resume, size_bytes, error }, setFound] = useState({ hits: [], next: 0 });
+  const offset = next ?? (latest?.size_bytes > size_bytes ? resume : null);
+  const searching = offset != null && hits.length < ENOUGH_HITS && !error;
   useEffect(() => {
     if (!searching) return;
-    get(`${route}/search`, { ...source, q: wanted, offset: next }).then(
-      (found) => setFound({ ...found, hits: [...hits, ...found.hits] }),
+    // The last line may be unfinished, so it is searched again with what follows.
+    const resume = Math.max(offset, latest?.lines.at(-1)?.[0] ?? 0);
+    get(`${route}/search`, { ...source, q: wanted, offset }).then(
+      (found) => {
+        const size_bytes = Math.max(found.size_bytes, latest?.size_bytes ?? 0);
+        setFound({ ...found, size_bytes, resume, hits: [...hits.filter(([at]) => at < offset), ...found.hits] });
+      },
       (error) => setFound({ hits, error }),
     );
-  }, [searching, next]);
+  }, [searching, offset, size_bytes]);
   const hit = ([offset, text]) => html`
     <button class="plain" data-hit onClick=${() => open(offset)}>${drawPieces(parseLine(text).pieces, wanted)}</button>
   `;
@@ -37,10 +44,10 @@ export function Hits({ route, source, wanted, open }) {
     <div class="row">
       <p class="note" role="status">
         ${count(hits.length, "line")} found
-        ${next != null && `, ${percent((100 * next) / (size_bytes || 1))} searched`}${searching && "…"}
+        ${next != null && `, ${percent((100 * next) / (size_bytes || 1))} searched${searching ? "…" : ""}`}
       </p>
-      ${next != null && !searching &&
-      html`<button onClick=${() => setFound({ hits: [], next, size_bytes })}>Search further</button>`}
+      ${offset != null && !searching &&
+      html`<button onClick=${() => setFound({ hits: [], next: offset, size_bytes })}>Search further</button>`}
     </div>
     ${hits.length > 0 && html`<div class="output hits">${hits.map(hit)}</div>`}
     <${Problem} error=${error} />

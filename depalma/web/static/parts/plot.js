@@ -1,6 +1,6 @@
 // A chart of a number that tasks report, or of what they use. Its size and its scale are part of the address.
 
-import { duration, figure, percent } from "../core/format.js";
+import { duration, figure, figures, percent } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { address, setQuery } from "../core/router.js";
 import { linearScale, logScale, STEPS, tickText } from "../core/scale.js";
@@ -41,18 +41,19 @@ function switchOf(parameter, title) {
   return [isOn, () => setQuery({ [parameter]: changed.join(" ") })];
 }
 
-function Points({ title, lines, axis, format }) {
+function Points({ title, lines, axis, format: ownFormat }) {
   const [open, setOpen] = useState(false);
+  const rows = open ? lines.flatMap(({ name, points }) => points.map((point) => ({ name, ...point }))) : [];
+  const format = ownFormat ?? figures(rows.map(({ value }) => value));
   const columns = [
     lines.length > 1 && { title: "Line", cell: (row) => row.name },
     { title: axis.title, cell: (row) => axis.format(row.at) },
     { title: "Value", class: "figure", cell: (row) => format(row.value) },
   ];
-  const rows = () => lines.flatMap(({ name, points }) => points.map((point) => ({ name, ...point })));
   return html`
     <details onToggle=${(event) => setOpen(event.target.open)}>
       <summary>As a table</summary>
-      ${open && html`<${Table} label=${title} columns=${columns} rows=${rows()} />`}
+      ${open && html`<${Table} label=${title} columns=${columns} rows=${rows} />`}
     </details>
   `;
 }
@@ -69,7 +70,7 @@ function pointsUnder(pointer, lines, x, y) {
   return found.filter(passes);
 }
 
-function Readout({ points, axis, format, pointer }) {
+function Readout({ points, axis, format = figures(points.map(({ value }) => value)), pointer }) {
   const row = (point) => html`
     <tr class=${point === points[0] ? "nearest" : null}>
       <td><${Swatch} ...${point.line} />${point.line.name}</td>
@@ -151,7 +152,7 @@ const valuesOf = (lines) => lines.flatMap(({ points }) => points.map(({ value })
 export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit, noteOf }) {
   const [isLog, switchLog] = switchOf("log", title);
   const [isLarge, switchLarge] = switchOf("large", title);
-  const { format = figure, stepFor, limit } = use ?? {};
+  const { format, stepFor, limit } = use ?? {};
   const axis = given.some(({ points }) => hasAxis(points, wanted)) ? wanted : AXES.time;
   const placed = (points) => points.map((point) => ({ at: point[axis.place], value: point[1] }));
   const fits = ({ at, value }) => at != null && (value > 0 || !isLog);
@@ -176,7 +177,7 @@ export function Plot({ title, lines: given, axis: wanted = AXES.time, use, lit, 
     <figure class=${isLarge ? "curve large" : "curve"}>
       <figcaption>
         <b>${title}</b>
-        <span class="muted figure">${isOneTask && format(all.at(-1)[1]) + (limit ? ` of ${format(limit)}` : "")}</span>
+        <span class="muted figure">${isOneTask && (format ?? figure)(all.at(-1)[1]) + (limit ? ` of ${format(limit)}` : "")}</span>
         ${!use &&
         html`<button class="toggle" aria-label="Log scale for ${title}" aria-pressed=${isLog} onClick=${switchLog}>Log</button>`}
         <button class="toggle" title="Enlarge" aria-label="Enlarge ${title}" aria-pressed=${isLarge} onClick=${switchLarge}>

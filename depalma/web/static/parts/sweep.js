@@ -1,7 +1,7 @@
 // The tasks of one or several jobs side by side: their curves, and a table of their parameters and values.
 
 import { useAnswers } from "../core/answers.js";
-import { count, figure, NOTHING, number, sum } from "../core/format.js";
+import { count, figures, NOTHING, number, sum } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { setQuery } from "../core/router.js";
@@ -90,17 +90,18 @@ function parameterColumns(names) {
     class: names.length > 1 ? "parameter minor" : "argument",
     cell(row) {
       const value = named(row.parameters, name);
-      return value === undefined ? NOTHING : html`<code title=${value}>${value}</code>`;
+      return value === undefined ? NOTHING : html`<code>${value}</code>`;
     },
   });
   const together = (row) => html`<code>${parameterText(row, names)}</code>`;
   return [...names.map(column), names.length > 1 && { title: "Parameters", class: "argument phone-only", cell: together }];
 }
 
-function valueColumn(name, isOnPhone) {
+function valueColumn(name, rows, isOnPhone) {
   const width = isOnPhone ? "" : "minor";
   if (name === "progress")
     return { title: "Progress", sort: name, class: width, cell: (row) => html`<${Reported} ...${row} />` };
+  const figure = figures(rows.map(({ progress }) => named(progress.values, name)));
   const cell = ({ progress }) => {
     const value = named(progress.values, name);
     return value === undefined ? NOTHING : figure(value);
@@ -163,7 +164,7 @@ function Tasks({ jobs, sort, page: { names: reported, total, tasks, notes = [] }
     jobs.length > 1 && { title: "Job", class: "minor", cell: (row) => row.name || row.job },
     TASK.state,
     ...parameterColumns(parameters),
-    ...names.map((name) => valueColumn(name, name === onPhone)),
+    ...names.map((name) => valueColumn(name, [...drawn.values()], name === onPhone)),
     { ...TASK.host, class: "minor" },
     rows.some((row) => row.attempt > 1) && TASK.attempts,
     { ...TASK.ran, class: "figure minor muted" },

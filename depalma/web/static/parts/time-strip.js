@@ -36,11 +36,12 @@ function recorded(history, latest) {
   const step = history.step_s;
   const first = Math.max(0, history.running.findIndex((value) => value != null));
   const end = Math.max(first + 1, Math.min(history.running.length, Math.ceil((latest - history.since) / step)));
-  const lane = (label, tone, values) => ({ label, tone, values: values.slice(first, end) });
+  const isRough = !history.exact_peaks;
+  const lane = (label, tone, name) => ({ label, tone, values: history[name].slice(first, end), peak: history.peaks[name], isRough });
   const lanes = [
-    lane("Running tasks", "busy", history.running),
-    lane("Waiting tasks", "idle", history.queued),
-    lane("Hosts connected", "good", history.hosts_up),
+    lane("Running tasks", "busy", "running"),
+    lane("Waiting tasks", "idle", "queued"),
+    lane("Hosts connected", "good", "hosts_up"),
   ];
   return { lanes, step, since: history.since + first * step, until: history.since + end * step };
 }

@@ -15,7 +15,7 @@ import { Table } from "../parts/table.js";
 const jobsIn = (states) => href("/jobs", { state: states.join() });
 const total = (counts, states) => sum(states.map((state) => counts[state] ?? 0));
 
-function Figures({ summary: { tasks, jobs, hosts, slots, used_slots } }) {
+function Figures({ summary: { tasks, jobs, hosts, slots, used_slots, waiting_jobs } }) {
   const failed = total(jobs, FAILED);
   return html`
     <div class="tiles">
@@ -23,7 +23,7 @@ function Figures({ summary: { tasks, jobs, hosts, slots, used_slots } }) {
         ${`${number(used_slots)} of ${count(slots, "slot")} in use`}
       <//>
       <${Figure} label="Waiting tasks" icon="clock" value=${number(tasks.queued)} to=${href("/queue")}>
-        ${`${count(total(jobs, WAITING), "job")} waiting`}
+        ${`of ${count(waiting_jobs, "job")}`}
       <//>
       <${Figure}
         label="Failed jobs"
@@ -41,6 +41,12 @@ function Figures({ summary: { tasks, jobs, hosts, slots, used_slots } }) {
   `;
 }
 
+const WAITING_TASKS = {
+  title: "State",
+  cell: (job) =>
+    RUNNING.includes(job.state) ? `${number(job.tasks.queued)} of ${count(job.tasks.total, "task")}` : JOB.state.cell(job),
+};
+
 function JobLists({ summary }) {
   if (!sum(Object.values(summary.jobs))) {
     return html`
@@ -52,8 +58,10 @@ function JobLists({ summary }) {
       <//>
     `;
   }
-  const list = (title, states, rows, columns, empty) => html`
-    <${Card} title=${title} tools=${rows.length > 0 && html`<a href=${jobsIn(states)}>All ${title.toLowerCase()}</a>`}>
+  // A job that has partly started is not in a state of waiting, so only the queue lists it.
+  const allWaiting = summary.waiting.some(({ state }) => RUNNING.includes(state)) ? href("/queue") : jobsIn(WAITING);
+  const list = (title, all, rows, columns, empty) => html`
+    <${Card} title=${title} tools=${rows.length > 0 && html`<a href=${all}>All ${title.toLowerCase()}</a>`}>
       <${Table}
         label="${title} jobs"
         rows=${rows}
@@ -64,9 +72,9 @@ function JobLists({ summary }) {
     <//>
   `;
   return [
-    list("Running", RUNNING, summary.running, [JOB.tasks, JOB.ran], "Nothing runs."),
-    list("Waiting", WAITING, summary.waiting, [JOB.state, JOB.waited], "Nothing waits."),
-    list("Failed", FAILED, summary.failed, [JOB.ended], "Nothing has failed."),
+    list("Running", jobsIn(RUNNING), summary.running, [JOB.tasks, JOB.ran], "Nothing runs."),
+    list("Waiting", allWaiting, summary.waiting, [WAITING_TASKS, JOB.waited], "Nothing waits."),
+    list("Failed", jobsIn(FAILED), summary.failed, [JOB.ended], "Nothing has failed."),
   ];
 }
 
@@ -87,12 +95,12 @@ const Troubled = ({ hosts }) =>
   `;
 
 const Activity = () =>
-  loaded(useView("/v1/history", { last_s: 900, bins: 240 }), ({ running, finished, since, step_s }) => {
+  loaded(useView("/v1/history", { last_s: 900, bins: 240 }), ({ running, finished, since, step_s, peaks }) => {
     if (![...running, ...finished].some(Boolean)) return html`<${Empty}>Nothing ran in the last 15 minutes.<//>`;
     const first = Math.max(0, running.findIndex((value) => value != null));
     // Without the last bin: it is not full yet, and would look like a drop.
     const lanes = [
-      { label: "Running tasks", tone: "busy", values: running.slice(first, -1).map((mean) => mean && Math.ceil(mean)) },
+      { label: "Running tasks", tone: "busy", values: running.slice(first, -1).map((mean) => mean && Math.ceil(mean)), peak: peaks.running },
       { label: "Finished tasks", tone: "good", values: runningTotal(finished.slice(first, -1)), isTotal: true },
     ];
     return html`<${Chart} lanes=${lanes} since=${since + first * step_s} step=${step_s} />`;

@@ -17,6 +17,7 @@ import {
   jobLink,
   loaded,
   Notes,
+  Notice,
   Page,
   taskLink,
   when,
@@ -103,6 +104,7 @@ export default function Rewind({ query }) {
   const span = Number(query.span) || 3600;
   const chosen = Number(query.at) || null;
   // With a moment the strip stands still, around it or up to `until`; without one it follows the present.
+  const isToCome = chosen > now() + 1;
   const around = useMemo(() => chosen && Math.ceil(Math.min(now(), chosen + span / 2)), [chosen, span]);
   const until = chosen && (Number(query.until) || around);
   const history = useView("/v1/history", {
@@ -110,7 +112,7 @@ export default function Rewind({ query }) {
     bins: 900,
   });
   const at = chosen ?? Math.floor(now());
-  const moment = useFetched("/v1/history/moment", { at, host });
+  const moment = useFetched(!isToCome && "/v1/history/moment", { at, host });
   const shown = useMemo(
     () =>
       loaded(moment, (data) => html`<${Moment} moment=${data} host=${host} />`),
@@ -149,7 +151,7 @@ export default function Rewind({ query }) {
           `,
         )}
       <//>
-      ${shown}
+      ${isToCome ? html`<${Notice} tone="idle" icon="clock">This moment is still to come, so nothing is known about it.<//>` : shown}
     <//>
   `;
 }
