@@ -67,25 +67,37 @@ class AttemptRecord(Struct):
 
     def _columns(self, lines: list[bytes]) -> dict[str, _Column]:
         """Returns the numbers of each name, and notes the words that cannot be recorded."""
-        columns: dict[str, _Column] = {}
+        columns: dict[bytes, _Column] = {}
         names = {*AXES, *self.values, *self.extremes}
         for index, line in enumerate(lines):
-            for name, number, word in words_in(line):
-                if number is None or not name:
-                    self._note_unreadable(word[0])
-                    if name not in columns and name not in self.values:
-                        continue
-                if name not in columns:
-                    if name not in names and len(names) >= MAX_NAMES + len(AXES):
-                        why = f"a task can report {MAX_NAMES:,} names; write further numbers to a file"
-                        self.problems.setdefault("names", f"{name!r} and later names were not recorded, because {why}")
-                        continue
-                    names.add(name)
-                    columns[name] = _Column()
-                column = columns[name]
-                column.numbers.append(nan if number is None else number)  # An older value must not pass for the last.
-                column.lines.append(index)
-        return columns
+            if b'"' in line:
+                self._add_words(line, index, columns, names)
+                continue
+            for text in line.split():
+                try:  # Nearly all words are a known name and a plain number. This way takes half the time.
+                    name, _, number = text.partition(b"=")
+                    column = columns[name]
+                    column.numbers.append(float(number))
+                    column.lines.append(index)
+                except (KeyError, ValueError):
+                    self._add_words(text, index, columns, names)
+        return {name.decode(): column for name, column in columns.items()}
+
+    def _add_words(self, text: bytes, line: int, columns: dict[bytes, _Column], names: set[str]) -> None:
+        """Adds the values in a part of a line to the columns. `names` are all that the task has."""
+        for name, number, word in words_in(text):
+            if number is None or not name:
+                self._note_unreadable(word)
+                if name.encode() not in columns and name not in self.values:
+                    continue
+            if name not in names and len(names) >= MAX_NAMES + len(AXES):
+                why = f"a task can report {MAX_NAMES:,} names; write further numbers to a file"
+                self.problems.setdefault("names", f"{name!r} and later names were not recorded, because {why}")
+                continue
+            names.add(name)
+            column = columns.setdefault(name.encode(), _Column())
+            column.numbers.append(nan if number is None else number)  # An older value must not pass for the last.
+            column.lines.append(line)
 
     def _note_unreadable(self, word: bytes) -> None:
         if "word" not in self.problems:

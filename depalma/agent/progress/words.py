@@ -13,8 +13,8 @@ from depalma.model.in_task import MAX_NAME_BYTES
 _WORD = re.compile(rb'("(?:[^"=]|""){1,%d}"|[^\s=]*)=((?:[^\s,;]+|[,;](?=[\d.]))*)[,;]?|[^\s=]+' % MAX_NAME_BYTES)
 
 
-def words_in(line: bytes) -> Iterator[tuple[str, float | None, re.Match[bytes]]]:
-    """Yields the name, the number and the match of each word with `=`, except those whose value is `None`.
+def words_in(line: bytes) -> Iterator[tuple[str, float | None, bytes]]:
+    """Yields the name, the number and the text of each word with `=`, except those whose value is `None`.
 
     The name is empty, or the number is None, if it cannot be read.
     """
@@ -25,7 +25,7 @@ def words_in(line: bytes) -> Iterator[tuple[str, float | None, re.Match[bytes]]]
                 number = float(text)
             except ValueError:
                 number = None
-            yield _name(name[: 3 * MAX_NAME_BYTES]), number, word
+            yield _name(name[: 3 * MAX_NAME_BYTES]), number, word[0]
 
 
 @lru_cache(maxsize=4096)
