@@ -38,7 +38,7 @@ def cut_apart(texts: Sequence[str], cut: Callable[[str], str]) -> list[str]:
     alike: dict[str, list[str]] = {}
     for text in dict.fromkeys(texts):
         alike.setdefault(cut(text), []).append(text)
-    shown = {}
+    shown: dict[str, str] = {}
     for short, group in alike.items():
         start = len(list(takewhile(lambda ones: len(set(ones)) == 1, zip(*group, strict=False)))) - _CONTEXT
         if len(group) > 1 and start > 1:

@@ -44,7 +44,7 @@ function Figures({ summary: { tasks, jobs, hosts, slots, used_slots, waiting_job
 const WAITING_TASKS = {
   title: "State",
   cell: (job) =>
-    RUNNING.includes(job.state) ? `${number(job.tasks.queued)} of ${count(job.tasks.total, "task")}` : JOB.state.cell(job),
+    RUNNING.includes(job.state) ? `${number(job.tasks.queued)} of ${count(job.tasks.total, "task")} wait` : JOB.state.cell(job),
 };
 
 function JobLists({ summary }) {
