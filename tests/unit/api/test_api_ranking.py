@@ -127,9 +127,8 @@ async def test_only_readers_learn_values_and_their_names(bench: Bench, is_archiv
     assert (await bench.get("/v1/search/jobs?archive=1&sort=loss", headers=headers["ann"]))["best"] == own
     for each in headers.values():
         await bench.get("/v1/ranking?jobs=1,2", 403, headers=each)
-    assert (
-        "(there is none)" in (await bench.get("/v1/search/jobs?archive=1&sort=loss", 400, headers=headers["vic"]))["detail"]
-    )
+    refusal = await bench.get("/v1/search/jobs?archive=1&sort=loss", 400, headers=headers["vic"])
+    assert "(there is none)" in refusal["detail"]
 
 
 async def test_a_job_waits_for_the_blob_of_its_arguments_and_keeps_a_short_text(bench: Bench) -> None:
