@@ -358,6 +358,8 @@ class Overview(Struct, frozen=True):
     jobs: dict[str, int]
     rates: RatesView
     events: list[EventView]
+    slots: int  #: of the hosts that take work, as the next
+    used_slots: float
 
 
 class AgentGone(Struct, frozen=True, forbid_unknown_fields=True):

@@ -25,6 +25,7 @@ from depalma.model.code_tree import CodeEntry
 from depalma.model.faults import Fault
 from depalma.model.lost_variables import LOST, lost_variables_problem
 from depalma.model.protocol import Assign, Assignment, JobTemplate, Kill
+from depalma.model.reported_values import handed_on
 from depalma.model.sources import Source
 from depalma.scheduler.data_locality import data_of
 from depalma.security.tokens import task_token
@@ -346,16 +347,18 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         worker=attempt.worker,
         job_outputs=attempt_outputs_for(state.jobs, job.spec, ref[1]) if job.spec.after else (),
         returned_attempts=sum(past.state == "returned" for past in history.attempts) if history else 0,
+        checkpoint_values=handed_on((), history.values) if history else (),
     )
     kept = job.resumption.checkpoints.get(checkpoint_owner(job, ref[1])) if job.resumption else None
     if kept is None or kept.current is None:
         return bare
+    is_own = not job.spec.hosts or checkpoint_owner(job, ref[1]) == ref[1]
     return replace(
         bare,
         checkpoint=kept.current.digest,
         checkpoint_ranks=kept.current.ranks,
         checkpoint_origin=kept.current.origin,
-        checkpoint_values=() if job.spec.hosts and checkpoint_owner(job, ref[1]) != ref[1] else kept.current.values,
+        checkpoint_values=handed_on(kept.current.values if is_own else (), bare.checkpoint_values),
         has_planned_version=kept.has_planned_version,
     )
 

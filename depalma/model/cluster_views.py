@@ -66,12 +66,13 @@ class Summary(Struct, frozen=True, kw_only=True):
     jobs: dict[str, int]
     tasks: dict[str, int]
     hosts: dict[str, int]
-    slots: int
+    slots: int  #: of the hosts that take work, as the next
     used_slots: float
     finished_per_s: float
     submitted_per_s: float
     running: list[JobView]
     waiting: list[JobView]
+    waiting_jobs: int  #: those with a task that waits, even if others run
     failed: list[JobView]
     troubled: list[HostRow]
     code_index: int
@@ -151,6 +152,8 @@ class HistoryBins(Struct, frozen=True, kw_only=True):
     hosts_up: list[float | None]
     finished: list[float | None]  #: tasks in the bin, as the next
     failed: list[float | None]
+    peaks: dict[str, float]  #: the highest `running`, `queued` and `hosts_up` of the period
+    exact_peaks: bool  #: False if a part of the period is only kept as means, so that a peak may have been higher
     leaders: list[Term]
     marks: list[Mark]
     notes: list[str]

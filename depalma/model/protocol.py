@@ -369,7 +369,7 @@ class Assignment(Struct, frozen=True, array_like=True, gc=False):
     returned_attempts: int = 0  #: how many earlier attempts are known to have been given back unstarted
     checkpoint_ranks: tuple[RankFiles, ...] = ()  #: the other archives of that version; `checkpoint` is rank 0's
     checkpoint_origin: str = ""  #: how that version came about
-    checkpoint_values: LastValues = ()  #: what the task had reported last then
+    checkpoint_values: LastValues = ()  #: what the task had reported last then, and the extremes of all its attempts
     has_planned_version: bool = False  #: an earlier attempt has committed, or that version is of an interval
 
 
@@ -561,6 +561,7 @@ class AskCurves(Frame, frozen=True, tag="ask_curves"):
 
     request: int
     attempts: tuple[AttemptRef, ...]
+    name: str = ""  #: of the one curve that is wanted; empty for the main curves
 
 
 class AskRankFiles(Frame, frozen=True, tag="ask_rank_files"):

@@ -798,6 +798,7 @@ class Job:
             report.checkpoint_problem,
         )  # fmt: skip
         self._put_back(index - self.first, past, wait=wait)
+        self.histories[index - self.first].keep_values(report.values)
         self.histories[index - self.first].count_setback(at)
         self._begin_pause_if_idle(at)
 
@@ -819,6 +820,8 @@ class Job:
                 checkpoint_problem=record.checkpoint_problem,
             )  # fmt: skip
         self._put_back(position, past, wait=wait)
+        if past is not None:
+            self.histories[position].keep_values(record.values)
         return record.attempt
 
     def _put_back(self, position: int, past: PastAttempt | None, *, wait: bool) -> None:

@@ -119,8 +119,9 @@ class JobMethods:
         """Returns a flat row for each task of these jobs, also archived ones, ready for `pandas.DataFrame(rows)`.
 
         A row has `task`, `job`, `index`, `name`, `state`, `caveat`, each parameter, each last reported value,
-        `host` and `run_s`. `sort="loss"` puts the lowest loss first, and `"-loss"` the highest. Failed
-        tasks, NaN and missing values come last, and `caveat` says so.
+        `host` and `run_s`. `sort="loss"` puts the lowest loss first, and `"-loss"` the highest.
+        `"min:loss"` and `"-max:acc"` rank by the best value instead of the last, and add its column. Failed tasks,
+        NaN and missing values come last, and `caveat` says so.
         Errors: ValueError, Rejected (unknown_job, job_gone, not_authorised, bad_field if nobody reported `sort`).
         """
         if not jobs:
@@ -311,14 +312,18 @@ class JobHandleMethods:
     def reports(self, sort: str = "index", limit: int = 1000) -> ApiCall[list[TaskProgress]]:
         """Returns the tasks that have called `depalma.report`, with their last values; at most 1,000.
 
-        `sort="loss"` puts the lowest loss first, and `"-loss"` the highest. `tasks()` has the values of all tasks.
+        `sort="loss"` puts the lowest loss first, and `"-loss"` the highest. `"min:loss"` and `"-max:acc"` rank by
+        the best value, and add it to the values under that name. `tasks()` has the last values of all tasks.
         """
         return decoded((yield from job_reports.progress_page(self.id, sort, limit)), Sweep).tasks
 
     @api_method
-    def curves(self, *indices: int) -> ApiCall[JobCurves]:
-        """Returns what up to 20 tasks have reported and used over time; by default the first that report or run."""
-        return decoded((yield from job_reports.curves(self.id, indices)), JobCurves)
+    def curves(self, *indices: int, name: str = "") -> ApiCall[JobCurves]:
+        """Returns what up to 20 tasks have reported and used over time; by default the first that report or run.
+
+        It has the curves of the first 16 names, or that of `name`.
+        """
+        return decoded((yield from job_reports.curves(self.id, indices, name)), JobCurves)
 
     @api_method
     def why(self) -> ApiCall[str]:

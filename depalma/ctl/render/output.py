@@ -11,10 +11,12 @@ import sys
 import textwrap
 import unicodedata
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import click
 
+from depalma.ctl.render.telling_apart import cut_apart
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 
@@ -170,7 +172,8 @@ def _print_table(session: CliSession, columns: Sequence[Column[Any]], cells: Seq
     widths = fitted(
         [max(map(cell_width, column)) for column in zip(headings, *cells, strict=True)], columns, _terminal_width()
     )
-    short = [[_cut(text, width) for text, width in zip(row, widths, strict=True)] for row in cells]
+    by_column = zip(zip(*cells, strict=True), widths, strict=False)
+    short = list(zip(*(cut_apart(texts, partial(_cut, width=width)) for texts, width in by_column), strict=True))
     styles = {place: STATE_STYLES for place, heading in enumerate(headings) if heading in ("STATE", "ROLE")}
     _print_lines(plain_table(headings, short, right, styles if session.color else None))
 

@@ -108,6 +108,7 @@ export function Details({ job }) {
       job.submitted_by && job.submitted_by !== job.user ? `${job.user}, submitted by ${job.submitted_by}` : job.user,
     Submitted: momentLink(job.submitted_at),
     Waited: elapsed(job.submitted_at, job.started_at ?? job.finished_at),
+    "Waited to go on": job.paused_since ? elapsed(job.paused_since - job.paused_s) : job.paused_s >= 1 && duration(job.paused_s),
     "Run time": job.started_at && runTime(job),
     "Exit code": FINAL.includes(job.state) && job.exit_code?.toString(),
     Needs: jobLinks(job.after ?? []),
@@ -124,7 +125,7 @@ export function Details({ job }) {
 
 const resourceWords = (resources) => Object.entries(resources ?? {}).map(([name, amount]) => `${name}=${amount}`);
 
-function alternativeText({ cpus = 1, memory_bytes: memory, gpus, gpu_memory_bytes: gpuMemory, gpu_model, resources }) {
+function alternativeText({ cpus = 1, memory_bytes: memory, gpus, gpu_memory_bytes: gpuMemory, gpu_model, resources }, size) {
   const cards = [gpus && count(gpus, "GPU"), gpuMemory && `${size(gpuMemory)} of GPU memory`, gpu_model];
   const words = [count(cpus, "CPU"), memory && size(memory), ...cards, ...resourceWords(resources)];
   return words.filter(Boolean).join(", ");
@@ -146,13 +147,16 @@ function projectFacts({ name, git_commit: commit, git_dirty: dirty, source, envi
 
 /** How the value of an option is shown, by its kind. */
 const SHOWN = {
-  duration, size, moment: when, texts: tags, wholes: tags,
+  moment: when, texts: tags, wholes: tags,
   switch: (isOn) => (isOn ? "Yes" : "No"),
   counts: (counts) => tags(resourceWords(counts)),
 };
 
-/** Returns what a job asks for, by label. */
-export function askedFacts({ id, asked, priority, finished_at }) {
+const ROUNDED = { size, duration };
+
+/** Returns what a job asks for, by label. `formats` shows the values of some kinds. */
+export function askedFacts({ id, asked, priority, finished_at }, formats = ROUNDED) {
+  const { size, duration } = formats;
   const ceiling = asked.memory_max_bytes ? `, and up to ${size(asked.memory_max_bytes)} if needed` : "";
   const facts = {
     CPUs: String(asked.cpus),
@@ -162,7 +166,7 @@ export function askedFacts({ id, asked, priority, finished_at }) {
     "GPU model": asked.gpu_model,
     "Idle GPU": asked.idle_gpu_s && `At most ${duration(asked.idle_gpu_s)}`,
     Resources: tags(resourceWords(asked.resources)),
-    "Or else": asked.alternatives.map(alternativeText).join("; or "),
+    "Or else": asked.alternatives.map((one) => alternativeText(one, size)).join("; or "),
     "Time limit": asked.timeout_s ? duration(asked.timeout_s) : "No limit",
     "Idle limit": asked.idle_s && duration(asked.idle_s),
     Terminal: asked.terminal && !finished_at && code(ctl("attach", id)),
@@ -183,7 +187,7 @@ export function askedFacts({ id, asked, priority, finished_at }) {
     Inputs: asked.inputs_bytes && html`${tags(asked.inputs)}${size(asked.inputs_bytes)} packed`,
     "Result files": tags(asked.outputs),
   };
-  for (const { label, kind, value } of asked.options ?? []) facts[label] = (SHOWN[kind] ?? String)(value);
+  for (const { label, kind, value } of asked.options ?? []) facts[label] = (formats[kind] ?? SHOWN[kind] ?? String)(value);
   return facts;
 }
 

@@ -15,10 +15,8 @@ import { Choice, useSettled } from "./table.js";
 
 const MAX_LINES = 1000;
 const CONTEXT_BYTES = 1024; // before a line that a search has found
-/** The parameters that name a place; without any, the end is followed. */
-const NOWHERE = { from: null, before: null, line: null };
-
-const go = (place) => setQuery({ ...NOWHERE, ...place });
+/** The parameters that name a place, and the attempt whose output that is `of`; without any, the end is followed. */
+const NOWHERE = { from: null, before: null, line: null, of: null };
 
 /** Returns the lines of a window as `{offset, text, line, isStderr}`. */
 function linesOf({ lines, line, stderr }) {
@@ -52,7 +50,7 @@ function drawLines(lines, wanted, found) {
   });
 }
 
-function Window({ latest, context, query, following }) {
+function Window({ latest, context, query, following, go }) {
   const box = useRef();
   // Scrolling up holds the lines still, so that they can be read.
   const [held, hold] = useState(null);
@@ -71,7 +69,7 @@ function Window({ latest, context, query, following }) {
     hold(following && target.scrollHeight - target.scrollTop - target.clientHeight > 30 ? whole : null);
   const toEnd = () => {
     hold(null);
-    go({});
+    go();
     box.current?.scrollTo(0, box.current.scrollHeight);
   };
   const button = (text, possible, click) => html`
@@ -137,9 +135,12 @@ function Download({ task, source }) {
   `;
 }
 
-export function Output({ task, query }) {
+export function Output({ task, query: asked }) {
   const route = `/v1/tasks/${task.id}/output`;
-  const source = { stream: query.stream ?? "both", attempt: query.attempt ?? task.attempt };
+  const source = { stream: asked.stream ?? "both", attempt: asked.attempt ?? task.attempt };
+  // A place in the output of one attempt means nothing in that of the next.
+  const query = asked.of && asked.of !== String(source.attempt) ? { ...asked, ...NOWHERE } : asked;
+  const go = (place) => setQuery({ ...NOWHERE, ...(place && { of: source.attempt }), ...place });
   const following = Object.keys(NOWHERE).every((name) => !query[name]);
   const view = useView(route, { ...source, offset: query.line ?? query.from, before: query.before });
   const context = useFetched(query.line && route, { ...source, before: query.line, limit: CONTEXT_BYTES });
@@ -183,13 +184,14 @@ export function Output({ task, query }) {
           route=${route}
           source=${source}
           wanted=${wanted}
+          latest=${view.pending ? null : view.data}
           open=${(line) => go({ line })}
         />
       `}
       ${loaded(
         view,
         (latest) => html`
-          <${Window} key=${key} latest=${latest} context=${context.data} query=${query} following=${following} />
+          <${Window} key=${key} latest=${latest} context=${context.data} query=${query} following=${following} go=${go} />
         `,
       )}
     <//>
