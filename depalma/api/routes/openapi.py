@@ -12,8 +12,10 @@ from aiohttp import web
 
 import depalma
 from depalma.api.context import Api
+from depalma.api.previews import PREVIEW_QUERY
 from depalma.api.problems import ProblemView
 from depalma.api.route import Mode, Permission, Route
+from depalma.model.previews import Preview
 
 _BYTES = {"schema": {"type": "string", "format": "binary"}}
 _SCHEMAS = {"application/octet-stream": _BYTES, "application/json": {"schema": {"type": "object"}}}
@@ -25,7 +27,7 @@ def document(routes: Sequence[Route]) -> dict[str, Any]:
     public = [route for route in routes if not route.path.startswith("/internal")]
     types = {route.returns for route in public if route.returns is not None}
     types |= {route.body.type for route in public if route.body is not None}
-    ordered = [ProblemView, *sorted(types, key=lambda type_: type_.__name__)]
+    ordered = [ProblemView, Preview, *sorted(types, key=lambda type_: type_.__name__)]
     schemas, components = msgspec.json.schema_components(ordered, ref_template="#/components/schemas/{name}")
     schema_of = dict(zip(ordered, schemas, strict=True))
     paths: dict[str, dict[str, Any]] = {}
@@ -54,6 +56,10 @@ def _operation(route: Route, schema_of: dict[Any, Any]) -> dict[str, Any]:
             "default": {"description": "error", "content": {_PROBLEM: {"schema": schema_of[ProblemView]}}},
         },
     }
+    if route.query >= PREVIEW_QUERY:
+        answer = operation["responses"].setdefault("200", {"description": "OK", "content": {}})["content"]
+        done = [each["schema"] for each in answer.values()]
+        answer["application/json"] = {"schema": {"anyOf": [*done, schema_of[Preview]]}}
     if route.body is not None:
         schema = {"schema": schema_of[route.body.type]}
         content = {"application/json": schema, "application/msgpack": schema}

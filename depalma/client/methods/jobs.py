@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import os
 from collections.abc import Callable, Iterable, Sequence
@@ -17,12 +18,13 @@ from depalma.client.login import login_name
 from depalma.client.named_jobs import find_job, find_task
 from depalma.client.options import ChangeOptions
 from depalma.client.ranking import fetch_ranking, flat_table
-from depalma.client.routes import job_control, job_reports
+from depalma.client.routes import job_control, job_reports, previews
 from depalma.client.routes import jobs as job_routes
 from depalma.client.routes import schedules as schedule_routes
 from depalma.client.task_output import OutputFollower, Search, read_text
 from depalma.model import FINAL_STATES, JobView, ScheduleView, TaskView
 from depalma.model.job_names import is_job_name
+from depalma.model.previews import Preview
 from depalma.model.progress import JobCurves, Sweep, TaskProgress
 from depalma.model.storage import JobsRemoved
 from depalma.model.wire import TaskResult
@@ -78,6 +80,17 @@ class JobMethods:
     """Changing submitted jobs, and schedules. Errors: Rejected (unknown_job), then nothing is changed."""
 
     _core: ClientCore
+
+    @api_method
+    def preview(self, method: Callable[..., object], /, *args: Any, **kwargs: Any) -> ApiCall[Preview]:
+        """Returns what a call of one of this client's methods would do: `client.preview(client.cancel, 42)`.
+
+        Nothing is changed. Errors: those of the call; ValueError or Rejected (bad_field) if it has no preview.
+        """
+        generator = getattr(method, "__wrapped__", None)
+        if not inspect.ismethod(method) or not inspect.isgeneratorfunction(generator):
+            raise bad_option("method", method, "a method of the client that has a preview, such as client.cancel")
+        return decoded((yield from previews.dry_run(generator(method.__self__, *args, **kwargs))), Preview)
 
     @api_method
     def cancel(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:

@@ -35,10 +35,25 @@ function refusal(method, answer) {
   return new Error(`No master answers.${method === "GET" ? "" : " The change may or may not have been made."}`);
 }
 
+const newKey = () => crypto.getRandomValues(new Uint32Array(4)).join("x");
+let keys = null; // of the open form, by request
+
+/** Until the function that it returns is called, equal changes share their key, and so happen once. */
+export function keepKeys() {
+  const own = (keys = new Map());
+  return () => keys === own && (keys = null);
+}
+
+function keyOf(method, path, body) {
+  const request = JSON.stringify([method, path.replace(/[?&]shown=\w+$/, ""), body]);
+  if (keys && !keys.has(request)) keys.set(request, newKey());
+  return keys?.get(request) ?? newKey();
+}
+
 /** Repeats the request through a fail-over; a change happens once. Returns `{response, content}`. */
 export async function request(method, path, body, token = session.value?.token) {
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
-  if (method !== "GET") headers["Idempotency-Key"] = crypto.getRandomValues(new Uint32Array(4)).join("x");
+  if (method !== "GET") headers["Idempotency-Key"] = keyOf(method, path, body);
   if (body) headers["Content-Type"] = "application/json";
   const deadline = performance.now() + PATIENCE_MS;
   for (;;) {

@@ -1,14 +1,26 @@
 // Changes to the cluster. Each asks first, in a dialog that shows the same change as a `depalmactl` command.
 //
-// An action is {title, verb, about, danger, lead, fields, command(values), run(values)}. `lead` is a component above
-// the fields. `short` fields stand side by side, and `rare` ones are folded away. `run` may return {message, warnings}
-// to report, or {secret, message} for something that is shown once.
+// An action is {title, verb, about, danger, lead, fields, command(values, preview)}, and one of these:
+// - `request(values)`, which returns or promises {method = "POST", path, query, body} for a route that has a preview
+//   (api/previews.py). The dialog shows the master's dry run of it, anew when the form changes, and the action is
+//   refused if that is no longer true. `outcome(answer, values)` then makes the outcome of the master's answer.
+// - `run(values)`, which makes the change itself and returns the outcome.
+//
+// An outcome is {message, warnings, failed}. It is green only without `warnings`, the master's reasons for the parts
+// that did not happen, and red if it has `failed`. {secret, message} is for something that is shown once.
+//
+// `lead` is a component above the fields. `short` fields stand side by side, and `rare` ones are folded away. A field's
+// `key` is what the API calls it, if that is not its name: refusals then use its label.
 
+import { call, keepKeys } from "../core/api.js";
 import { parseList } from "../core/format.js";
 import { html, useId, useLayoutEffect, useRef, useState } from "../core/html.js";
+import { withQuery } from "../core/router.js";
 import { Store, useStore } from "../core/store.js";
-import { ctl } from "../core/text.js";
+import { ctl, visible } from "../core/text.js";
 import { Command, CopyButton, Notice, Problem } from "./layout.js";
+
+const TYPING_MS = 250;
 
 const asked = new Store(null);
 const outcome = new Store(null);
@@ -105,23 +117,79 @@ function Secret({ result, close }) {
   `;
 }
 
+async function send(action, values, mark) {
+  const { method = "POST", path, query, body } = await action.request(values);
+  return call(method, withQuery(path, { ...query, ...mark }), body);
+}
+
+/** Returns `{preview, error, pending}` of an action's dry run for these values, and a function that asks again. */
+function usePreview(action, values) {
+  const [seen, setSeen] = useState({});
+  const [round, setRound] = useState(0);
+  useLayoutEffect(() => {
+    if (!action.request) return;
+    let wanted = true;
+    const done = (answer) => wanted && setSeen({ ...answer, values });
+    const look = () => send(action, values, { dry_run: 1 }).then((preview) => done({ preview }), (error) => done({ error }));
+    const timer = setTimeout(look, seen.values ? TYPING_MS : 0);
+    return () => {
+      wanted = false;
+      clearTimeout(timer);
+    };
+  }, [values, round]);
+  const again = () => {
+    setSeen({});
+    setRound(round + 1);
+  };
+  return [{ ...seen, pending: Boolean(action.request) && seen.values !== values }, again];
+}
+
+function Preview({ preview, pending }) {
+  if (!preview) return pending && html`<p class="muted" aria-busy="true">Asking what this will do…</p>`;
+  const list = (lines) => lines.length > 0 && html`<ul>${lines.map((line) => html`<li>${visible(line)}</li>`)}</ul>`;
+  return html`
+    <section class="forecast stack" aria-label="What will happen" aria-live="polite" aria-busy=${pending || null}>
+      ${list(preview.will)}
+      ${preview.line && html`<pre aria-label="The line that will run">${visible(preview.line)}</pre>`}
+      ${preview.loses.length > 0 && html`<${Notice} tone="bad">${list(preview.loses)}<//>`}
+      ${preview.will_not.length > 0 && html`<${Notice}>${list(preview.will_not)}<//>`}
+    </section>
+  `;
+}
+
+/** A refusal begins with the API's name of a field, as in `changes.memory_bytes: …`. Returns it with the form's label. */
+function labelled(error, fields) {
+  const [start, path = ""] = /^([\w.[\]]+): /.exec(error?.message) ?? [];
+  const field = fields.find(({ name, key = name }) => path.split(/[.[]/).includes(key));
+  return field ? new Error(`${field.label}: ${error.message.slice(start.length)}`) : error;
+}
+
 function Form({ action, close }) {
   const { fields = [] } = action;
   const [values, setValues] = useState(
     Object.fromEntries(fields.map(({ name, value }) => [name, String(value ?? "")])),
   );
   const [{ busy, error, result }, setProgress] = useState({});
+  const [{ preview, pending, error: refusal }, lookAgain] = usePreview(action, values);
+  useLayoutEffect(keepKeys, []);
+  const run = async () => {
+    if (!action.request) return action.run(values);
+    const answer = await send(action, values, { shown: preview.digest });
+    return action.outcome?.(answer, values);
+  };
   const submit = async (event) => {
     event.preventDefault();
     if (busy) return;
+    if (action.request && !preview) return lookAgain();
     setProgress({ busy: true });
     try {
-      const answer = await action.run(values);
+      const answer = await run();
       if (answer?.secret) return setProgress({ result: answer });
-      report({ message: answer?.message ?? `${action.title}: done.`, warnings: answer?.warnings });
+      report({ ...answer, message: answer?.message ?? `${action.title}: done.` });
       close();
     } catch (error) {
       setProgress({ error });
+      if (error.code === "preview_changed") lookAgain();
       if (asked.value !== action) report({ message: `${action.title}: ${error.message}`, failed: true });
     }
   };
@@ -131,25 +199,26 @@ function Form({ action, close }) {
     event.preventDefault();
     event.currentTarget.requestSubmit();
   };
-  const field = ({ rare, ...one }) => html`
+  const field = ({ rare, key, ...one }) => html`
     <${Field} ...${one} value=${values[one.name]} onValue=${(text) => change({ [one.name]: text })} />
   `;
   const [common, folded] = [fields.filter(({ rare }) => !rare), fields.filter(({ rare }) => rare)];
-  const command = action.command(values);
+  const command = action.command(values, preview);
   if (result)
     return html`<${Secret} result=${result} close=${close} />`;
   return html`
     <form class="stack" onSubmit=${submit} onKeyDown=${press}>
       ${action.about && html`<p class="muted">${action.about}</p>`}
-      ${action.lead && html`<${action.lead} values=${values} change=${change} />`}
+      ${action.lead && html`<${action.lead} values=${values} change=${change} preview=${preview} />`}
       ${common.length > 0 && html`<div class="fields">${common.map(field)}</div>`}
       ${folded.length > 0 &&
       html`<details><summary>More options</summary><div class="fields">${folded.map(field)}</div></details>`}
+      <${Preview} preview=${preview} pending=${pending} />
       ${command && html`<${Command} text=${command} />`}
-      <${Problem} error=${error} />
+      <${Problem} error=${labelled(refusal ?? error, fields)} />
       <div class="row end">
         <button type="button" onClick=${close}>Close</button>
-        <button class=${action.danger ? "primary danger" : "primary"} aria-disabled=${busy}>
+        <button class=${action.danger ? "primary danger" : "primary"} aria-disabled=${busy || pending}>
           ${busy ? "Working…" : action.verb}
         </button>
       </div>
