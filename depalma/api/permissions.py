@@ -79,6 +79,19 @@ def check_job(caller: Caller, permission: Permission, job: Job) -> None:
         raise refusal(f"job {job.id} is not yours, so you may not {deed}; ask its user or an administrator")
 
 
+def may_copy(caller: Caller, job: Job) -> bool:
+    """Returns whether the caller may submit a copy of a job.
+
+    A copy could print the secrets in its environment, which are hidden even from administrators.
+    """
+    return caller.owns(job) and (not job.submitted_by or caller.name in (job.submitted_by, job.spec.user))
+
+
+def may_raise_priority(caller: Caller) -> bool:
+    """Returns whether the caller may give a job a priority above 0, and above the one that it has."""
+    return caller.role == "admin"
+
+
 def check_host(caller: Caller, state: ClusterState, name: str) -> None:
     """Refuses a caller who is neither an administrator nor the host's owner.
 
@@ -199,5 +212,5 @@ def _jobs_of(command: Any) -> Iterable[int]:
 
 def _check_priority(caller: Caller, priority: int, most: int) -> None:
     """Refuses a job priority above `most`, unless the caller is an administrator."""
-    if priority > most and caller.role != "admin":
+    if priority > most and not may_raise_priority(caller):
         raise refusal(f"priority: {priority} given; allowed: up to {most}; ask an administrator for a higher one")

@@ -78,7 +78,9 @@ def _new_page(browser: Browser, defects: list[str]) -> Page:
     context.set_default_timeout(PATIENCE_MS)
     context.on("weberror", lambda failure: defects.append(str(failure.error.stack)))
     context.add_init_script("addEventListener('securitypolicyviolation', (e) => reportError(Error(e.blockedURI)))")
-    return context.new_page()
+    page = context.new_page()
+    page.on("dialog", lambda question: question.accept())  # What a test has typed may be discarded.
+    return page
 
 
 @pytest.fixture(scope="module")
@@ -141,6 +143,7 @@ def act(page: Page, opener: Locator, **fields: str) -> str:
         if dialog.locator(f"details:not([open]) [name={name}]").count():
             dialog.get_by_text("More options").click()
         field.select_option(text) if name == "role" else field.fill(text)
+    expect(dialog.locator("[aria-busy]")).to_have_count(0)
     [shown] = check_commands(dialog)
     dialog.locator(".primary").press("Enter")
     expect(dialog.locator("form:not(:has([role=alert]))")).to_have_count(0)
@@ -338,7 +341,7 @@ def test_a_bulk_action_takes_all_that_were_found_and_none_that_came_later(page: 
 
     assert act(page, button(page, "Cancel")) == "depalmactl jobs --all --state held --tag bulk --do cancel"
 
-    expect(page.locator(".messages")).to_contain_text("60 of 60 jobs changed")
+    expect(page.locator(".messages")).to_contain_text("60 of 60 jobs were cancelled")
     expect(page.locator("[data-job]")).to_have_count(1)
     page.get_by_label(f"Select job {late}").check()
     assert axe_findings(page) == []

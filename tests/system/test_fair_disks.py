@@ -218,7 +218,7 @@ def test_rm_asks_frees_every_copy_and_keeps_the_record(
         keys.write(b"n\n")
         argv = [sys.executable, "-m", "depalma.ctl", "rm", str(job.id)]
         asked = subprocess.run(argv, stdin=stdin, env=environment, capture_output=True, text=True, check=False)
-    assert "to free 4" in asked.stderr
+    assert "This frees 4" in asked.stderr
     assert digest in on_any_machine(cluster)
 
     assert "frees 4" in ctl("rm", f"{job.id}-{reader}").stderr

@@ -1,4 +1,4 @@
-"""/v1/jobs/hold, release, suspend, resume, retry, set: change submitted jobs."""
+"""/v1/jobs/cancel, hold, release, suspend, resume, retry, set: change submitted jobs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
+from depalma.api.job_actions import DONE, sort_out
+from depalma.api.job_previews import preview_of, refusals
 from depalma.api.permissions import refusal
+from depalma.api.previews import PREVIEW_QUERY, previewed
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
@@ -19,8 +22,9 @@ from depalma.event_loop import in_slices
 from depalma.model import JobSpec
 from depalma.model.amounts import counted
 from depalma.model.job_changes import JobChanges
+from depalma.model.previews import Preview
 from depalma.state.commands import (
-    AnyLogCommand,
+    CancelJobs,
     HoldJobs,
     ReleaseJobs,
     ResumeJobs,
@@ -28,7 +32,9 @@ from depalma.state.commands import (
     SetJobs,
     SuspendJobs,
 )
+from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.job_changes import was_cancelled
+from depalma.state.handlers.job_control import lives, retry_problem
 from depalma.state.queries.never_starts import never_warnings
 from depalma.state.snapshot.new_cluster import was_submitted
 from depalma.upgrades.stored_names import spec_as_stored
@@ -69,38 +75,51 @@ class JobsToRetry(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class JobsChanged(Struct, frozen=True, omit_defaults=True):
-    changed: list[int]  #: the others were like this already, or have ended
+    changed: list[int]
     warnings: list[str] = []  #: about the first jobs that cannot start as they are now
     function_jobs: list[FunctionJob] = []  #: of a retry: those among the changed jobs that call a function
+    not_done: list[str] = []  #: why the other jobs that were named have not changed
 
 
+class JobsCancelled(Struct, frozen=True, omit_defaults=True):
+    cancelled: list[int]
+    not_done: list[str] = []  #: why the other jobs that were named were not cancelled
+
+
+_Command = CancelJobs | HoldJobs | ReleaseJobs | SuspendJobs | ResumeJobs | RetryJobs | SetJobs
 _CONTROL = BodyDecoder(JobsToControl)
 _SUSPEND = BodyDecoder(JobsToSuspend)
 _RETRY = BodyDecoder(JobsToRetry)
 _SET = BodyDecoder(JobsToSet)
 
 
+async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
+    """Cancels all named jobs, or none if one of them is unknown."""
+    wanted = checked(await api.parsed(request, _CONTROL))
+    return await _done(api, request, "cancel", CancelJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
+
+
 async def hold(api: Api, request: web.Request) -> web.StreamResponse:
     """Holds jobs: their queued tasks do not start."""
     wanted = checked(await api.parsed(request, _CONTROL))
-    return await _done(api, request, HoldJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
+    return await _done(api, request, "hold", HoldJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def release(api: Api, request: web.Request) -> web.StreamResponse:
     """Releases held jobs, so that their queued tasks may start again."""
     wanted = checked(await api.parsed(request, _CONTROL))
-    return await _done(api, request, ReleaseJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
+    return await _done(api, request, "release", ReleaseJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def suspend(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: JobsToSuspend = checked(await api.parsed(request, _SUSPEND))
     command = SuspendJobs(idempotency_key(request), wanted.jobs, now(), wanted.by, wanted.reason)
-    return await _done(api, request, command)
+    return await _done(api, request, "suspend", command)
 
 
 async def resume(api: Api, request: web.Request) -> web.StreamResponse:
     wanted = checked(await api.parsed(request, _CONTROL))
-    return await _done(api, request, ResumeJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
+    return await _done(api, request, "resume", ResumeJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
 
 async def retry(api: Api, request: web.Request) -> web.StreamResponse:
@@ -118,7 +137,7 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     )
     changes = _as_stored(api, wanted.changes)
     command = RetryJobs(idempotency_key(request), wanted.jobs, now(), wanted.by, changes, cancelled=bool(cancelled))
-    return await _done(api, request, command)
+    return await _done(api, request, "retry", command)
 
 
 def _running_again(api: Api, asked: Sequence[int], changed: Sequence[int]) -> list[int]:
@@ -149,7 +168,7 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
         wanted.tags,
         _as_stored(api, wanted.changes),
     )
-    return await _done(api, request, command)
+    return await _done(api, request, "set", command)
 
 
 def _check_keeping(api: Api, wanted: JobsToSet | JobsToRetry) -> None:
@@ -190,27 +209,52 @@ def checked[T: (JobsToControl, JobsToSuspend, JobsToSet, JobsToRetry)](wanted: T
     return wanted
 
 
-async def _done(api: Api, request: web.Request, command: AnyLogCommand) -> web.StreamResponse:
-    """Commits a log command on jobs, and replies with those that changed, and with warnings if they can never start."""
+async def _done(api: Api, request: web.Request, action: str, command: _Command) -> web.StreamResponse:
+    """Commits a log command on jobs. Replies with those that changed, why others did not, and any warnings."""
+    if (answer := await previewed(api, request, lambda: _preview(api, action, command), action)) is not None:
+        return answer
     applied = await api.execute(command)
     assert isinstance(applied.value, tuple | list)
-    changed = _running_again(api, command.jobs, applied.value) if isinstance(command, RetryJobs) else [*applied.value]
-    warnings = await in_slices(never_warnings(api.state, changed)) if isinstance(command, SetJobs | RetryJobs) else []
-    retried = function_jobs(api, changed) if isinstance(command, RetryJobs) else []
-    return api.reply(request, JobsChanged(changed, warnings, retried), version=applied.version)
+    changed = _running_again(api, command.jobs, applied.value) if action == "retry" else [*applied.value]
+    left = filter(None, map(api.state.jobs.get, set(command.jobs).difference(changed)))
+    not_done = refusals(DONE[action], (await in_slices(sort_out(api, action, left)))[1])
+    if action == "cancel":
+        return api.reply(request, JobsCancelled(changed, not_done), version=applied.version)
+    warnings = await in_slices(never_warnings(api.state, changed)) if action in ("set", "retry") else []
+    retried = function_jobs(api, changed) if action == "retry" else []
+    return api.reply(request, JobsChanged(changed, warnings, retried, not_done), version=applied.version)
+
+
+async def _preview(api: Api, action: str, command: _Command) -> Preview:
+    """Returns what a log command on jobs would do. Errors: Problem if it would be refused."""
+    api.permitted(command)
+    state = api.state
+    if unknown := next((no_such_job(job) for job in command.jobs if job not in state.jobs), None):
+        raise Problem(unknown.code, unknown.message, job=unknown.job)
+    jobs = {job: state.jobs[job] for job in command.jobs}
+    going, obstacles = await in_slices(sort_out(api, action, jobs.values()))
+    if isinstance(command, RetryJobs):
+        for job in jobs.values():
+            if wrong := retry_problem(state, job, command):
+                raise Problem(wrong.code, wrong.message)
+            if command.changes and lives(job) and obstacles.pop(job.id, None):  # It takes the changes all the same.
+                going.append(job)
+    return await preview_of(api, action, going, obstacles)
 
 
 ROUTES = (
-    Route("POST", "/v1/jobs/hold", Permission.CONTROL, hold, Mode.WRITE, "Hold jobs", body=_CONTROL,
+    Route("POST", "/v1/jobs/cancel", Permission.CONTROL, cancel, Mode.WRITE, "Cancel jobs", PREVIEW_QUERY,
+          body=_CONTROL, returns=JobsCancelled),
+    Route("POST", "/v1/jobs/hold", Permission.CONTROL, hold, Mode.WRITE, "Hold jobs", PREVIEW_QUERY, body=_CONTROL,
           returns=JobsChanged),
-    Route("POST", "/v1/jobs/release", Permission.CONTROL, release, Mode.WRITE, "Release held jobs", body=_CONTROL,
-          returns=JobsChanged),
-    Route("POST", "/v1/jobs/suspend", Permission.CONTROL, suspend, Mode.WRITE, "Suspend running jobs", body=_SUSPEND,
-          returns=JobsChanged),
-    Route("POST", "/v1/jobs/resume", Permission.CONTROL, resume, Mode.WRITE, "Resume suspended jobs", body=_CONTROL,
-          returns=JobsChanged),
+    Route("POST", "/v1/jobs/release", Permission.CONTROL, release, Mode.WRITE, "Release held jobs", PREVIEW_QUERY,
+          body=_CONTROL, returns=JobsChanged),
+    Route("POST", "/v1/jobs/suspend", Permission.CONTROL, suspend, Mode.WRITE, "Suspend running jobs", PREVIEW_QUERY,
+          body=_SUSPEND, returns=JobsChanged),
+    Route("POST", "/v1/jobs/resume", Permission.CONTROL, resume, Mode.WRITE, "Resume suspended jobs", PREVIEW_QUERY,
+          body=_CONTROL, returns=JobsChanged),
     Route("POST", "/v1/jobs/retry", Permission.CONTROL, retry, Mode.WRITE, "Run failed tasks of jobs again",
-          body=_RETRY, returns=JobsChanged),
+          PREVIEW_QUERY, body=_RETRY, returns=JobsChanged),
     Route("POST", "/v1/jobs/set", Permission.CONTROL, change, Mode.WRITE, "Change jobs that wait or run",
           body=_SET, returns=JobsChanged),
 )  # fmt: skip

@@ -6,12 +6,16 @@ from aiohttp import web
 from msgspec import Struct
 
 from depalma.api.context import Api, now
+from depalma.api.job_previews import groups_of, ids_named, refusals, subject
 from depalma.api.permissions import refusal
+from depalma.api.previews import PREVIEW_QUERY, digest_of, previewed
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.event_loop import in_slices
+from depalma.model.amounts import size_text
+from depalma.model.previews import Preview
 from depalma.model.storage import JobsRemoved
 from depalma.state.commands import RemoveJobs
 from depalma.state.handlers.job_removal import removal_problem
@@ -43,18 +47,38 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     own, shared = await blobs.referenced.split_by_sharing(set(going))
     freed_bytes = sum(await in_slices(listed(map(blobs.ledger.size, own)))) + sum(left.get(job, 0) for job in going)
     shared_bytes = sum(await in_slices(listed(map(blobs.ledger.size, shared))))
-    if wanted.dry_run or not jobs:
-        removed = _not_removed(api, going)
-    else:  # The state decides again what is spared, since a job may become kept in the meantime.
+    removed = _not_removed(api, going)
+
+    def outcome() -> JobsRemoved:
+        spared = _not_removed(api, sorted(set(unless_kept).difference(removed)))
+        return JobsRemoved(removed, freed_bytes, shared_bytes, tuple(sorted(kept.intersection(removed))), spared)
+
+    if (answer := await previewed(api, request, lambda: _preview(api, wanted, outcome()), "remove")) is not None:
+        return answer
+    if jobs and not wanted.dry_run:
+        # The state decides again what is spared, since a job may become kept in the meantime.
         applied = await api.execute(RemoveJobs(idempotency_key(request), jobs, now(), wanted.by, unless_kept))
         assert isinstance(applied.value, tuple | list)
         removed = tuple(applied.value)
         await blobs.freeing.free_now()
         await blobs.copies.remove_left_files(blobs.referenced.removed_jobs())
-    spared = _not_removed(api, sorted(set(unless_kept).difference(removed)))
-    return api.reply(
-        request, JobsRemoved(removed, freed_bytes, shared_bytes, tuple(sorted(kept.intersection(removed))), spared)
-    )
+    return api.reply(request, outcome())
+
+
+async def _preview(api: Api, wanted: JobsToRemove, planned: JobsRemoved) -> Preview:
+    """Puts a planned removal into sentences."""
+    groups = await in_slices(groups_of([api.state.jobs[job] for job in planned.removed]))
+    will = [f"This frees {size_text(planned.freed_bytes, short=True)}."] if groups else []
+    if planned.shared_bytes:
+        will.append(f"{size_text(planned.shared_bytes, short=True)} stay, since other jobs or data sets have them too.")
+    loses = [f"{subject(group)} will lose all inputs, files, results and checkpoints." for group in groups]
+    if planned.kept:
+        loses.append(f"--keep was meant to protect {ids_named(planned.kept)}.")
+    left = {*wanted.jobs, *wanted.unless_kept}.difference(planned.removed)
+    obstacles = dict.fromkeys(sorted(left), "it has no files any more")
+    obstacles |= dict.fromkeys(planned.spared, "it is kept, or read by a kept job; only its name removes such a job")
+    will_not, digest = refusals("removed", obstacles), digest_of(planned.removed, planned.kept)
+    return Preview(will=will, loses=loses, will_not=will_not, jobs=[*planned.removed], digest=digest)
 
 
 def _not_removed(api: Api, jobs: list[int]) -> tuple[int, ...]:
@@ -80,5 +104,5 @@ async def _own_jobs(api: Api, given: tuple[int, ...]) -> tuple[int, ...]:
 
 ROUTES = (
     Route("POST", "/v1/jobs/remove", Permission.ENTER, remove, Mode.WRITE,
-          "Free the files, results and checkpoints of ended jobs", body=_WANTED, returns=JobsRemoved),
+          "Free the files, results and checkpoints of ended jobs", PREVIEW_QUERY, body=_WANTED, returns=JobsRemoved),
 )  # fmt: skip

@@ -1,4 +1,4 @@
-"""/v1/jobs: submit jobs, show them, wait for them, cancel them."""
+"""/v1/jobs: submit jobs, show them, and wait for them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
+from depalma.api.job_actions import with_actions
 from depalma.api.job_data import spec_with_data_versions
 from depalma.api.job_directories import with_settled_directories
 from depalma.api.job_images import with_pinned_image
@@ -16,14 +17,11 @@ from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, q
 from depalma.api.reuse_forecasts import forecasts, reuse_lines
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob, archive_line, archived_view, or_archived
-from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.api.routes.storage import hosted_blobs_of
 from depalma.api.schemas import (
     Empty,
     Explanation,
     JobCreated,
-    JobsCancelled,
-    JobsToCancel,
     TasksAdded,
     TasksToAdd,
     WorkersEnded,
@@ -47,7 +45,7 @@ from depalma.model.wire import SESSION_HEADER
 from depalma.scheduler.forecast import start_lines
 from depalma.scheduler.foreign_load import busy_lines
 from depalma.scheduler.preemption import ending_lines
-from depalma.state.commands import AddTasks, CancelJobs, CloseJob, SubmitJob
+from depalma.state.commands import AddTasks, CloseJob, SubmitJob
 from depalma.state.handlers.readers import readers_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.deadlocks import deadlock_of
@@ -61,7 +59,6 @@ from depalma.upgrades.stored_names import spec_as_stored
 
 _SPEC = BodyDecoder(JobSpec)
 _ADD = BodyDecoder(TasksToAdd)
-_CANCEL = BodyDecoder(JobsToCancel)
 _END_WORKERS = BodyDecoder(WorkersToEnd)
 
 
@@ -208,6 +205,7 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
     if not until:
         lifetimes = lifetimes_of(job, api.services.config.settings, now())
         view = replace(view, kept_on_hosts=await hosted_blobs_of(api, job.id), lifetimes=lifetimes)
+        (view,) = await with_actions(api, [view])
     (view,) = await with_failures(api.state, api.services.blobs, [view])
     if view.failure is not None:
         view = replace(view, advice=advice_for(msgspec.to_builtins(view)))
@@ -216,7 +214,8 @@ async def show(api: Api, request: web.Request) -> web.StreamResponse:
 
 async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Shows a job that the state has forgotten."""
-    return api.reply(request, await with_details(api, request, job, archived_view(api, job)))
+    (view,) = await with_actions(api, [archived_view(api, job)])
+    return api.reply(request, await with_details(api, request, job, view))
 
 
 async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
@@ -258,21 +257,6 @@ async def end_workers(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, WorkersEnded(lines, has_killed))
 
 
-async def cancel(api: Api, request: web.Request) -> web.StreamResponse:
-    """Cancels all named jobs, or none if one of them is unknown."""
-    wanted: JobsToCancel = await api.parsed(request, _CANCEL)
-    if not wanted.jobs:
-        raise Problem("bad_field", "jobs: none given; allowed: one or more job ids")
-    if len(wanted.jobs) > MAX_PAGE:
-        raise bad_field("jobs", f"{len(wanted.jobs)} ids", f"up to {MAX_PAGE} in one request")
-    if len(wanted.by) > 200:
-        raise bad_field("by", shown(wanted.by), "up to 200 characters")
-    applied = await api.execute(CancelJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
-    live = applied.value
-    assert isinstance(live, tuple | list)
-    return api.reply(request, JobsCancelled(list(live)), version=applied.version)
-
-
 async def why(api: Api, request: web.Request) -> web.StreamResponse:
     """Explains the state of a job: what it waits for, or how it ended."""
     job = find_job(api, request.match_info["job"])
@@ -302,8 +286,6 @@ ROUTES = (
           body=_SPEC, returns=TrialView),
     Route("POST", "/v1/directory-choices", Permission.SUBMIT, directory_for, Mode.WRITE,
           "Ask whether a job can run in its caller's directory", body=_SPEC, returns=DirectoryChoice),
-    Route("POST", "/v1/jobs/cancel", Permission.CONTROL, cancel, Mode.WRITE, "Cancel jobs", body=_CANCEL,
-          returns=JobsCancelled),
     Route("GET", "/v1/jobs/{job}", Permission.VIEW, or_archived(show, show_archived), Mode.READ,
           "Show a job, or wait for it", query=READ_QUERY | {"until"}, returns=JobView),
     Route("POST", "/v1/jobs/{job}/tasks", Permission.ENTER, add_tasks, Mode.WRITE, "Add tasks to an open job",

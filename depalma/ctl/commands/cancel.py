@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,8 +11,9 @@ from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
+from depalma.ctl.questions import confirmed
 from depalma.ctl.render.output import show_ids, show_value
-from depalma.ctl.render.text_format import listed
+from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
 
 #: Cancelling more jobs than this asks first, where somebody can answer.
@@ -38,7 +38,7 @@ class Targets(ids.TargetType):
         "depalmactl cancel -y 1-500 -o json",
     ),
 )
-@click.option("-y", "--yes", is_flag=True, help=f"Do not ask, even for more than {_MANY} jobs.")
+@click.option("-y", "--yes", is_flag=True, help=f"Do not ask, even for over {_MANY} jobs or awaited ones.")
 @click.argument("jobs", nargs=-1, required=True, type=Targets(), metavar="JOB[.TASK]…")
 @click.pass_obj
 def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> None:
@@ -51,10 +51,10 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
     numbers = {name: ids.job_id(session, name) for name in dict(targets)}
     whole = list(dict.fromkeys(numbers[name] for name, index in targets if index is None))
     tasks = list(dict.fromkeys(f"{numbers[name]}.{index}" for name, index in targets if index is not None))
-    if len(whole) > _MANY and not yes and sys.stdin.isatty():
-        click.confirm(f"Cancel {len(whole)} jobs?", abort=True, err=True)
-    cancelled_tasks = _cancel_tasks(session, tasks, whole) if tasks else []
-    cancelled = session.run(job_control.cancel(whole)) if whole else []
+    for task in tasks if whole else ():  # An unknown task must fail before any job is cancelled.
+        session.run(job_routes.task(task))
+    cancelled = _cancel_jobs(session, whole, yes=yes) if whole else []
+    cancelled_tasks = session.run(job_control.cancel_tasks(tasks)) if tasks else []
     done = {*cancelled, *cancelled_tasks}
     over = [name for name in (*sorted(whole), *tasks) if name not in done]
     if session.structured:
@@ -66,14 +66,15 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
         session.narrate(f"already ended: {listed(over, limit=20)} (`rm JOB` frees the files of an ended job)")
 
 
-def _cancel_tasks(session: CliSession, tasks: list[str], whole: list[int]) -> list[str]:
-    """Cancels single tasks, and returns the ids of those that were cancelled.
-
-    The jobs in `whole` are only checked to exist; the caller cancels them.
-    """
-    for job in whole:  # Whole jobs are cancelled later, but an unknown one must fail before any task is cancelled.
-        session.run(job_routes.job(job))
-    return session.run(job_control.cancel_tasks(tasks))
+def _cancel_jobs(session: CliSession, jobs: list[int], *, yes: bool) -> list[int]:
+    """Cancels jobs, and returns the ids of those that were not over. It asks if they are many, or others follow."""
+    return confirmed(
+        session,
+        lambda: job_control.cancel(jobs),
+        f"Cancel {count(len(jobs), 'job')}?",
+        yes=yes,
+        unless=lambda preview: len(jobs) <= _MANY and set(preview["jobs"]) <= set(jobs),
+    )
 
 
 def _say_cancelled(session: CliSession, names: Sequence[object], what: str) -> None:

@@ -49,7 +49,7 @@ def _common_time_limit_s(session: CliSession, jobs: Sequence[int]) -> float:
 @click.pass_obj
 def hold(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     """Start no further task of these jobs until they are released; running tasks go on."""
-    _control(session, "hold", jobs, "held", "already held or finished")
+    _control(session, "hold", jobs, "held")
 
 
 @command("release", examples=("depalmactl release 42", "depalmactl release 40-45"))
@@ -57,7 +57,7 @@ def hold(session: CliSession, jobs: tuple[list[str], ...]) -> None:
 @click.pass_obj
 def release(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     """Let jobs start that were held by `hold` or `submit --hold`."""
-    _control(session, "release", jobs, "released", "not held")
+    _control(session, "release", jobs, "released")
 
 
 @command("suspend", examples=("depalmactl suspend 42", "depalmactl suspend 40-45 --reason 'the file server is full'"))
@@ -70,7 +70,7 @@ def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None
     Suspended tasks keep their memory and their slot on the host; the time does not count towards their time limits. A
     suspended job can be cancelled.
     """
-    _control(session, "suspend", jobs, "suspended", "already suspended or finished", {"reason": reason})
+    _control(session, "suspend", jobs, "suspended", {"reason": reason})
 
 
 @command("resume", examples=("depalmactl resume 42", "depalmactl resume 40-45"))
@@ -78,7 +78,7 @@ def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None
 @click.pass_obj
 def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     """Resume suspended jobs."""
-    _control(session, "resume", jobs, "resumed", "not suspended")
+    _control(session, "resume", jobs, "resumed")
 
 
 @command(
@@ -102,8 +102,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
     from depalma.client.outdated_projects import notes_on_edits
 
     fields = {"changes": _changes(session, jobs, options), "cancelled": True}
-    why_not = "no task has failed; `submit --like` repeats a job, and with `--checkpoint DIR=job:N` goes on from it"
-    retried = _control(session, "retry", jobs, "retried", why_not, fields)
+    retried = _control(session, "retry", jobs, "retried", fields)
     for note in (*session.run(notes_on_edits(retried)), *session.run(notes_on_inputs(retried))):
         session.warn(clean(note))
 
@@ -157,7 +156,7 @@ def set_command(
     resources = "cpus", "memory_bytes", "gpus", "gpu_memory_bytes", "gpu_model"
     only_new_tasks = changes is not None and not changes.keys().isdisjoint(resources)
     done = "changed (tasks that already run keep their resources)" if only_new_tasks else "changed"
-    changed = _control(session, "set", jobs, done, "already finished; use `retry` or `submit --like`", fields)
+    changed = _control(session, "set", jobs, done, fields)
     for job in changed if options["keep"] else ():
         files = session.run(job_reports.directories(job))
         if files["tasks_with_files"] and not files["has_outputs"]:
@@ -172,7 +171,6 @@ def _control(
     action: str,
     jobs: tuple[list[str], ...],
     done: str,
-    why_not: str,
     fields: Mapping[str, Any] | None = None,
 ) -> Sequence[int]:
     """Applies an action to all of the jobs, or to none if one is unknown. Prints and returns those that changed."""
@@ -190,8 +188,8 @@ def _control(
     if changed:
         also = f", with the dependent {_named(dependents)}" if dependents else ""
         session.narrate(f"{_named(sorted(set(changed) & set(numbers)))} {done}{also}")
-    if unchanged:
-        session.narrate(f"{_named(unchanged)} unchanged: {why_not}")
+    for reason in answer.get("not_done") or [f"{_named(unchanged)} unchanged"] if unchanged else ():
+        session.narrate(clean(reason))
     return changed
 
 

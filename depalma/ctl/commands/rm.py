@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import sys
 from typing import Any
 
 import click
 
 from depalma.client.routes import job_control
-from depalma.client.routes import jobs as job_routes
 from depalma.ctl.command import command
 from depalma.ctl.commands.cancel import Targets
 from depalma.ctl.failures import REFUSED, Failure
+from depalma.ctl.questions import confirmed
 from depalma.ctl.render.output import show_ids, show_value
-from depalma.ctl.render.text_format import clean, listed, size
+from depalma.ctl.render.text_format import listed, size
 from depalma.ctl.session import CliSession
 from depalma.model.id_lists import split_ids
 
@@ -48,15 +47,7 @@ def rm(session: CliSession, jobs: tuple[list[tuple[str, bool]], ...], yes: bool)
 
 def remove(session: CliSession, named: list[int], selected: list[int], *, yes: bool) -> None:
     """Removes the named jobs, and the selected ones unless they are kept. Errors: Failure if that spares all."""
-    if not yes and sys.stdin.isatty():
-        planned = session.run(job_control.remove(named, selected, dry_run=True))
-        if planned["removed"]:
-            owned = _with_owners(session, planned["removed"])
-            question = f"Delete {_CONTENTS} of {owned}, to free {size(planned['freed_bytes'])}?"
-            if kept := planned.get("kept"):
-                session.warn(f"--keep was meant to protect {_listed_jobs(kept)}")
-            click.confirm(question, abort=True, err=True)
-    done = session.run(job_control.remove(named, selected))
+    done = confirmed(session, lambda: job_control.remove(named, selected), "Delete them for good?", yes=yes)
     if spared := done.get("spared", []):
         why = "since a job with --keep stays with all that it has read"
         said = f"spared {_listed_jobs(spared)}, {why}; to remove one, name it: depalmactl rm JOB"
@@ -79,17 +70,3 @@ def remove(session: CliSession, named: list[int], selected: list[int], *, yes: b
 
 def _listed_jobs(jobs: list[int]) -> str:
     return f"job{'s' if len(jobs) > 1 else ''} {listed(jobs, limit=10)}"
-
-
-def _with_owners(session: CliSession, jobs: list[int]) -> str:
-    """Returns a text like `jobs 3, 4 of ann and job 5 of bob`. It may leave out ids, but never an owner."""
-    users: dict[int, str] = {}
-    for job in sorted(jobs, reverse=True):
-        if job not in users:  # One page of the list covers a whole range of ids.
-            filters = {"all": "1", "before": job + 1, "limit": min(len(jobs), job_routes.PAGE)}
-            page = session.run(job_routes.job_page(filters))
-            users |= {row["id"]: row["user"] for row in page["jobs"]}
-    by_owner: dict[str, list[int]] = {}
-    for job in jobs:
-        by_owner.setdefault(users.get(job, "an unknown user") or "the shared token", []).append(job)
-    return " and ".join(f"{_listed_jobs(owned)} of {clean(owner)}" for owner, owned in by_owner.items())

@@ -27,7 +27,7 @@ def retry_with_dependents(state: ClusterState, command: RetryJobs) -> Steps[Appl
     return retry_jobs(state, command, lambda retried: _bring_back(state, retried, command))
 
 
-def _cancelled_waiters(state: ClusterState) -> Steps[dict[int, list[Job]]]:
+def cancelled_waiters(state: ClusterState) -> Steps[dict[int, list[Job]]]:
     """Returns, for each job, its dependents that are cancelled or have cancelled tasks. Scans all jobs."""
     found: dict[int, list[Job]] = {}
     for job in list(state.jobs.values()):
@@ -64,7 +64,7 @@ def _bring_back(state: ClusterState, retried: Iterable[int], command: RetryJobs)
     dependency whose turn has not come.
     """
     at = command.at
-    waiters = yield from _cancelled_waiters(state)
+    waiters = yield from cancelled_waiters(state)
     sources = list(retried)
     tasks: dict[int, int] = {}
     for source in sources:

@@ -75,12 +75,12 @@ def set_jobs(state: ClusterState, command: SetJobs) -> Steps[Applied | LogComman
 
     def applies_to(job: Job) -> bool:
         """Returns whether the job can be changed: an ended or cancelled one only in `keep` and `readers`."""
-        return _lives(job) or bool(lasting)
+        return lives(job) or bool(lasting)
 
     def problem(job: Job) -> LogCommandRejected | None:
         if job.removed and changes.get("keep"):
             return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so nothing can be kept")
-        if 0 < len(lasting) < len(changes) and not _lives(job):
+        if 0 < len(lasting) < len(changes) and not lives(job):
             return LogCommandRejected(
                 "bad_field", f"job {job.id} has ended, so only `keep` and `readers` can be changed; give nothing else"
             )
@@ -112,7 +112,7 @@ def _detail(changes: dict[str, Any]) -> Detail:
     return detail
 
 
-def _lives(job: Job) -> bool:
+def lives(job: Job) -> bool:
     """Returns whether a job has neither ended nor been cancelled."""
     return not job.is_final and not job.cancelled
 
@@ -125,7 +125,7 @@ def _control(
     event: str,
     detail: Callable[[Job], Detail] = lambda _: {},
     problem: Callable[[Job], LogCommandRejected | None] = lambda _: None,
-    applies_to: Callable[[Job], bool] = _lives,
+    applies_to: Callable[[Job], bool] = lives,
 ) -> Steps[Applied | LogCommandRejected]:
     """Applies `change` to each named job that it `applies_to`, and answers the jobs for which it returned True.
 
@@ -161,7 +161,7 @@ def retry_jobs(
     """
     if known := state.dedup.find("retry", command.request):
         return Applied(known.value, state.version)
-    wrong = yield from _jobs_problem(state, command.jobs, command.by, lambda job: _retry_problem(state, job, command))
+    wrong = yield from _jobs_problem(state, command.jobs, command.by, lambda job: retry_problem(state, job, command))
     if wrong:
         return wrong
     changed = []
@@ -176,7 +176,7 @@ def retry_jobs(
     return Applied(answer, state.version)
 
 
-def _retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> LogCommandRejected | None:
+def retry_problem(state: ClusterState, job: Job, command: RetryJobs) -> LogCommandRejected | None:
     """Refuses the retry of a job that was removed, is cancelled and may not rerun, or cannot take the changes."""
     if job.removed:
         return LogCommandRejected("job_removed", f"the files of job {job.id} were removed, so it cannot run again")

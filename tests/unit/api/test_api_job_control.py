@@ -17,7 +17,8 @@ async def test_hold_and_release(bench: Bench) -> None:
     assert await bench.post("/v1/jobs/hold", {"jobs": [1], "by": "ann"}) == {"changed": [1]}
     job = await bench.get("/v1/jobs/1")
     assert (job["state"], job["reason"]) == ("held", "held until it is released")
-    assert await bench.post("/v1/jobs/hold", {"jobs": [1]}) == {"changed": []}
+    again = await bench.post("/v1/jobs/hold", {"jobs": [1]})
+    assert again == {"changed": [], "not_done": ["Job 1 cannot be held: it is held already."]}
     assert await bench.post("/v1/jobs/release", {"jobs": [1]}) == {"changed": [1]}
     assert (await bench.get("/v1/jobs/1"))["state"] == "queued"
 

@@ -124,14 +124,15 @@ async def test_rm_spares_the_colleague_and_its_question_names_owners(lab: Lab, o
         assert lab.client.cancel_tasks("last.0") == [f"{own}.0"]
         lab.client.cancel(1, own + 1)
         assert lab.client.remove_jobs("last", dry_run=True).removed == (own,)
-        monkeypatch.setattr("depalma.ctl.commands.rm.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
-        questions = []
-        monkeypatch.setattr(click, "confirm", lambda question, **_: questions.append(question))
+        monkeypatch.setattr("depalma.ctl.questions.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+        shown = []
+        monkeypatch.setattr("depalma.ctl.questions.lines_of", lambda preview: shown.append(preview["loses"]) or [])
+        monkeypatch.setattr(click, "confirm", lambda *_, **__: True)
         lab.ctl("rm", "last")
         assert [job.id for job in lab.master.state.jobs.values() if job.removed] == [own]
         lab.ctl("rm", f"1-{own + 1}")
-        assert f"job {own} of {login_name()}," in questions[0]
-        assert f"job 1 of the shared token and job {own + 1} of colleague," in questions[1]
+        owners = [[re.search(r"of (.*) will lose", line)[1] for line in lines] for lines in shown]
+        assert owners == [[login_name()], ["the shared token", "colleague"]]
 
     await asyncio.to_thread(scenario)
 

@@ -38,9 +38,9 @@ function refusal(method, answer) {
 const newKey = () => crypto.getRandomValues(new Uint32Array(4)).join("x");
 let keys = null; // of the open form, by request
 
-/** Until the function that it returns is called, equal changes share their key, and so happen once. */
-export function keepKeys() {
-  const own = (keys = new Map());
+/** Until the function that it returns is called, equal changes share their key in the map `own`, and so happen once. */
+export function keepKeys(own) {
+  keys = own;
   return () => keys === own && (keys = null);
 }
 

@@ -1,4 +1,4 @@
-// What is offered to the user who is signed in. The masters decide what is allowed.
+// What is offered to the user who is signed in, apart from the `actions` that the masters send with a job or a host.
 
 /** Returns the answer of /v1/whoami with what follows from it. */
 export function withPermissions(me) {
@@ -6,14 +6,12 @@ export function withPermissions(me) {
   const submits = admin || me.role === "user";
   const sentFor = (job) => job.submitted_by === me.name && me.submits_for.includes(job.user);
   const owns = (job) => admin || (submits && (job.user === me.name || sentFor(job)));
-  const isReader = (job) => [me.name, "all"].some((name) => job.readers?.includes(name));
   return {
     ...me,
     admin,
     submits,
     owns,
-    mayRead: (job) => owns(job) || (submits && (me.others !== "list" || isReader(job))),
-    mayControl: (job) => owns(job) || (submits && me.others === "change"),
+    mayRead: (job) => job.actions.includes("read"),
     mayManage: (host) => admin || me.hosts.includes(host.name),
   };
 }

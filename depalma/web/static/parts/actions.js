@@ -15,6 +15,7 @@
 import { call, keepKeys } from "../core/api.js";
 import { parseList } from "../core/format.js";
 import { html, useId, useLayoutEffect, useRef, useState } from "../core/html.js";
+import { useView } from "../core/live.js";
 import { withQuery } from "../core/router.js";
 import { Store, useStore } from "../core/store.js";
 import { ctl, visible } from "../core/text.js";
@@ -22,6 +23,7 @@ import { Command, CopyButton, Notice, Problem } from "./layout.js";
 
 const TYPING_MS = 250;
 
+/** The open form. Its state is here and not in a component, so that it outlasts the end of a sign-in. */
 const asked = new Store(null);
 const outcome = new Store(null);
 let hiding;
@@ -38,7 +40,20 @@ function report({ message, failed, warnings = [] }) {
   hiding = setTimeout(() => outcome.set(null), fine ? 6000 : 20_000);
 }
 
-export const ask = (action) => asked.set(action);
+export function ask(action) {
+  const initial = Object.fromEntries((action.fields ?? []).map(({ name, value }) => [name, String(value ?? "")]));
+  asked.set({ action, initial, values: new Store(initial), progress: new Store({}), keys: new Map(), typed: false });
+}
+
+/** Returns the question to ask before a form is closed, if that would lose anything. */
+function questionOf({ initial, values, progress, typed }) {
+  if (progress.value.result) return "What this shows is not shown again. Close it?";
+  if (progress.value.busy) return "The masters have not answered yet, and you may miss their answer. Close anyway?";
+  const differs = ([name, value]) => (value ?? "") !== (initial[name] ?? "");
+  return typed && Object.entries(values.value).some(differs) && "Discard what you have typed?";
+}
+
+addEventListener("beforeunload", (event) => asked.value && questionOf(asked.value) && event.preventDefault());
 
 /** The common part of all actions that delete something for good: the question names the owner. */
 export function removal(what, owner) {
@@ -130,7 +145,8 @@ function usePreview(action, values) {
     if (!action.request) return;
     let wanted = true;
     const done = (answer) => wanted && setSeen({ ...answer, values });
-    const look = () => send(action, values, { dry_run: 1 }).then((preview) => done({ preview }), (error) => done({ error }));
+    const look = () =>
+      send(action, values, { dry_run: 1 }).then((preview) => done({ preview }), (error) => done({ error }));
     const timer = setTimeout(look, seen.values ? TYPING_MS : 0);
     return () => {
       wanted = false;
@@ -157,21 +173,25 @@ function Preview({ preview, pending }) {
   `;
 }
 
-/** A refusal begins with the API's name of a field, as in `changes.memory_bytes: …`. Returns it with the form's label. */
+/**
+ * A refusal begins with the API's name of a field, as in `changes.memory_bytes: …`, which may end in a unit that the
+ * form's name lacks. Returns it with the form's label.
+ */
 function labelled(error, fields) {
   const [start, path = ""] = /^([\w.[\]]+): /.exec(error?.message) ?? [];
-  const field = fields.find(({ name, key = name }) => path.split(/[.[]/).includes(key));
+  const names = path.split(/[.[]/).flatMap((name) => [name, name.replace(/_(s|bytes)$/, "").replaceAll("_", "-")]);
+  const field = fields.find(({ name, key = name }) => names.includes(key));
   return field ? new Error(`${field.label}: ${error.message.slice(start.length)}`) : error;
 }
 
-function Form({ action, close }) {
+function Form({ form, close, leave }) {
+  const { action } = form;
   const { fields = [] } = action;
-  const [values, setValues] = useState(
-    Object.fromEntries(fields.map(({ name, value }) => [name, String(value ?? "")])),
-  );
-  const [{ busy, error, result }, setProgress] = useState({});
+  const values = useStore(form.values);
+  const { busy, error, result } = useStore(form.progress);
+  const setProgress = (progress) => form.progress.set(progress);
   const [{ preview, pending, error: refusal }, lookAgain] = usePreview(action, values);
-  useLayoutEffect(keepKeys, []);
+  useLayoutEffect(() => keepKeys(form.keys), []);
   const run = async () => {
     if (!action.request) return action.run(values);
     const answer = await send(action, values, { shown: preview.digest });
@@ -180,7 +200,7 @@ function Form({ action, close }) {
   const submit = async (event) => {
     event.preventDefault();
     if (busy) return;
-    if (action.request && !preview) return lookAgain();
+    if (action.request && !preview) return pending || lookAgain();
     setProgress({ busy: true });
     try {
       const answer = await run();
@@ -190,10 +210,10 @@ function Form({ action, close }) {
     } catch (error) {
       setProgress({ error });
       if (error.code === "preview_changed") lookAgain();
-      if (asked.value !== action) report({ message: `${action.title}: ${error.message}`, failed: true });
+      if (asked.value !== form) report({ message: `${action.title}: ${error.message}`, failed: true });
     }
   };
-  const change = (changes) => setValues((before) => ({ ...before, ...changes }));
+  const change = (changes) => form.values.set({ ...form.values.value, ...changes });
   const press = (event) => {
     if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
@@ -207,7 +227,7 @@ function Form({ action, close }) {
   if (result)
     return html`<${Secret} result=${result} close=${close} />`;
   return html`
-    <form class="stack" onSubmit=${submit} onKeyDown=${press}>
+    <form class="stack" onSubmit=${submit} onKeyDown=${press} onInput=${() => (form.typed = true)}>
       ${action.about && html`<p class="muted">${action.about}</p>`}
       ${action.lead && html`<${action.lead} values=${values} change=${change} preview=${preview} />`}
       ${common.length > 0 && html`<div class="fields">${common.map(field)}</div>`}
@@ -217,7 +237,7 @@ function Form({ action, close }) {
       ${command && html`<${Command} text=${command} />`}
       <${Problem} error=${labelled(refusal ?? error, fields)} />
       <div class="row end">
-        <button type="button" onClick=${close}>Close</button>
+        <button type="button" onClick=${leave}>Close</button>
         <button class=${action.danger ? "primary danger" : "primary"} aria-disabled=${busy || pending}>
           ${busy ? "Working…" : action.verb}
         </button>
@@ -226,42 +246,58 @@ function Form({ action, close }) {
   `;
 }
 
-/** A modal dialog. Its child is a function that gets `close` and returns the content. */
-export function Modal({ label, onClose, children: content, ...props }) {
+/**
+ * A modal dialog. Its child is a function that returns the content. It gets `close`, and `leave`, which like Escape
+ * closes only if `mayLeave()` agrees.
+ */
+export function Modal({ label, onClose, mayLeave = () => true, children: content, ...props }) {
   const dialog = useRef();
+  const closed = useRef(false);
   const close = () => {
-    if (!dialog.current) return;
-    dialog.current.close();
+    closed.current = true;
+    dialog.current?.close();
     onClose(); // The browser's own event comes too late for the next key of a quick typist.
   };
-  // Closing a file chooser inside the dialog is a `cancel` event too.
-  const cancel = (event) => event.target === dialog.current && close();
+  const leave = () => mayLeave() && close();
+  const cancel = (event) => {
+    // Closing a file chooser inside the dialog is a `cancel` event too.
+    if (event.target !== dialog.current) return;
+    event.preventDefault();
+    leave();
+  };
+  // A browser does not let a page refuse Escape twice in a row.
+  const reopen = () => closed.current || dialog.current?.showModal();
   useLayoutEffect(() => dialog.current.showModal(), []);
   return html`
-    <dialog ref=${dialog} aria-label=${label} onCancel=${cancel} onClose=${close} ...${props}>
-      ${content(close)}
+    <dialog ref=${dialog} aria-label=${label} onCancel=${cancel} onClose=${reopen} ...${props}>
+      ${content(close, leave)}
     </dialog>
   `;
 }
 
-function Dialog({ action }) {
-  const forget = () => asked.value === action && asked.set(null);
-  useLayoutEffect(() => forget, []);
-  const content = (close) => html`
+function Dialog({ form }) {
+  const { title } = form.action;
+  const forget = () => asked.value === form && asked.set(null);
+  const mayLeave = () => !questionOf(form) || confirm(questionOf(form));
+  const content = (close, leave) => html`
     <div class="stack">
-      <h2>${action.title}</h2>
-      <${Form} action=${action} close=${close} />
+      <h2>${title}</h2>
+      <${Form} form=${form} close=${close} leave=${leave} />
     </div>
   `;
-  return html`<${Modal} label=${action.title} onClose=${forget}>${content}<//>`;
+  return html`<${Modal} label=${title} onClose=${forget} mayLeave=${mayLeave}>${content}<//>`;
 }
 
-/** Stands outside the views, so that nothing that happens to them loses what is typed. */
+/**
+ * Stands outside the views, so that nothing that happens to them loses what is typed. After the end of a sign-in, the
+ * form comes back for the same user, and for no other.
+ */
 export function ActionDialog() {
-  const action = useStore(asked);
-  return (
-    action && html`<${Dialog} key=${action} action=${action} />`
-  );
+  const form = useStore(asked);
+  const me = useView("/v1/whoami").data;
+  if (!form || !me) return null;
+  form.user ??= me.name;
+  return form.user === me.name && html`<${Dialog} key=${form} form=${form} />`;
 }
 
 export function Outcome() {

@@ -5,29 +5,15 @@ import { capital, count, isoTime, number } from "../core/format.js";
 import { ctl, flags } from "../core/text.js";
 import { choiceOfReaders } from "./actions.js";
 import { optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
-import { FINAL } from "./state.js";
 
-const unfinished = (job) => !FINAL.includes(job.state);
-
+/** What each action on jobs means. Which of them are possible is in a job's `actions`. */
 export const JOB_CONTROL = {
-  retry: {
-    about: "Tasks that failed, timed out or were lost run again. Those that succeeded are kept.",
-    fits: (job) => (job.tasks.failed + job.tasks.lost > 0 || job.state === "cancelled") && !job.archived && !job.removed,
-  },
-  hold: {
-    about: "No more tasks start until you release the job. Running tasks go on.",
-    fits: (job) => unfinished(job) && job.tasks.queued > 0 && !job.held,
-  },
-  release: {
-    about: "Held tasks may start again.",
-    fits: (job) => job.held,
-  },
-  suspend: {
-    about: "Running tasks stand still and keep their place until they are resumed.",
-    fits: (job) => job.tasks.running > 0 && job.state !== "suspended",
-  },
-  resume: { about: "Suspended tasks go on.", fits: (job) => job.state === "suspended" },
-  cancel: { about: "Running tasks are killed and waiting ones never start.", fits: unfinished },
+  retry: "Tasks that have not succeeded run again. Those that have are kept.",
+  hold: "No more tasks start until you release the job. Running tasks go on.",
+  release: "Held tasks may start again.",
+  suspend: "Running tasks stand still and keep their place until they are resumed, and no others start.",
+  resume: "Suspended tasks go on.",
+  cancel: "Running tasks are killed and waiting ones never start.",
 };
 
 const PAST = {
@@ -43,23 +29,23 @@ const PAST = {
 const wording = (verb, what) => ({
   title: `${capital(verb)} ${what}`,
   verb: `${capital(verb)} ${what}`,
-  about: JOB_CONTROL[verb].about,
+  about: JOB_CONTROL[verb],
   danger: verb === "cancel",
 });
 
-const named = (ids) => (ids.length === 1 ? `job ${ids[0]}` : count(ids.length, "job"));
+export const named = (ids) => (ids.length === 1 ? `job ${ids[0]}` : count(ids.length, "job"));
 
-function outcomeOf(verb, ids, { changed, cancelled, warnings }) {
+function outcomeOf(verb, ids, { changed, cancelled, warnings = [], not_done: reasons = [] }) {
   const done = (changed ?? cancelled).filter((id) => ids.includes(id)).length;
-  if (ids.length > 1) return { warnings, message: `${number(done)} of ${named(ids)} changed.` };
-  return { warnings, message: `Job ${ids[0]} was ${done ? PAST[verb] : "not changed"}.` };
+  const what = ids.length > 1 ? `${number(done)} of ${named(ids)} were` : `Job ${ids[0]} was${done ? "" : " not"}`;
+  return { message: `${what} ${PAST[verb]}.`, warnings: [...reasons, ...warnings], failed: !done };
 }
 
 export const controlJobs = (verb, ids, done) => ({
   ...wording(verb, named(ids)),
   command: () => ctl(verb, ids),
-  async run() {
-    const answer = await post(`/v1/jobs/${verb}`, { jobs: ids });
+  request: () => ({ path: `/v1/jobs/${verb}`, body: { jobs: ids } }),
+  outcome(answer) {
     done?.();
     return outcomeOf(verb, ids, answer);
   },
@@ -72,16 +58,13 @@ const changesOf = (texts) => (Object.keys(texts).length ? parseOptions(texts) : 
 export function retryJobs(ids, { job, suggested, done }) {
   const { fields, edited } = optionsForm(REQUESTS, job, suggested);
   return {
-    ...wording("retry", named(ids)),
-    ...(job?.state === "cancelled" && { about: "All tasks that had not succeeded run again." }),
+    ...controlJobs("retry", ids, done),
     fields: job ? fields : fields.map((field) => ({ ...field, placeholder: "As before" })),
     command: (values) => ctl("retry", ids, optionWords(edited(values))),
-    async run(values) {
-      const cancelled = !job || job.state === "cancelled" || undefined;
-      const answer = await post("/v1/jobs/retry", { jobs: ids, cancelled, changes: changesOf(edited(values)) });
-      done?.();
-      return outcomeOf("retry", ids, answer);
-    },
+    request: (values) => ({
+      path: "/v1/jobs/retry",
+      body: { jobs: ids, cancelled: true, changes: changesOf(edited(values)) },
+    }),
   };
 }
 
@@ -94,11 +77,10 @@ export function searchCommand({ q, ended_since: since, until, archive, ...filter
 export const controlFound = (verb, { search, newest, total }, done) => ({
   ...wording(verb, count(total, "job")),
   command: () => searchCommand({ ...search, do: verb }),
-  async run() {
-    const answer = await post("/v1/jobs/bulk", { action: verb, search, newest });
+  request: () => ({ path: "/v1/jobs/bulk", body: { action: verb, search, newest } }),
+  outcome({ changed, matched, not_done: warnings }) {
     done();
-    const refused = answer.not_allowed ? ` You may not change ${number(answer.not_allowed)} of them.` : "";
-    return { message: `${number(answer.changed)} of ${count(answer.matched, "job")} changed.${refused}` };
+    return { message: `${number(changed)} of ${count(matched, "job")} were ${PAST[verb]}.`, warnings, failed: !changed };
   },
 });
 
@@ -131,11 +113,13 @@ export const setReaders = ({ id, readers }) =>
 export function editJob(job) {
   const requests = optionsForm(REQUESTS.filter((name) => name !== "priority"), job);
   const others = optionsForm(["priority", "name", "tag"], job);
+  const limit = !job.actions.includes("raise_priority") && `Up to ${Math.max(0, job.priority)}.`;
+  const withLimit = (field) => (field.name === "priority" && limit ? { ...field, hint: limit } : field);
   return {
     title: `Edit job ${job.id}`,
     verb: "Save",
     about: "A new time limit also applies to running tasks. Other resources apply to tasks that start from now on.",
-    fields: [...requests.fields, ...others.fields],
+    fields: [...requests.fields, ...others.fields.map(withLimit)],
     command(values) {
       const { tag, ...texts } = { ...requests.edited(values), ...others.edited(values) };
       const tagWords = tag?.trim() ? optionWords({ tag }) : flags({ "no-tags": tag != null });

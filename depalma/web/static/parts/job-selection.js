@@ -1,11 +1,12 @@
 // Ticking jobs in their list, and what can be done with the ticked ones.
 
+import { post } from "../core/api.js";
 import { capital, count, number } from "../core/format.js";
-import { html } from "../core/html.js";
+import { html, useEffect, useState } from "../core/html.js";
 import { href } from "../core/router.js";
 import { ActionButton } from "./actions.js";
 import { controlFound, controlJobs, JOB_CONTROL, retryJobs } from "./job-actions.js";
-import { FINAL } from "./state.js";
+import { removeJobs } from "./job-removal.js";
 
 /** A selection is either the `jobs` of ticked rows, or all that were `found`. */
 export const NONE = { jobs: [], found: null };
@@ -14,13 +15,16 @@ export const MAX_COMPARED = 50;
 
 const idsOf = (jobs) => jobs.map(({ id }) => id);
 
-/** A job that has not ended may change before the click, and its row does not tell whether it is held. */
-const mayApply = (verb, job) => (verb === "retry" ? JOB_CONTROL.retry.fits(job) : !FINAL.includes(job.state));
-
-/** Of the jobs on other pages, only the counts by state are known. */
-function mayApplyToFound(verb, { search, states = {} }) {
-  const present = (search.state?.split(",") ?? Object.keys(states)).filter((state) => states[state]);
-  return present.some((state) => (verb === "retry" ? state !== "succeeded" : !FINAL.includes(state)));
+/** Returns the verbs that would change a job which was `found`, on whichever page it is. */
+function useVerbsOfFound(found) {
+  const [known, setKnown] = useState({});
+  useEffect(() => {
+    const dryRun = (action) => post("/v1/jobs/bulk?dry_run=1", { action, search: found.search, newest: found.newest });
+    const ifPossible = (verb) => dryRun(verb).then(({ jobs }) => (jobs.length ? [verb] : []), () => []);
+    if (found?.total > found?.jobs.length)
+      Promise.all(Object.keys(JOB_CONTROL).map(ifPossible)).then((verbs) => setKnown({ found, verbs: verbs.flat() }));
+  }, [found]);
+  return known.found === found && found ? known.verbs : [];
 }
 
 function CompareLink({ jobs, total }) {
@@ -30,35 +34,44 @@ function CompareLink({ jobs, total }) {
 }
 
 /** `all` is the answer to the `search` that the list shows. */
-export function Selection({ selection: { jobs: ticked, found }, select, all, me }) {
+export function Selection({ selection: { jobs: ticked, found }, select, all }) {
+  const verbsOfFound = useVerbsOfFound(found);
   if (!found && !ticked.length) return null;
-  const jobs = (found?.jobs ?? ticked).map((job) => all.jobs?.find(({ id }) => id === job.id) ?? job);
+  const jobs = found?.jobs ?? ticked;
   const total = found?.total ?? jobs.length;
+  // Nothing is done to a ticked job whose row has left the list, or is on another page. It can still be compared.
+  const shown = (all.jobs ?? []).filter(({ id }) => (found ? id <= found.newest : idsOf(ticked).includes(id)));
+  const unseen = found ? 0 : total - shown.length;
   const clear = () => select(NONE);
   const actionFor = (verb) => {
-    const ids = idsOf(jobs.filter((job) => me.mayControl(job) && mayApply(verb, job)));
-    const applies = ids.length > 0 || (total > jobs.length && me.submits && mayApplyToFound(verb, all));
-    if (!applies) return null;
+    const able = shown.filter((job) => job.actions.includes(verb)).sort((one, other) => one.id - other.id);
+    const ids = idsOf(able);
+    if (!ids.length && !verbsOfFound.includes(verb)) return null;
+    if (verb === "remove") return !found && removeJobs(able, clear);
     if (found) return controlFound(verb, found, clear);
     return verb === "retry" ? retryJobs(ids, { done: clear }) : controlJobs(verb, ids, clear);
   };
   const button = (verb) => {
     const action = actionFor(verb);
-    return action && html`<${ActionButton} key=${verb} action=${action}>${capital(verb)}<//>`;
+    return action && html`<${ActionButton} key=${verb} action=${action}>${verb === "remove" ? null : capital(verb)}<//>`;
   };
   return html`
     <div class="selection row apart" role="group" aria-label="Selected jobs">
       <div class="row">
         <b>${count(total, "job")} selected</b>
+        ${unseen > 0 && html`<small>Actions leave out the ${number(unseen)} that the list does not show.</small>`}
         ${!found && all.total > total &&
         html`<button onClick=${() => select({ jobs: [], found: all })}>Select all ${number(all.total)}</button>`}
         <button onClick=${clear}>Clear</button>
       </div>
-      <div class="row"><${CompareLink} jobs=${jobs} total=${total} />${Object.keys(JOB_CONTROL).map(button)}</div>
+      <div class="row">
+        <${CompareLink} jobs=${jobs} total=${total} />${[...Object.keys(JOB_CONTROL), "remove"].map(button)}
+      </div>
     </div>
   `;
 }
 
+/** Without `select`, nothing can be ticked. */
 export function tickColumn(selectable, { jobs, found }, select) {
   const ticked = found ? selectable.filter(({ id }) => id <= found.newest) : jobs;
   const isAmong = (some, job) => some.some(({ id }) => id === job.id);
@@ -66,7 +79,7 @@ export function tickColumn(selectable, { jobs, found }, select) {
     const others = ticked.filter((job) => !isAmong(these, job));
     const change = (event) => select({ jobs: event.target.checked ? [...others, ...these] : others });
     const checked = these.every((job) => isAmong(ticked, job));
-    return html`<input type="checkbox" aria-label=${label} checked=${checked} onChange=${change} />`;
+    return html`<input type="checkbox" aria-label=${label} checked=${checked} disabled=${!select} onChange=${change} />`;
   };
   return {
     title: [html`<span class="spoken">Selected</span>`, box("Select this page", selectable)],

@@ -17,7 +17,7 @@ import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
 import { Card, Command, hostLink, loaded, Notice, Page, taskLink, Warnings } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { JobFiles, JobLeftFiles } from "../parts/result-files.js";
-import { doneTasks, FAILED, FINAL, shownState, State, wordOf } from "../parts/state.js";
+import { doneTasks, FAILED, shownState, State, wordOf } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
 import { Sweep } from "../parts/sweep.js";
 import { Table } from "../parts/table.js";
@@ -158,9 +158,9 @@ function Badge({ job }) {
 }
 
 /** How a job has failed, and what helps. A job of which most tasks have succeeded says that first. */
-function Failure({ job, me }) {
+function Failure({ job }) {
   const { succeeded, total } = job.tasks;
-  const canRetry = job.asked && me.mayControl(job) && JOB_CONTROL.retry.fits(job);
+  const canRetry = job.actions.includes("retry");
   const summary = total > 1 ? `${number(succeeded)} of ${count(total, "task")} succeeded. ` : "";
   // The output of a single task follows right below, so its last lines are not repeated here.
   const stderr = total > 1 && !isMostlyGood(job) && job.failure?.stderr;
@@ -178,8 +178,8 @@ function Failure({ job, me }) {
 }
 
 /** Why the job waits or has failed, and what can be done about it. */
-function Verdict({ job, me }) {
-  if (FAILED.includes(job.state) && job.reason) return html`<${Failure} job=${job} me=${me} />`;
+function Verdict({ job }) {
+  if (FAILED.includes(job.state) && job.reason) return html`<${Failure} job=${job} />`;
   if (job.state === "succeeded" && job.reason) return html`<${Callout} tone="idle" text=${reasonOf(job)} />`;
   const text = job.verdict || job.reason;
   if (!text && !job.tasks.queued) return null;
@@ -198,21 +198,19 @@ function OnlyTask({ job, query }) {
   return [error, task?.attempt > 0 && html`<${TaskWork} job=${job} task=${task} query=${query} />`];
 }
 
-function Actions({ job, me }) {
-  // A held job counts as running while its last tasks run; only its waiting tasks tell.
-  const map = useView(job.tasks.running > 0 && job.tasks.queued > 0 && `/v1/jobs/${job.id}/map`).data;
-  const held = job.state === "held" || Boolean(map?.states.held);
-  const verbs = Object.keys(JOB_CONTROL).filter((verb) => me.mayControl(job) && JOB_CONTROL[verb].fits({ ...job, held }));
+function Actions({ job }) {
   const control = (verb) => (verb === "retry" ? retryJobs([job.id], { job }) : controlJobs(verb, [job.id]));
-  const hasFiles = me.owns(job) && !job.archived && !job.removed;
-  return [
-    me.mayControl(job) && !FINAL.includes(job.state) && html`<${ActionButton} action=${editJob(job)}>Edit<//>`,
-    hasFiles && job.asked && html`<${ActionButton} action=${submitLike(job)}>Run again<//>`,
-    verbs.map((verb) => html`<${ActionButton} key=${verb} action=${control(verb)}>${capital(verb)}<//>`),
-    me.owns(job) && !job.archived && html`<${ActionButton} action=${setReaders(job)}>Readers<//>`,
-    hasFiles && job.asked && html`<${ActionButton} action=${toggleKeeping(job)} />`,
-    hasFiles && FINAL.includes(job.state) && html`<${ActionButton} action=${removeJob(job)} />`,
+  const offers = [
+    ["set", editJob, "Edit"],
+    ["again", submitLike, "Run again"],
+    ...Object.keys(JOB_CONTROL).map((verb) => [verb, () => control(verb), capital(verb)]),
+    ["readers", setReaders, "Readers"],
+    ["keep", toggleKeeping],
+    ["remove", removeJob],
   ];
+  return offers
+    .filter(([name]) => job.actions.includes(name))
+    .map(([name, actionOf, text]) => html`<${ActionButton} key=${name} action=${actionOf(job)}>${text}<//>`);
 }
 
 const NotReader = ({ job, me }) => html`
@@ -236,7 +234,7 @@ function Body({ job, query, me }) {
   const leading = isMostlyGood(job) && (sweep || files);
   return html`
     ${leading}
-    <${Verdict} job=${job} me=${me} />
+    <${Verdict} job=${job} />
     ${outages.slice(0, 3).map(outageNotice)}
     <${Warnings} warnings=${job.warnings} />
     ${job.archived &&
@@ -277,7 +275,7 @@ export default function Job({ id, query, me }) {
   const head = job && {
     title: `Job ${job.id} · ${jobTitle(job)}`,
     badge: html`<${Badge} job=${job} />`,
-    actions: html`<${Actions} job=${job} me=${me} />`,
+    actions: html`<${Actions} job=${job} />`,
   };
   return html`
     <${Page} title="Job ${id}" above=${[["Jobs", "/jobs"]]} ...${head}>

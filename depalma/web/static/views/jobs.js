@@ -58,7 +58,11 @@ function Filters({ query, me, states = {} }) {
 export default function Jobs({ query, me }) {
   const search = Object.fromEntries(SEARCH.map((name) => [name, query[name]]));
   const listed = { ...search, archive: query.archive, sort: query.sort };
-  const view = useView("/v1/search/jobs", useSettled({ ...listed, offset: offsetOf() }));
+  const wanted = { ...listed, offset: offsetOf() };
+  const asked = useSettled(wanted);
+  const view = useView("/v1/search/jobs", asked);
+  // Until the answer to a new filter has come, the rows are those of the former one.
+  const isStale = view.pending || JSON.stringify(asked) !== JSON.stringify(wanted);
   const [selection, select] = useState(NONE);
   useLayoutEffect(() => select(NONE), [JSON.stringify(search)]);
   const empty = Object.values(search).some(Boolean)
@@ -68,8 +72,8 @@ export default function Jobs({ query, me }) {
       `
     : query.archive ? "No jobs yet." : "No recent jobs.";
   const show = ({ jobs, total, notes }) => {
-    const selectable = jobs.filter((job) => me.mayControl(job) || me.mayRead(job));
-    const ticks = selectable.length > 0 && tickColumn(selectable, selection, select);
+    const selectable = jobs.filter((job) => job.actions.length > 0);
+    const ticks = selectable.length > 0 && tickColumn(selectable, selection, !isStale && select);
     const columns = [
       ticks,
       JOB.name,
@@ -89,7 +93,7 @@ export default function Jobs({ query, me }) {
   };
   return html`
     <${Page} title="Jobs" command=${searchCommand(listed)}>
-      <${Selection} selection=${selection} select=${select} all=${{ ...view.data, search }} me=${me} />
+      <${Selection} selection=${selection} select=${select} all=${{ ...view.data, search }} />
       <${Card}>
         <${Filters} query=${query} me=${me} states=${view.data?.states} />
         ${loaded(view, show)}

@@ -83,7 +83,7 @@ export default function Task({ id, query, me }) {
     </div>
   `;
   const isOneOfMany = job?.asked && job.tasks.total > 1 && !job.asked.gang && !job.asked.hosts;
-  const canRunAlone = view.data && isOneOfMany && me.owns(job) && !job.archived && !job.removed;
+  const canRunAlone = view.data && isOneOfMany && job.actions.includes("again_task");
   const above = [
     ["Jobs", "/jobs"],
     [`${jobId} ${job?.name ?? ""}`, `/jobs/${jobId}`],
