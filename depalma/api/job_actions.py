@@ -28,6 +28,8 @@ DONE: Final = {
     "retry": "retried", "hold": "held", "release": "released", "suspend": "suspended", "resume": "resumed",
     "cancel": "cancelled", "set": "changed",
 }  # fmt: skip
+#: The routes whose jobs have `actions`. Their answers differ between users who may read the same.
+WITH_ACTIONS: Final = ("/v1/jobs/{job}", "/v1/search/jobs")
 NOT_YOURS: Final = "it is not yours"
 _RETRY = RetryJobs("", (), 0.0, cancelled=True)
 
@@ -84,7 +86,8 @@ async def with_actions(api: Api, views: list[JobView]) -> list[JobView]:
     state, caller = api.state, api.caller
     jobs = {view.id: job for view in views if not view.archived and (job := state.jobs.get(view.id))}
     removable = {job.id for job in jobs.values() if job.is_final and not job.removed and caller.owns(job)}
-    if removable:  # This reads all unfinished jobs, so it is done once, and only if it matters.
+    # Finding the needed jobs takes 2 µs for each unfinished one, so it is done only if any could need another.
+    if removable and any((job.spec.after or job.sources) and not job.is_final for job in state.jobs.values()):
         removable -= (await in_slices(needed_jobs(state))).keys()
 
     def actions(view: JobView) -> tuple[str, ...]:

@@ -29,8 +29,8 @@ _PLURAL = {"is": "are", "has": "have", "was": "were"}
 _FATES = {
     "cancelled": "will be cancelled too",
     "cut": "will lose the tasks that wait for cancelled ones",
-    "freed": "will wait no longer, and may start",
-    "revived": "will wait again, too",
+    "freed": "may then start",
+    "revived": "will be back in the queue too",
 }
 
 

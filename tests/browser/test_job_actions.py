@@ -64,7 +64,7 @@ def test_a_ticked_job_that_has_left_the_list_is_not_cancelled(page: Page, lab: L
     page.get_by_label("Select this page").check()
     expect(offered(page)).to_have_text(["Release", "Suspend", "Cancel"])
     start(lab, leaves)
-    expect(page.locator(".selection")).to_contain_text("leave out the 1")
+    expect(page.locator(".selection")).to_contain_text("leave out 1")
 
     assert act(page, button(page, "Cancel")) == f"depalmactl cancel {stays}"
 

@@ -57,9 +57,7 @@ def _operation(route: Route, schema_of: dict[Any, Any]) -> dict[str, Any]:
         },
     }
     if route.query >= PREVIEW_QUERY:
-        answer = operation["responses"].setdefault("200", {"description": "OK", "content": {}})["content"]
-        done = [each["schema"] for each in answer.values()]
-        answer["application/json"] = {"schema": {"anyOf": [*done, schema_of[Preview]]}}
+        operation["description"] += " With `dry_run=1`, nothing is changed and the answer is a `Preview`."
     if route.body is not None:
         schema = {"schema": schema_of[route.body.type]}
         content = {"application/json": schema, "application/msgpack": schema}

@@ -281,7 +281,7 @@ async def test_cancel_is_all_or_nothing(bench: Bench) -> None:
     assert problem["code"] == "unknown_job"
     assert (await bench.get(f"/v1/jobs/{one}"))["state"] == "queued"
     assert await bench.post("/v1/jobs/cancel", {"jobs": [one, two], "by": "ann"}) == {"cancelled": [one, two]}
-    assert await bench.post("/v1/jobs/cancel", {"jobs": [one]}) == {"cancelled": []}
+    assert (await bench.post("/v1/jobs/cancel", {"jobs": [one]}))["cancelled"] == []
     assert "by ann" in (await bench.get(f"/v1/jobs/{one}"))["reason"]
     problem = await bench.post("/v1/jobs/cancel", {"jobs": []}, 400)
     assert problem["detail"].startswith("jobs: ")

@@ -11,6 +11,7 @@ import aiohttp
 import pytest
 from yarl import URL
 
+from depalma.api.job_actions import WITH_ACTIONS
 from depalma.config import Settings
 from depalma.model.users import HIDDEN
 from depalma.web.app import ROUTES
@@ -79,8 +80,10 @@ async def test_users_share_a_view_only_if_they_see_the_same_and_lose_it_with_the
         async def seen(path: str, field: str) -> list[Any]:
             return [(await page.watch(path)).get(field) for page in (ann, bob, eve)]
 
-        assert await seen("/v1/jobs/1", "command") == ["secret", "secret", HIDDEN]
+        await seen("/v1/jobs/1/map", "count")
         assert len(bench.app[WATCHERS].feeds) == 2
+        assert await seen("/v1/jobs/1", "command") == ["secret", "secret", HIDDEN]
+        assert ["cancel" in actions for actions in await seen("/v1/jobs/1", "actions")] == [True, False, False]
         assert await seen(JOBS + "?q=secret", "total") == [1, 1, 0]
         assert await seen("/v1/whoami", "name") == ["ann", "bob", "eve"]
         assert await seen("/v1/jobs/last", "id") == [1, 2, 2]
@@ -99,7 +102,7 @@ async def test_shared_routes_tell_an_owner_no_more_than_another_reader(bench: Be
     bench.host_up()
     await bench.call("PATCH", "/v1/hosts/h1", 200, json={"person": "ann"})
     await bench.post("/v1/jobs/cancel", {"jobs": [bench.submit(user="ann", env={"KEY": "secret"})]})
-    for route in ROUTES:
+    for route in (route for route in ROUTES if route.path not in WITH_ACTIONS):
         if route.method == "GET" and route.path.startswith(SHARED) and not route.path.startswith("/v1/history"):
             url = bench.url + route.path.format(job=1, task="1.0", host="h1", index=1, group="g")
             assert len({await (await bench.http.get(url, headers=each)).read() for each in users}) == 1, url

@@ -59,7 +59,7 @@ export function Selection({ selection: { jobs: ticked, found }, select, all }) {
     <div class="selection row apart" role="group" aria-label="Selected jobs">
       <div class="row">
         <b>${count(total, "job")} selected</b>
-        ${unseen > 0 && html`<small>Actions leave out the ${number(unseen)} that the list does not show.</small>`}
+        ${unseen > 0 && html`<small>Actions leave out ${number(unseen)} not in this list.</small>`}
         ${!found && all.total > total &&
         html`<button onClick=${() => select({ jobs: [], found: all })}>Select all ${number(all.total)}</button>`}
         <button onClick=${clear}>Clear</button>
