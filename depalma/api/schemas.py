@@ -60,15 +60,6 @@ class TasksToAdd(Struct, frozen=True, forbid_unknown_fields=True):
     sources: tuple[SourceGroup, ...] = ()
 
 
-class JobsToCancel(Struct, frozen=True, forbid_unknown_fields=True):
-    jobs: tuple[int, ...]
-    by: str = ""
-
-
-class JobsCancelled(Struct, frozen=True):
-    cancelled: list[int]
-
-
 class Lines(Struct, frozen=True):
     lines: list[str]
 

@@ -34,10 +34,11 @@ class BulkAction(Struct, frozen=True, forbid_unknown_fields=True):
     by: str = ""
 
 
-class BulkOutcome(Struct, frozen=True):
+class BulkOutcome(Struct, frozen=True, omit_defaults=True):
     matched: int
     changed: int
     not_allowed: int  #: jobs of others, which were left alone
+    not_done: list[str] = []  #: why matching jobs were not changed
 
 
 class TaskMap(Struct, frozen=True):

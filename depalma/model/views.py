@@ -141,6 +141,9 @@ class JobView(Struct, frozen=True, kw_only=True):
     is_cancelled: bool = False  #: as a whole, although tasks of it may still be on hosts
     starts_at: float | None = None  #: the time that it waits for, if that is why it waits
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its user lets read it
+    #: What the caller can do now; only of a job that is shown or found, not waited for: read, retry, hold, release,
+    #: suspend, resume, cancel, set, raise_priority, again, again_task, readers, keep, remove.
+    actions: tuple[str, ...] = ()
     # The rest is not in lists of jobs, nor in the answer to a wait for a job that has not ended.
     asked: Asked | None = None
     advice: tuple[Advice, ...] = ()  #: after a failure

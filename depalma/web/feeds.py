@@ -16,6 +16,7 @@ from yarl import URL
 
 from depalma.api.caller import Caller
 from depalma.api.context import Api
+from depalma.api.job_actions import WITH_ACTIONS
 from depalma.api.problems import Problem, bad_field
 from depalma.api.redaction import may_hold
 from depalma.api.request_parsing import check_query
@@ -92,7 +93,7 @@ class Watch:
         personal = any(map(str.isalpha, path.get("job") or path.get("task") or self.request.query.get("job", "")))
         if personal or may_hold(self.route.returns, _OF_OWNERS) or not self.route.path.startswith(SHARED):
             return self.path, caller
-        if caller.reads_all or caller.role == "viewer":
+        if caller.role == "viewer" or (caller.reads_all and self.route.path not in WITH_ACTIONS):
             return self.path, caller.role
         return self.path, caller.role, caller.name, caller.submits_for
 

@@ -102,9 +102,9 @@ def test_ticked_jobs_are_compared_also_from_the_archive(page: Page) -> None:
     actions = page.locator(".selection > .row:last-child > *")
     for job in (3, 1):
         page.get_by_label(f"Select job {job}").check()
-    expect(actions).to_have_text(["Compare"])
+    expect(actions).to_have_text(["Compare", "Remove files"])
     page.get_by_label("Select job 2").check()
-    expect(actions).to_have_text(["Compare", "Retry"])
+    expect(actions).to_have_text(["Compare", "Retry", "Remove files"])
     button(page, "Retry").click()
     expect(page.locator("dialog .command code")).to_have_text("depalmactl retry 2")
     page.keyboard.press("Escape")

@@ -26,7 +26,7 @@ from depalma.api.command_copies import (
 from depalma.api.context import Api
 from depalma.api.copied_software import check_software
 from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
-from depalma.api.permissions import refusal
+from depalma.api.permissions import may_copy, refusal
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
@@ -114,9 +114,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         job = find_job(api, request.match_info["job"])
     except ForgottenJob as forgotten:
         raise ForgottenJob(forgotten.job, "the archive has neither its environment nor its files") from None
-    # A copy could print the secrets in its environment, which are hidden even from administrators.
-    is_of_another_user = job.submitted_by and api.caller.name not in (job.submitted_by, job.spec.user)
-    if not api.caller.owns(job) or is_of_another_user:
+    if not may_copy(api.caller, job):
         raise refusal(f"job {job.id} is not yours, so you may not submit a copy of it")
     changes = {name: value for name, value in asdict(wanted.changes).items() if value is not msgspec.UNSET}
     if is_previous_client(request.headers):

@@ -1,54 +1,34 @@
-"""/v1/search/jobs and /v1/jobs/bulk: find, count and sort any number of jobs, and act on all that were found."""
+"""/v1/search/jobs: find, count and sort any number of jobs."""
 
 from __future__ import annotations
 
 import contextlib
-import hashlib
-from collections.abc import Callable, Generator, Iterable, Mapping
-from functools import partial
+from collections.abc import Iterable, Mapping
 
 from aiohttp import web
 from msgspec.structs import replace
 
-from depalma.api.context import Api, now
+from depalma.api.context import Api
+from depalma.api.job_actions import with_actions
 from depalma.api.problems import bad_field
-from depalma.api.request_parsing import BodyDecoder, idempotency_key, plain_key, query_flag
+from depalma.api.request_parsing import query_flag
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.job_listing import STATES
 from depalma.api.views.caches import CACHES
-from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, sort_of, states_of, text_of
+from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, states_of, text_of
 from depalma.api.views.ranking import Ranking
-from depalma.errors import Rejected
-from depalma.event_loop import in_slices
 from depalma.jobarchive.archive import ArchivePaused
 from depalma.jobarchive.matches import ArchivedMatches
 from depalma.model import JobView
-from depalma.model.job_views import BulkAction, BulkOutcome, JobsFound
-from depalma.state.commands import (
-    AnyLogCommand,
-    CancelJobs,
-    HoldJobs,
-    ReleaseJobs,
-    ResumeJobs,
-    RetryJobs,
-    SuspendJobs,
-)
-from depalma.state.handlers.job_changes import rerun_problem, was_cancelled
+from depalma.model.job_views import JobsFound
 from depalma.state.printable_text import moment
 from depalma.state.queries.job_matches import NOT_YET, SORTS, JobSearch, count_by_state, first_jobs
 from depalma.state.queries.views import job_view
 
-#: A bulk action takes one log command, of a few ms, for each range of this many job ids.
-IDS_AT_ONCE = 1_000
 _ROW_CHARACTERS = 300
-_FIELDS = frozenset(
+FIELDS = frozenset(
     {"q", "state", "user", "tag", "group", "host", "since", "until", "ended_since", "name", "sort", "archive"}
 )
-_BULK = BodyDecoder(BulkAction)
-_COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyLogCommand]] = {
-    "cancel": CancelJobs, "hold": HoldJobs, "release": ReleaseJobs, "suspend": SuspendJobs, "resume": ResumeJobs,
-    "retry": RetryJobs,
-}  # fmt: skip
 
 
 def job_rows(api: Api, ids: Iterable[int]) -> list[JobView]:
@@ -67,7 +47,7 @@ def _row(view: JobView) -> JobView:
     return replace(view, command=command, reason=reason)
 
 
-def _search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
+def search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
     """Returns the search that a query describes. Its words match only commands that the caller may read."""
     words, caller = tuple(text_of(query, "q").lower().split()), api.caller
     own = frozenset([caller.name] if caller.is_reader(caller.name) else [])
@@ -88,7 +68,7 @@ def _search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
     """Returns a page of the jobs that match, and how many do."""
-    wanted, states, page = _search_of(api, request.query), states_of(request.query, STATES), page_of(request)
+    wanted, states, page = search_of(api, request.query), states_of(request.query, STATES), page_of(request)
     sort = text_of(request.query, "sort", is_name=False) if "sort" in request.query else "-id"
     newest, caches, archive = api.state.next_job - 1, request.app[CACHES], api.services.archive
     older, notes = ArchivedMatches(), []
@@ -111,7 +91,7 @@ async def search(api: Api, request: web.Request) -> web.StreamResponse:
     rows = {view.id: view for view in job_rows(api, ids)}
     with contextlib.suppress(ArchivePaused):
         rows |= {view.id: _row(view) for view in await archive.views_of([job for job in ids if job not in rows])}
-    found = [rows[job] for job in ids if job in rows]
+    found = await with_actions(api, [rows[job] for job in ids if job in rows])
     return api.reply(request, JobsFound(total, page.start, counts, newest, found, notes, best))
 
 
@@ -124,87 +104,7 @@ async def _by_reported_value(api: Api, jobs: list[int], sort: str, page: slice) 
     return ranking
 
 
-async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
-    """Acts on all jobs of a search that the caller may control."""
-    wanted: BulkAction = await api.parsed(request, _BULK)
-    if wrong := wanted.search.keys() - _FIELDS:
-        raise bad_field("search", min(wrong), ", ".join(sorted(_FIELDS)))
-    # Sorting by a reported value is refused, because that list omits jobs which the action would hit.
-    sort_of(wanted.search, SORTS, "-id")
-    if len(wanted.by) > 200:
-        raise bad_field("by", wanted.by, "up to 200 characters")
-    key = hashlib.sha256(plain_key(request).encode()).hexdigest()[:32]
-    await api.services.barrier()
-    parts, not_allowed = await in_slices(_select(api, wanted))
-    changed = 0
-    for number, jobs in parts.items():
-        # A job's part follows from its id alone, so a repeated request does no part twice, whatever matches by then.
-        changed += await _act(api, wanted, idempotency_key(request, f"{key}-{number}"), jobs)
-    return api.reply(request, BulkOutcome(sum(map(len, parts.values())) + not_allowed, changed, not_allowed))
-
-
-def _select(api: Api, wanted: BulkAction) -> Generator[None, None, tuple[dict[int, list[int]], int]]:
-    """Returns the matching jobs that the caller may control, by range of ids, and the number of the other matches.
-
-    Jobs after `wanted.newest` are left out, because the user has not seen them in the list.
-    """
-    conditions, states = _search_of(api, wanted.search), states_of(wanted.search, STATES)
-    state, caller, without = api.state, api.caller, set(wanted.without)
-    parts: dict[int, list[int]] = {}
-    not_allowed = 0
-    for job in list(state.jobs.values()):
-        if job.id > wanted.newest:
-            break
-        if job.id not in without and (not states or job.state() in states) and conditions.fits(state, job):
-            if caller.may_control(job):
-                parts.setdefault(job.id // IDS_AT_ONCE, []).append(job.id)
-            else:
-                not_allowed += 1
-        yield
-    return parts, not_allowed
-
-
-async def _act(api: Api, wanted: BulkAction, request_id: str, jobs: list[int]) -> int:
-    """Applies a bulk action to some jobs in one log command, and returns how many of them were changed.
-
-    One unsuitable job makes the state refuse the whole log command. If a job has become unsuitable meanwhile, the log
-    command is proposed again without it.
-    """
-    kind = _COMMANDS[wanted.action]
-    if _reruns_cancelled(wanted):
-        kind = partial(RetryJobs, cancelled=True)
-    while possible := _possible(api, wanted, jobs):
-        try:
-            applied = await api.execute(kind(request_id, possible, now(), wanted.by))
-        except Rejected:
-            if possible == _possible(api, wanted, jobs):
-                raise
-        else:
-            assert isinstance(applied.value, tuple | list)
-            return len(applied.value)
-    return 0
-
-
-def _reruns_cancelled(wanted: BulkAction) -> bool:
-    """Returns whether a bulk retry also runs cancelled jobs again.
-
-    Only a search for the state `cancelled` does that. A retry of all jobs with a tag must not undo cancellations.
-    """
-    return wanted.action == "retry" and "cancelled" in states_of(wanted.search, STATES)
-
-
-def _possible(api: Api, wanted: BulkAction, jobs: list[int]) -> tuple[int, ...]:
-    """Returns the jobs without those that would make the state refuse the whole log command of a bulk action."""
-    known = api.state.jobs
-    if _reruns_cancelled(wanted):
-        kept = [known[job] for job in jobs if job in known]
-        return tuple(job.id for job in kept if not (was_cancelled(job) and rerun_problem(api.state, job)))
-    return tuple(job for job in jobs if job in known and not (wanted.action == "retry" and known[job].cancelled))
-
-
 ROUTES = (
     Route("GET", "/v1/search/jobs", Permission.VIEW, search, Mode.READ, "Find, count and sort jobs",
-          query=PAGE_QUERY | _FIELDS, returns=JobsFound),
-    Route("POST", "/v1/jobs/bulk", Permission.CONTROL, bulk, Mode.WRITE, "Act on all jobs of a search", body=_BULK,
-          returns=BulkOutcome),
+          query=PAGE_QUERY | FIELDS, returns=JobsFound),
 )  # fmt: skip

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
@@ -11,6 +10,7 @@ import click
 from depalma.client.routes import job_control
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl.failures import REFUSED, Failure
+from depalma.ctl.questions import confirmed
 from depalma.ctl.render.job_table import show_job_rows
 from depalma.ctl.render.output import is_read_at_terminal, show_rows, show_value
 from depalma.ctl.render.ranking import best_task_columns, doubt_about
@@ -72,20 +72,19 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
 
         remove_found(session, filters, yes=yes)
         return
-    found = _search_page(session, {"limit": 1, **wanted})
-    if found["total"] and not yes and sys.stdin.isatty():
-        click.confirm(f"{action.capitalize()} {count(found['total'], 'job')}?", abort=True, err=True)
-    done = session.run(job_control.change_found(action, wanted, found["newest"]))
+    newest = _search_page(session, {"limit": 1, **wanted})["newest"]
+    done = confirmed(session, lambda: job_control.change_found(action, wanted, newest), "Go on?", yes=yes)
     matched, refused = done["matched"], done["not_allowed"]
     if not is_read_at_terminal(session):
         lines = [("Found", matched), ("Changed", done["changed"]), ("Not yours", refused)]
         show_value(session, done, lines if refused else lines[:2], key="changed")
     elif not refused or refused < matched:
-        others = f"; skipped {count(refused, 'job')} of other users" if refused else ""
-        session.narrate(f"{_ACTIONS[action]} {done['changed']:,} of {count(matched, 'job')}{others}")
+        session.narrate(f"{_ACTIONS[action]} {done['changed']:,} of {count(matched, 'job')}")
     if refused and refused == matched:
         message = f"found {count(matched, 'job')}, but you may not {action} the jobs of other users"
         raise Failure(message, exit_code=REFUSED, code="forbidden")
+    for reason in () if session.structured else done.get("not_done", ()):
+        session.narrate(clean(reason))
 
 
 def show_queue(session: CliSession, limit: int, *, only_of: str | None = None) -> None:

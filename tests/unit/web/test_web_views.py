@@ -55,7 +55,7 @@ async def test_a_bulk_action_takes_what_was_found_once_and_leaves_the_rest(bench
     headers = {"Authorization": f"Bearer {token}", "Idempotency-Key": "k" * 128}
     body = {"action": "hold", "search": {"tag": "sweep"}, "newest": 2_099, "without": [5]}
     done = await bench.post("/v1/jobs/bulk", body, headers=headers)
-    assert done == {"matched": 2_098, "changed": 2_077, "not_allowed": 21}
+    assert (done["matched"], done["changed"], done["not_allowed"]) == (2_098, 2_077, 21)
     await bench.post("/v1/jobs/release", {"jobs": [1_500]})
     assert await bench.post("/v1/jobs/bulk", body, headers=headers) == done
     assert ids(await bench.get("/v1/search/jobs?state=queued&user=ann")) == [2_100, 1_500, 5]
