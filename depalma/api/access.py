@@ -57,7 +57,7 @@ def _own_names() -> tuple[str, ...]:
     caller = CALLER.get()
     if not caller.claims_names:
         return (caller.name,)
-    login = next(iter(logins_of(SERVED.get().request)), "")
+    login = caller.login or next(iter(logins_of(SERVED.get().request)), "")
     return spellings(login) if login else ()
 
 

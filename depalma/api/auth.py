@@ -28,15 +28,19 @@ if TYPE_CHECKING:
     from depalma.api.services import Services
 
 AGENT, MASTER = Caller("agent", "machine"), Caller("master", "machine")
-_BROWSER = re.compile(rf"{BROWSER}_([0-9a-z]+)_([0-9]{{1,11}})_[0-9a-f]{{64}}")
+_BROWSER = re.compile(rf"{BROWSER}_([0-9a-f]{{32}})_([0-9a-z]+)_([0-9]{{1,11}})_[0-9a-f]{{64}}")
 _TASK = re.compile(rf"{TASK}_([0-9]{{1,18}})_[0-9a-f]{{64}}")
 
 
 class UnknownToken(Problem):
     """The same error for a token that is mistyped, revoked, or belongs to no user."""
 
-    def __init__(self, advice: str = "ask an administrator for a new one (depalmactl user token NAME)") -> None:
-        super().__init__("not_authenticated", f"the token is not valid for this cluster; {advice}")
+    def __init__(
+        self,
+        advice: str = "ask an administrator for a new one (depalmactl user token NAME)",
+        cause: str = "the token is not valid for this cluster",
+    ) -> None:
+        super().__init__("not_authenticated", f"{cause}; {advice}")
 
 
 class Authentication:
@@ -143,9 +147,9 @@ class Authentication:
             raise UnknownToken
         return self._of_user(token_id)
 
-    def for_browser(self, caller: Caller, expires_at: int) -> str:
-        """Returns a signed browser token that stands for the caller's shared or personal token until `expires_at`."""
-        return browser_token(self._secret, caller.token, self._hash_of(caller.token), expires_at)
+    def for_browser(self, sign_in: str, parent_id: str, expires_at: int) -> str:
+        """Returns the token of a sign-in, which stands for the shared or personal token with the id `parent_id`."""
+        return browser_token(self._secret, sign_in, parent_id, self._hash_of(parent_id), expires_at)
 
     def _hash_of(self, token_id: str) -> str:
         """Returns the hash of the personal or shared token with this id; empty if there is no such token."""
@@ -166,17 +170,20 @@ class Authentication:
         return Caller(role, "personal", token_id, user.name, True, self._others, user.submits_for, expires_at)
 
     def _of_browser(self, token: str) -> Caller:
-        """Verifies a browser's token. It is signed instead of stored, and is valid only while its parent token is."""
+        """Verifies a browser's token. It is valid only while its parent token is, and the state has its sign-in."""
         match, advice = _BROWSER.fullmatch(token), "sign in again (depalmactl ui)"
-        if match is None or not (parent_hash := self._hash_of(match[1])):
+        if match is None or not (parent_hash := self._hash_of(match[2])):
             raise UnknownToken(advice)
-        parent_id, expires_at = match[1], int(match[2])
-        if not hmac.compare_digest(browser_token(self._secret, parent_id, parent_hash, expires_at), token):
+        sign_in_id, parent_id, expires_at = match[1], match[2], int(match[3])
+        if not hmac.compare_digest(self.for_browser(sign_in_id, parent_id, expires_at), token):
             raise UnknownToken(advice)
         parent = self._fixed[parent_hash] if parent_id == SHARED else self._of_user(parent_id)
         if time.time() >= expires_at:
             raise Problem("token_expired", f"the sign-in expired at {moment(expires_at)}; {advice}")
-        return replace(parent, kind="browser", token=f"{parent_id}/browser", expires_at=float(expires_at))
+        if (sign_in := self._services.machine.state.sign_ins.get(sign_in_id)) is None:
+            raise UnknownToken(advice, "this sign-in has ended")
+        token_id = f"{parent_id}/browser"
+        return replace(parent, kind="browser", token=token_id, expires_at=sign_in.expires_at, login=sign_in.login)
 
     def _of_task(self, token: str) -> Caller:
         """Verifies the token that the tasks of a job get. It is signed instead of stored, and never has the role admin.

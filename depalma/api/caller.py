@@ -34,6 +34,7 @@ class Caller(Struct, frozen=True, gc=False):
     submits_for: tuple[str, ...] = ()
     expires_at: float | None = None
     job: int = 0  #: for a task's token, the id of its job
+    login: str = ""  #: for a browser that came by the shared token, the name that was given at its sign-in
 
     @property
     def claims_names(self) -> bool:

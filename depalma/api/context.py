@@ -72,7 +72,7 @@ class Api:
         self.authentication = Authentication(services)
         self.access = Access(self)
         self.bodies = bodies
-        self.sign_ins: dict[str, PendingSignIn] = {}  #: by the hash of the code
+        self.sign_in_codes: dict[str, PendingSignIn] = {}  #: by the hash of the code
         self._code_names = CodeNames(services)
         # The owner of a name in the code log, or of a schedule, must not change between the permission check of a log
         # command and its commit. So these log commands are proposed one at a time.
@@ -202,14 +202,14 @@ class Api:
     def origin(self, command: Any = None, action: str = "", target: str = "") -> Origin:
         """Returns who sent the current request and from where, for the audit log.
 
-        The shared token has no name, so the name that the log command or the request claims is recorded.
+        The shared token has no name, so the name that the sign-in, the log command or the request claims is recorded.
         """
         caller, request = CALLER.get(), SERVED.get().request
         name, login = caller.name, ""
         if caller.claims_names:
-            login = next(iter(logins_of(request)), "")
+            login = caller.login or next(iter(logins_of(request)), "")
             spec = getattr(command, "spec", None) or next(iter(getattr(command, "specs", ())), None)
-            name = getattr(command, "by", "") or (spec and spec.user) or login
+            name = caller.login or getattr(command, "by", "") or (spec and spec.user) or login
         address = self.forwarder.client_address(request)
         return Origin(name[:200], caller.proven, caller.token, address, action, target, login[:200])
 

@@ -26,9 +26,10 @@ def personal_token(secret: bytes, token_id: str, request: str) -> str:
     return f"{PERSONAL}_{token_id}_{proof(secret, f'personal {token_id} {request}')}"
 
 
-def browser_token(secret: bytes, parent_id: str, parent_hash: str, expires_at: int) -> str:
-    """Derives a browser's token, which acts as its parent token until `expires_at`, and only while that is valid."""
-    return f"{BROWSER}_{parent_id}_{expires_at}_{proof(secret, f'browser {parent_hash} {expires_at}')}"
+def browser_token(secret: bytes, sign_in: str, parent_id: str, parent_hash: str, expires_at: int) -> str:
+    """Derives the token of a browser's sign-in, which acts as its parent token until `expires_at`."""
+    signature = proof(secret, f"browser {sign_in} {parent_hash} {expires_at}")
+    return f"{BROWSER}_{sign_in}_{parent_id}_{expires_at}_{signature}"
 
 
 def task_token(secret: bytes, job: int, submitted_at: float) -> str:

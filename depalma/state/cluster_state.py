@@ -36,7 +36,7 @@ from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
 from depalma.state.steps import Steps, at_once
 from depalma.state.unmet_needs import UnmetNeed
-from depalma.state.users import Users
+from depalma.state.users import SignIn, Users
 from depalma.upgrades.task_sentences import need_in
 
 #: A priority that has got nothing for so long gets a task.
@@ -91,6 +91,7 @@ class ClusterState:
         "samples",
         "schedules",
         "shares",
+        "sign_ins",
         "storage_holds",
         "term",
         "timers",
@@ -120,6 +121,7 @@ class ClusterState:
         self.dedup = RequestDedup()
         self.events = EventLog()
         self.users = Users()
+        self.sign_ins: dict[str, SignIn] = {}  #: by id, the oldest first
         self.audit: deque[AuditEntry] = deque(maxlen=KEEP_ENTRIES)
         self.origin: Origin | None = None  #: of the command that is being applied
         self.is_in_use = False  #: a long command or computation has paused, and readers wait; see DESIGN.md

@@ -1,4 +1,4 @@
-"""The users of a cluster, and the hashes of their tokens. [pure]"""
+"""The users of a cluster, the hashes of their tokens, and the sign-ins of browsers. [pure]"""
 
 from __future__ import annotations
 
@@ -13,6 +13,15 @@ class Token(Struct, array_like=True, gc=False):
     created_at: float
     expires_at: float
     used_at: float | None = None
+
+
+class SignIn(Struct, frozen=True, array_like=True, gc=False):
+    """A browser's sign-in. Its token cannot be made from this without the masters' secret."""
+
+    id: str
+    parent: str  #: the id of the personal or shared token that it came from
+    login: str  #: with the shared token, the name that its holder gave
+    expires_at: float
 
 
 class User(Struct, array_like=True, gc=False):

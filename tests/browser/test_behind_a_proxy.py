@@ -40,6 +40,8 @@ def paste_token(page: Page, url: str, cluster: LocalCluster) -> None:
     page.goto(url)
     page.get_by_label("paste your token").fill(Path(cluster.token_file).read_text().strip())
     page.keyboard.press("Enter")
+    page.get_by_label("Your name").fill("ann")
+    page.keyboard.press("Enter")
 
 
 def test_it_says_what_the_proxy_must_pass_on(page: Page, nginx: Nginx, cluster: LocalCluster) -> None:

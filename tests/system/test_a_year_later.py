@@ -12,13 +12,14 @@ import shutil
 import subprocess
 import sys
 import time
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from depalma import LocalCluster
 from tests.support.package_server import project_with, serving
+from tests.support.shifted_clock import shifted_clock
 from tests.system.calm import CALM, START_S
 from tests.system.tmux import Terminal, found
 
@@ -44,16 +45,6 @@ from depalma.local.directory import make
 make(pathlib.Path(sys.argv[1]), masters=3, agents=1, slots=3)
 """
 BEST_MODEL = "first recipe, rate 0.3"
-
-
-@contextmanager
-def a_year_ago(directory: Path):
-    """Sets back the clock of all processes that start meanwhile."""
-    library, source = directory / "clock.so", Path(__file__).parents[1] / "support/shifted_clock.c"
-    subprocess.run(["cc", "-shared", "-fPIC", f"-DSHIFT_S={-YEAR_S}", "-o", library, source], check=True)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("LD_PRELOAD", str(library))
-        yield
 
 
 def start_lab(directory: Path) -> LocalCluster:
@@ -136,7 +127,7 @@ def test_the_best_model_is_found_fetched_and_trained_again(tmp_path, wait_until)
     lab, saved = tmp_path / "lab", tmp_path / "lab.snap"
     old_home, new_home, bobs_home = tmp_path / "old", tmp_path / "new", tmp_path / "bob"
     with serving() as packages:
-        with a_year_ago(tmp_path), start_lab(lab) as cluster, cluster.client() as client:
+        with shifted_clock(tmp_path, -YEAR_S), start_lab(lab) as cluster, cluster.client() as client:
             with laptop(cluster, "ann", old_home, wait_until) as ann:
                 (old_home / "work/train.py").write_text(TRAINING)
                 project_with(old_home / "work", packages.wheel("optimizer", "1"))

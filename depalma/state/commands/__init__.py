@@ -76,8 +76,10 @@ from depalma.state.commands.tasks import (
     StartTasks,
 )
 from depalma.state.commands.users import (
+    AddSignIn,
     AddToken,
     AddUser,
+    EndSignIn,
     NoteTokenUses,
     PauseHost,
     RemoveUser,
@@ -104,6 +106,7 @@ __all__ = [
     "AddDataSet",
     "AddHost",
     "AddSchedule",
+    "AddSignIn",
     "AddTasks",
     "AddToGroup",
     "AddToken",
@@ -123,6 +126,7 @@ __all__ = [
     "CommitCheckpoint",
     "DeliverWebhooks",
     "DrainHost",
+    "EndSignIn",
     "ExecTask",
     "ExtendLeases",
     "FailCode",
@@ -256,6 +260,8 @@ AnyLogCommand = (
     | AddToken
     | RevokeTokens
     | NoteTokenUses
+    | AddSignIn
+    | EndSignIn
     | SetHostUser
     | PauseHost
     | UnpauseHost

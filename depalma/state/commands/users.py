@@ -63,6 +63,24 @@ class NoteTokenUses(LogCommand, frozen=True, tag="user.note_uses"):
     at: float
 
 
+class AddSignIn(LogCommand, frozen=True, tag="user.sign_in"):
+    """Begins the sign-in of a browser; the fields are those of `users.SignIn`."""
+
+    id: str
+    parent: str
+    login: str
+    expires_at: float
+    at: float
+
+
+class EndSignIn(LogCommand, frozen=True, tag="user.sign_out"):
+    """Ends the sign-in of a browser."""
+
+    request: str
+    id: str
+    at: float
+
+
 class SetHostUser(LogCommand, frozen=True, tag="host.set_person"):
     """Says whose workstation a host is; empty = nobody's."""
 

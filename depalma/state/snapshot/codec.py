@@ -37,6 +37,7 @@ from depalma.state.snapshot.pieces import (
     ReleasePiece,
     RevocationsPiece,
     SchedulesPiece,
+    SignInsPiece,
     StatePiece,
     StoriesPiece,
     UsersPiece,
@@ -112,6 +113,7 @@ def encode(state: ClusterState, state_hash: str, *, version: bool = True) -> Ite
         _batches("events", state.events.records),
         _audit(list(state.audit)),
         _batches("people", state.users.by_name.values()),
+        _batches("sign_ins", state.sign_ins.values()),
         _batches("masters", state.masters.values()),
         _batches("schedules", state.schedules.values()),
         _batches("data_sets", state.data_sets.values()),
@@ -273,6 +275,8 @@ class _Reader:
             case UsersPiece():
                 for user in piece.users:
                     state.users.put(user)
+            case SignInsPiece():
+                state.sign_ins.update((each.id, each) for each in piece.sign_ins)
             case MastersPiece():
                 state.masters.update((each.id, each) for each in piece.masters)
             case SchedulesPiece():

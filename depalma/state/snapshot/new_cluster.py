@@ -44,6 +44,7 @@ def begin_anew(state: ClusterState, reason: str) -> int:
     state.events.add("cluster.restored", at, detail=detail)
     state.masters.clear()  # They were the old cluster's. The first leader records the new ones.
     state.invitations = {}  # they name the other cluster's masters
+    state.sign_ins = {}  # Any of them may have been ended since.
     lost = 0
     for host in list(state.hosts.values()):
         if host.state in ("down", "lost"):

@@ -23,7 +23,7 @@ from depalma.state.snapshot.records import (
     JobRecord,
     SchedulingPolicyRecord,
 )
-from depalma.state.users import User
+from depalma.state.users import SignIn, User
 
 
 class _Piece(Struct, array_like=True, gc=False):
@@ -95,6 +95,10 @@ class UsersPiece(_Piece, tag="people"):
     users: list[User]
 
 
+class SignInsPiece(_Piece, tag="sign_ins"):
+    sign_ins: list[SignIn]
+
+
 class MastersPiece(_Piece, tag="masters"):
     masters: list[MasterAddress]
 
@@ -156,6 +160,7 @@ AnyPiece = (
     | OutboxPiece
     | InvitationsPiece
     | UsersPiece
+    | SignInsPiece
     | RevocationsPiece
     | ReleasePiece
     | EndPiece

@@ -1,8 +1,8 @@
 // Signs in with the code in the address, if there is one, and asks for the first view while the rest of the web UI loads.
 
-import { redeem } from "./core/api.js";
 import { connect, session, setToken, watch } from "./core/live.js";
 import { address } from "./core/router.js";
+import { redeem } from "./core/sign-in.js";
 import { Store } from "./core/store.js";
 import { load, routeOf } from "./routes.js";
 

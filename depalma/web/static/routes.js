@@ -79,5 +79,5 @@ export function menuFor(me) {
     ["Audit log", "/audit", "record"],
     ["Webhooks", "/webhooks", "send"],
   ];
-  return [everyday, me?.admin ? [...others, ...administration] : others];
+  return [everyday, [...others, ...(me?.admin ? administration : [["My tokens", "/users", "person"]])]];
 }

@@ -2,12 +2,13 @@
 
 import { capital, time } from "./core/format.js";
 import { html, useErrorBoundary, useLayoutEffect, useRef, useState } from "./core/html.js";
-import { paused, setToken, status, useView } from "./core/live.js";
+import { paused, status, useView } from "./core/live.js";
 import { theme, zone } from "./core/preferences.js";
 import { withPermissions } from "./core/permissions.js";
 import { address, href } from "./core/router.js";
+import { signOut } from "./core/sign-in.js";
 import { useStore } from "./core/store.js";
-import { ActionDialog, ask, Outcome } from "./parts/actions.js";
+import { ActionDialog, ask, Outcome, perform } from "./parts/actions.js";
 import { Icon } from "./parts/icon.js";
 import { CONTROL, Keyboard, overlay } from "./parts/keyboard.js";
 import { Card, Empty, loaded, Notice, Page } from "./parts/layout.js";
@@ -89,6 +90,18 @@ const Setting = ({ label, store }) => html`
   </label>
 `;
 
+function SignOut() {
+  const [busy, setBusy] = useState(false);
+  const stillIn = (error) => Promise.reject(new Error(`You are still signed in. ${capital(error.message)}`));
+  async function click() {
+    if (busy) return;
+    setBusy(true);
+    await perform(() => signOut().catch(stillIn));
+    setBusy(false);
+  }
+  return html`<button aria-disabled=${busy} onClick=${click}>${busy ? "Signing out…" : "Sign out"}</button>`;
+}
+
 function Side({ me, path, skip }) {
   const [open, setOpen] = useState(false);
   const section = `/${path.split("/")[1].replace("tasks", "jobs")}`;
@@ -130,12 +143,12 @@ function Side({ me, path, skip }) {
               ${me &&
               html`
                 <span>
-                  <b>${me.name || "Shared token"}</b>
+                  <b>${me.name || me.login || "Shared token"}</b>
                   <br />
-                  ${me.role}
+                  ${me.login ? "shared token" : me.role}
                 </span>
               `}
-              <button onClick=${() => setToken("")}>Sign out</button>
+              <${SignOut} />
             </div>
           </div>
         </div>

@@ -32,6 +32,8 @@ from depalma.files import archive
 from depalma.model import Payload, ProcessView
 from depalma.security.tokens import task_token, token_hash
 from depalma.state import commands as c
+from depalma.state.snapshot import codec
+from depalma.state.snapshot.new_cluster import begin_anew
 from depalma.web.app import ROUTES
 from tests.unit.api.test_api_exec import connected
 
@@ -74,8 +76,8 @@ class Lab:
     async def submit(self, who: str, **fields: Any) -> Any:
         return self.bench.master.state.jobs[(await self(who, "POST /v1/jobs", JOB | fields, 201))["id"]]
 
-    async def sign_in(self, who: str) -> str:
-        code = (await self(who, "POST /v1/sign-ins", None, 201))["code"]
+    async def sign_in(self, who: str, body: Any = None, **headers: str) -> str:
+        code = (await self(who, "POST /v1/sign-ins", body, 201, **headers))["code"]
         return str((await self("", "POST /v1/sign-ins/redeem", {"code": code}))["token"])
 
 
@@ -475,6 +477,41 @@ async def test_a_code_signs_in_once_and_for_twelve_hours(lab: Lab, monkeypatch: 
     assert (await lab.submit(token)).submitted_by == "ann"
     move_clock(monkeypatch, 12 * 3600)
     assert (await lab(token, "GET /v1/jobs", None, 401))["code"] == "token_expired"
+
+
+async def test_a_sign_in_ends_alone_and_the_log_names_who_acted(lab: Lab) -> None:
+    token, other = await lab.sign_in("shared", {"login": "zoe"}), await lab.sign_in("shared", Depalma_Login="max")
+    await lab.submit(token, user="eve")
+    await lab(other, "POST /v1/jobs/cancel", {"jobs": [1]})
+    await lab.sign_in("ann", {"login": "ada"})
+
+    await lab(token, f"DELETE /v1/sign-ins/{token.split('_')[1]}")
+
+    assert "this sign-in has ended" in (await lab(token, "GET /v1/jobs", None, 401))["detail"]
+    assert (await lab(other, "GET /v1/whoami"))["login"] == "max"
+    assert [(entry.person, entry.action) for entry in lab.bench.master.state.audit][-6:] == [
+        ("zoe", "user.sign_in"), ("max", "user.sign_in"), ("zoe", "job.submit"), ("max", "job.cancel"),
+        ("ann", "user.sign_in"), ("zoe", "user.sign_out"),
+    ]  # fmt: skip
+    assert other.split("_")[1] not in repr(lab.bench.master.state.audit)
+
+
+async def test_sign_ins_are_bounded_and_end_with_a_restore(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("depalma.state.handlers.sign_ins.MAX_SIGN_INS", 3)
+    state, of_bob = lab.bench.master.state, await lab.sign_in("bob")
+    oldest, *newer = [await lab.sign_in("ann") for _ in range(4)]
+    await lab(oldest, "GET /v1/jobs", None, 401)
+    for token in (of_bob, *newer):
+        await lab(token, "GET /v1/jobs")
+
+    move_clock(monkeypatch, 13 * 3600)
+    await lab("ann", "POST /v1/sign-ins", None, 201)
+
+    assert len(state.sign_ins) == len(lab.bench.app[API].sign_in_codes) == 1
+    restored, _ = codec.decode(codec.encode(state, ""))
+    assert restored.sign_ins == state.sign_ins
+    begin_anew(restored, "restored")
+    assert restored.sign_ins == {}
 
 
 async def test_a_task_acts_as_a_user_while_its_job_and_its_user_last(lab: Lab) -> None:

@@ -161,6 +161,8 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.AddToken("r", "ci", "i", "h", 2.0, 1.0),
         commands.RevokeTokens("r", "ci", None, 1.0),
         commands.NoteTokenUses({"i": 1.0}, 1.0),
+        commands.AddSignIn("i", "shared", "ann", 2.0, 1.0),
+        commands.EndSignIn("r", "i", 1.0),
         commands.SetHostUser("r", "h", "ann", 1.0),
         commands.PauseHost("r", "h", None, 1.0, "ann"),
         commands.UnpauseHost("r", "h", 1.0),
@@ -197,7 +199,8 @@ def test_tags_of_commands_stay():
         "task.cancel", "task.checkpoint", "task.extend_leases", "task.fail_queued", "task.finish", "task.lose",
         "task.recompute", "task.requeue", "task.reuse", "task.start",
         "task.visit", "time.pass",
-        "user.add", "user.note_uses", "user.remove", "user.revoke", "user.set", "user.token",
+        "user.add", "user.note_uses", "user.remove", "user.revoke", "user.set", "user.sign_in", "user.sign_out",
+        "user.token",
         "webhook.add", "webhook.deliver", "webhook.remove", "webhook.replay", "webhook.set", "webhook.test",
         "worker.release", "worker.retire",
     ]  # fmt: skip

@@ -59,6 +59,7 @@ def set_stage(bench: Any) -> None:
     bench.ok(c.AddUser("", "ann", "user", (), "a" * 12, DIGEST, bench.now + 9000, bench.now))
     bench.submit(2, gang=2)
     bench.submit(1)
+    bench.ok(c.AddSignIn("d" * 32, "a" * 12, "", bench.now + 9000, bench.now))
     bench.ok(c.SuspendJobs("", (6,), bench.tick(), "ann", "night"))
     bench.submit(1, reuse=True)
 
@@ -151,6 +152,8 @@ ACCEPTED: dict[type[Any], Maker] = {
     c.AddToken: lambda b: c.AddToken(AGAIN, "ann", "c" * 12, DIGEST, b.now + 99, b.now),
     c.RevokeTokens: lambda b: c.RevokeTokens(AGAIN, "ann", "a" * 12, b.now),
     c.NoteTokenUses: lambda b: c.NoteTokenUses({"a" * 12: b.now, "gone": b.now}, b.now),
+    c.AddSignIn: lambda b: c.AddSignIn("e" * 32, "shared", "ann", b.now + 99, b.now),
+    c.EndSignIn: lambda b: c.EndSignIn(AGAIN, "d" * 32, b.now),
     c.SetHostUser: lambda b: c.SetHostUser(AGAIN, "h1", "ann", b.now),
     c.PauseHost: lambda b: c.PauseHost(AGAIN, "h1", b.now + 9, b.now, "ann"),
     c.UnpauseHost: lambda b: c.UnpauseHost(AGAIN, "h1", b.now),
@@ -235,6 +238,8 @@ REFUSED: dict[type[Any], Maker] = {
     c.AddToken: lambda b: c.AddToken(AGAIN, "ann", "a" * 12, DIGEST, b.now + 99, b.now),
     c.RevokeTokens: lambda b: c.RevokeTokens(AGAIN, "ann", "f" * 12, b.now),
     c.NoteTokenUses: lambda b: c.NoteTokenUses({}, -1.0),
+    c.AddSignIn: lambda b: c.AddSignIn("e" * 32, "shared", "n" * 201, b.now + 99, b.now),
+    c.EndSignIn: lambda b: c.EndSignIn(AGAIN, "e" * 32, b.now),
     c.SetHostUser: lambda b: c.SetHostUser(AGAIN, "h1", "nobody", b.now),
     c.PauseHost: lambda b: c.PauseHost(AGAIN, "h1", b.now - 9, b.now),
     c.UnpauseHost: lambda b: c.UnpauseHost(AGAIN, "nobody", b.now),

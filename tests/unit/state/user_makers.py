@@ -32,6 +32,8 @@ class UsersMakers:
             c.AddToken(request, name, token, "2" * 64, now + rng.choice([-1, 5, 500]), now),
             c.RevokeTokens(request, name, rng.choice([None, token]), now),
             c.NoteTokenUses({token: now}, now),
+            c.AddSignIn(token, "shared", name, now + rng.choice([5, 500]), now),
+            c.EndSignIn(request, token, now),
             c.SetHostUser(request, self.host_name(), rng.choice(["", name]), now),
             c.PauseHost(request, self.host_name(), rng.choice([None, now + 5]), now, name),
             c.UnpauseHost(request, self.host_name(), now),

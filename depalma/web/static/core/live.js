@@ -28,6 +28,8 @@ export const errorOf = (problem) => Object.assign(new Error(problem.detail), pro
 function receive(message) {
   if (message.session && message.session.token !== session.value?.token) {
     sessionStorage.setItem(TOKEN_KEY, message.session.token);
+    for (const view of watched.values()) view.set({}); // They show what somebody else may see.
+    paused.set(false);
     session.set(message.session);
   }
   if (message.status) {

@@ -115,7 +115,7 @@ export default function Users({ me }) {
   `;
   return html`
     <${Page}
-      title="Users"
+      title=${me.admin ? "Users" : "My tokens"}
       command="depalmactl user ls"
       actions=${me.admin && html`<${ActionButton} primary action=${ADD}>Add a user<//>`}
     >
