@@ -43,19 +43,28 @@ _BLOCKS_A_PAGE = 32
 class AuditQuery(Struct, frozen=True, kw_only=True):
     """Which entries are wanted."""
 
-    after: int = 0
+    newest_first: bool = False
+    after: int = 0  #: the index after which the page begins, in that order; 0 = at the beginning
     since: float = 0.0
     until: float = math.inf
     person: str | None = None
-    action: str = ""  #: a prefix of the action
+    action: str = ""  #: a part of the action
     limit: int = 1000
+
+    def place(self, index: int) -> int:
+        """Returns a number that rises in the wanted order."""
+        return -index if self.newest_first else index
+
+    def is_ahead(self, index: int) -> bool:
+        """Returns whether an entry with this index has not been on an earlier page."""
+        return not self.after or self.place(index) > self.place(self.after)
 
     def matches(self, entry: AuditEntry) -> bool:
         return (
-            entry.index > self.after
+            self.is_ahead(entry.index)
             and self.since <= entry.at < self.until
             and self.person in (None, entry.person)
-            and entry.action.startswith(self.action)
+            and self.action in entry.action
         )
 
 
@@ -215,24 +224,32 @@ def _search(files: AuditFiles, unwritten: list[AuditEntry], query: AuditQuery) -
     At most _BLOCKS_A_PAGE blocks are read, so a page may be empty and still name a next one.
     """
 
-    def is_wanted(file: BlockFile) -> bool:
-        later = (file.block + 1) * BLOCK_VERSIONS > query.after + 1
-        return later and query.since <= file.last_at and file.first_at < query.until
+    order = slice(None, None, -1 if query.newest_first else 1)
 
-    blocks = sorted({file.block for file in files.names() if is_wanted(file)})
+    def last_index(block: int) -> int:
+        """Returns the index with which a block ends, in the wanted order."""
+        return range(block * BLOCK_VERSIONS, (block + 1) * BLOCK_VERSIONS)[order][-1]
+
+    def is_wanted(file: BlockFile) -> bool:
+        return query.is_ahead(last_index(file.block)) and query.since <= file.last_at and file.first_at < query.until
+
+    blocks = sorted({file.block for file in files.names() if is_wanted(file)})[order]
     found: list[AuditEntry] = []
     following: int | None = None
     for number, block in enumerate(blocks):
         if number == _BLOCKS_A_PAGE or len(found) > query.limit:
-            following = block * BLOCK_VERSIONS - 1
-            unwritten = [entry for entry in unwritten if entry.index <= following]
+            following = last_index(blocks[number - 1])
             break
         found += filter(query.matches, files.read(block))
-    found = merged(found, filter(query.matches, unwritten))
+
+    def up_to(last: int | None, entries: list[AuditEntry]) -> list[AuditEntry]:
+        return [entry for entry in entries if last is None or query.place(entry.index) <= query.place(last)]
+
+    found = merged(found, filter(query.matches, up_to(following, unwritten)))[order]
     if len(found) > query.limit:
         # The next page begins after a version, so entries with the same version must stay on one page.
-        following = last = found[query.limit - 1].index
-        found = [entry for entry in found if entry.index <= last]
+        following = found[query.limit - 1].index
+        found = up_to(following, found)
     notes = [
         f"entries from {moment(file.first_at)} to {moment(file.last_at)} may be missing: their file is damaged, and no "
         "other master has sent it yet"

@@ -67,7 +67,9 @@ async def test_pages_have_each_wanted_entry_once_whether_written_or_not(own: Aud
     for _ in range(20):
         since, user = NOW - rng.uniform(0, 12) * 86_400, rng.choice([None, "ann", "eve"])
         wanted = [each.index for each in entries if each.at >= since and user in (None, each.person)]
-        assert await found(own, since=since, person=user, limit=rng.choice([7, 1000])) == (wanted, "")
+        query = {"since": since, "person": user, "action": "submit", "limit": rng.choice([7, 1000])}
+        assert await found(own, **query) == (wanted, "")
+        assert await found(own, **query, newest_first=True) == (wanted[::-1], "")
 
 
 async def test_a_year_is_kept_and_what_is_missing_or_damaged_is_fetched(

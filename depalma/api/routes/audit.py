@@ -9,7 +9,7 @@ from aiohttp import web
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem
-from depalma.api.request_parsing import integer, query_integer, query_moment
+from depalma.api.request_parsing import integer, query_choice, query_integer, query_moment
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.audit.log import BLOCK_PATH, FILES_PATH, AuditQuery
 from depalma.model.users import AuditPage
@@ -18,9 +18,10 @@ MAX_PAGE = 10_000
 
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns a page of the audit log, oldest entries first."""
+    """Returns a page of the audit log, oldest entries first unless `order` is `newest`."""
     until = query_moment(request, "until")
     query = AuditQuery(
+        newest_first=query_choice(request, "order", ("oldest", "newest")) == "newest",
         after=query_integer(request, "after", 0),
         since=query_moment(request, "since") or 0.0,
         until=math.inf if until is None else until,
@@ -52,8 +53,8 @@ async def _reply(api: Api, request: web.Request, reading: Awaitable[object]) -> 
 
 
 ROUTES = (
-    Route("GET", "/v1/audit", Permission.ADMIN, search, Mode.READ, "Read the audit log, oldest first",
-          query=READ_QUERY | {"after", "since", "until", "person", "action", "limit"}, returns=AuditPage),
+    Route("GET", "/v1/audit", Permission.ADMIN, search, Mode.READ, "Read the audit log",
+          query=READ_QUERY | {"order", "after", "since", "until", "person", "action", "limit"}, returns=AuditPage),
     Route("POST", FILES_PATH, Permission.MASTER, files, Mode.LOCAL, "List the files of the audit log"),
     Route("POST", BLOCK_PATH + "/{index}", Permission.MASTER, block, Mode.LOCAL, "Give entries of the audit log"),
 )  # fmt: skip

@@ -81,7 +81,7 @@ class UsersMethods:
     ) -> ApiCall[list[AuditView]]:
         """Returns who changed what from `since` on and before `until` (seconds since the epoch), oldest first.
 
-        `action` is a prefix of the actions, such as `host.`. If entries may be missing, a warning is logged.
+        `action` is a part of the actions, such as `host.` or `cancel`. If entries may be missing, a warning is logged.
         """
         filters = {"since": since, "until": until, "person": person, "action": action}
         pages = [(yield from user_routes.audit_page(filters, None))]

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import TYPE_CHECKING
 
 from depalma.client.routes import users as user_routes
@@ -37,7 +36,8 @@ def show_audit_log(session: CliSession, filters: Mapping[str, object], last: int
     """
     pages: Iterable[Iterable[AuditViewJson]] = _pages(session, filters)
     if last is not None:
-        pages = [deque(chain.from_iterable(pages), maxlen=last)]
+        newest_first = chain.from_iterable(_pages(session, {**filters, "order": "newest"}))
+        pages = [list(islice(newest_first, last))[::-1]]
     if session.output in CSV_FORMATS:
         write_csv(session.output, _CSV_COLUMNS, (map(_cells, page) for page in pages))
     elif session.output == "jsonl":
@@ -49,16 +49,16 @@ def show_audit_log(session: CliSession, filters: Mapping[str, object], last: int
 
 
 def _pages(session: CliSession, filters: Mapping[str, object]) -> Iterator[list[AuditViewJson]]:
-    """Yields the matching entries page by page, and finally warns of any reason why entries may be missing."""
+    """Yields the matching entries page by page, and warns once of any reason why entries may be missing."""
     after: int | None = 0
-    notes: list[str] = []
+    told: set[str] = set()
     while after is not None:
         page = session.run(user_routes.audit_page(filters, after))
+        for note in sorted(set(page["notes"]) - told):
+            session.warn(clean(note))
+        told.update(page["notes"])
         yield page["entries"]
         after = page["next"]
-        notes += page["notes"]
-    for note in dict.fromkeys(notes):
-        session.warn(clean(note))
 
 
 def _cells(row: AuditViewJson) -> list[object]:

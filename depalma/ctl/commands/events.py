@@ -55,7 +55,11 @@ _AFTER_ALL = 10**15
 @click.option(
     "--after", type=Whole(0), metavar="INDEX", help="Print all events after this one. Fails if some are gone."
 )
-@click.option("--kind", metavar="PREFIX", help="Print only kinds that start with this: host.lost, job.")
+@click.option(
+    "--kind",
+    metavar="PREFIX",
+    help="Print only kinds that start with this, such as host.lost; with --audit, actions that contain it.",
+)
 @click.option("--host", metavar="HOST", help="Print only what concerns this host.")
 @click.option("--since", type=PAST, metavar="TIME", help="Start at this time: yesterday, 2h, 03:00.")
 @click.option("--until", type=PAST, metavar="TIME", help="Stop at this time.")

@@ -1,18 +1,20 @@
 // The audit log: who changed what.
 
 import { dateTime, isoTime } from "../core/format.js";
-import { html, useMemo } from "../core/html.js";
-import { now, useView } from "../core/live.js";
+import { html } from "../core/html.js";
+import { useView } from "../core/live.js";
 import { ctl, flags } from "../core/text.js";
 import { Card, loaded, momentLink, Notes, Page } from "../parts/layout.js";
 import { MomentField } from "../parts/moment-field.js";
 import { Filter, Onward, Table, useSettled } from "../parts/table.js";
 
+const ROWS = 100;
+
 function readable(detail) {
   const pair = ([name, value]) =>
     `${name}: ${name.endsWith("_at") ? dateTime(value) : typeof value === "string" ? value : JSON.stringify(value)}`;
   try {
-    return Object.entries(JSON.parse(detail)).map(pair).join(" · ");
+    return Object.entries(JSON.parse(detail)).filter(([, value]) => value !== "").map(pair).join(" · ");
   } catch {
     return detail; // empty, or cut short
   }
@@ -33,9 +35,8 @@ const COLUMNS = [
   { title: "Address", class: "minor muted", cell: ({ address }) => address },
 ];
 
-export default function AuditLog({ query: { person, action, since: chosen, offset: after } }) {
-  const since = useMemo(() => chosen ?? Math.floor(now()) - 86400, [chosen]);
-  const view = useView("/v1/audit", useSettled({ person, action, since, after, limit: 100 }));
+export default function AuditLog({ query: { person, action, since, offset: after } }) {
+  const view = useView("/v1/audit", useSettled({ person, action, since, after, order: "newest", limit: ROWS }));
   const show = ({ entries, next, notes }) => html`
     <${Table}
       label="Audit log"
@@ -50,12 +51,12 @@ export default function AuditLog({ query: { person, action, since: chosen, offse
   return html`
     <${Page}
       title="Audit log"
-      about="Every change${chosen ? "" : " of the last day"}, oldest first."
-      command=${ctl("events", "--audit", flags({ since: isoTime(chosen) ?? "1d", user: person, kind: action }))}
+      about="Every change, newest first."
+      command=${ctl("events", "--audit", flags({ last: ROWS, since: isoTime(since), user: person, kind: action }))}
     >
       <${Card}>
         <div class="row" role="search">
-          <${Filter} name="action" label="Action, such as job.cancel" wide />
+          <${Filter} name="action" label="Action, such as cancel" wide />
           <${Filter} name="person" label="User" />
           <${MomentField} label="Since" name="since" resets=${{ offset: null }} />
         </div>
