@@ -17,7 +17,7 @@ from depalma.model.digests import is_chunked
 from depalma.model.manifests import CHUNKED_FROM_BYTES
 from depalma.model.storage import StoredItem
 from depalma.state.jobs import Job
-from depalma.state.queries.lasting_jobs import kept_readers
+from depalma.state.queries.lasting_jobs import kept_readers, kept_with_sources
 from depalma.state.queue.quotas import Holder, holders_of
 from depalma.state.snapshot.new_cluster import blobs_of_data_sets
 
@@ -77,6 +77,7 @@ class Ledger:
         self.old_accounts: dict[str, Account] = {}
         self.old_small_bytes = 0  #: of the blobs outside the budgets that only old jobs have
         self._sizes: dict[str, int] = {}  #: spares a system call for each blob, and outlasts the hosts that are down
+        self._kept: set[int] = set()  #: the kept jobs, and those that they have read
         self._good_until_s = 0.0  #: `refresh_if_cheap` does nothing before this time
 
     def of(self, holder: Holder) -> Account:
@@ -119,6 +120,7 @@ class Ledger:
         old_jobs = await count.charge_jobs()
         await count.charge_old_jobs(old_jobs)
         await count.split_by_sharing()
+        self._kept = await in_slices(kept_with_sources(self._blobs.state()))
         self.accounts, self._sizes = dict(count.accounts), count.sizes
         self.old_accounts, self.old_small_bytes = dict(count.old_accounts), count.old_small_bytes
         spent_s = time.thread_time() - began_s
@@ -138,6 +140,7 @@ class Ledger:
                 size_bytes=sizes[thing] - account.shared[thing],
                 command=f"depalmactl {_REMOVALS[thing.kind]} {thing.id}",
                 is_active=isinstance(thing.id, int) and not jobs[thing.id].is_final,
+                is_kept=thing.kind == "job" and thing.id in self._kept,
                 shared_bytes=account.shared[thing],
                 shared_with=_names(account.shared_with.get(thing, [])),
             )

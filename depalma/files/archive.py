@@ -251,6 +251,13 @@ def top_level_names(source: Path) -> list[str]:
 
 def files_in(source: bytes | Path, limits: Limits = DEFAULT_LIMITS) -> Iterator[tuple[str, int, Iterator[bytes]]]:
     """Yields path, size and contents of each file; read those before asking for the next. Errors: ArchiveError."""
+    for name, link, size_bytes, chunks in files_and_links_in(source, limits):
+        if not link:
+            yield name, size_bytes, chunks
+
+
+def files_and_links_in(source: bytes | Path, limits: Limits) -> Iterator[tuple[str, str, int, Iterator[bytes]]]:
+    """Like `files_in`, but yields links too. The second item is the path in the archive that a link leads to."""
     try:
         packed = io.BytesIO(source) if isinstance(source, bytes) else open(source, "rb")  # noqa: SIM115
         reader = _Inflater(packed, limits)
@@ -258,7 +265,11 @@ def files_in(source: bytes | Path, limits: Limits = DEFAULT_LIMITS) -> Iterator[
             for member in _members(reader, limits):
                 if member.isfile():
                     extents = _extents_of(member)
-                    yield member.name, sparse.end_of(extents), _checked(_with_zeros(reader, extents))
+                    yield member.name, "", sparse.end_of(extents), _checked(_with_zeros(reader, extents))
+                elif member.islnk():
+                    yield member.name, member.linkname, 0, iter(())
+                elif member.issym():
+                    yield member.name, links.target_of(member.name, member.linkname) or ".", 0, iter(())
     except (tarfile.TarError, zlib.error, ValueError, OverflowError, RecursionError, LookupError) as error:
         raise ArchiveError(f"not a sound archive: {error}") from error
 

@@ -51,6 +51,7 @@ class StoredItem(Struct, frozen=True, kw_only=True):
     size_bytes: int  #: what removing it alone frees
     command: str  #: the command line that frees the item
     is_active: bool = False  #: a job that has to end before it can be removed
+    is_kept: bool = False  #: a job with `--keep`, or one whose files or results such a job has read
     #: What others have too, such as an image. It is listed only once for each user.
     shared_bytes: int = 0
     shared_with: tuple[str, ...] = ()  #: the first of these others, such as `job 28`, and `others` if there are more
@@ -58,7 +59,7 @@ class StoredItem(Struct, frozen=True, kw_only=True):
     def described(self) -> str:
         """Returns a line that says how much room the item takes, and which command line frees it."""
         when = "once it has ended, " if self.is_active else ""
-        takes = f"{self.kind} {self.id} takes {size_text(self.size_bytes)}"
+        takes = f"{'kept ' if self.is_kept else ''}{self.kind} {self.id} takes {size_text(self.size_bytes)}"
         if not self.shared_bytes:
             return f"{takes}; {when}free it with: {self.command}"
         shared = f"{size_text(self.shared_bytes)} that are freed only together with {', '.join(self.shared_with)}"

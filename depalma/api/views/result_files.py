@@ -47,12 +47,13 @@ class _Packed(NamedTuple):
     directory: str  #: where the task has written them
     outdated: frozenset[str]  #: the paths of which its host has a newer state
 
-    def files(self) -> Iterator[tuple[str, int, Iterator[bytes]]]:
-        """Yields the escaped path, the size and the contents of each file. Errors: ArchiveError."""
-        for name, size_bytes, chunks in archive.files_in(self.archive, task_files.LIMITS):
+    def files(self) -> Iterator[tuple[str, str, int, Iterator[bytes]]]:
+        """Yields the escaped path, link target, size and contents of each file or link. Errors: ArchiveError."""
+        for name, link, size_bytes, chunks in archive.files_and_links_in(self.archive, task_files.LIMITS):
             path = posixpath.normpath(f"{self.directory}/{name}")
             if path not in self.outdated and not name.startswith(f"{OUTPUTS_DIRECTORY}/"):
-                yield names.escaped(path), size_bytes, chunks
+                target = link and posixpath.normpath(f"{self.directory}/{link}")
+                yield names.escaped(path), names.escaped(target), size_bytes, chunks
 
 
 @with_job
@@ -116,18 +117,24 @@ async def of_task(api: Api, request: web.Request) -> web.StreamResponse:
 
 @lru_cache(maxsize=16)
 def _listing(packed: _Packed) -> TaskFiles:
-    """Lists the names and sizes of a task's stored files, up to MAX_FILES and MAX_LISTED_BYTES. Blocks."""
+    """Lists a task's stored files and links, up to MAX_FILES of them and MAX_LISTED_BYTES. Blocks."""
     files: list[ResultFile] = []
+    links: dict[str, str] = {}
     listed_bytes = 0
     try:
-        for name, size_bytes, _ in packed.files():
-            files.append(ResultFile(name, size_bytes))
+        for name, target, size_bytes, _ in packed.files():
+            if len(files) + len(links) == MAX_FILES:
+                return TaskFiles(files, more=True, links=links)
+            if target:
+                links[name] = target
+            else:
+                files.append(ResultFile(name, size_bytes))
             listed_bytes += size_bytes
-            if len(files) > MAX_FILES or listed_bytes > MAX_LISTED_BYTES:
-                return TaskFiles(files[:MAX_FILES], more=True)
+            if listed_bytes > MAX_LISTED_BYTES:
+                return TaskFiles(files, more=True, links=links)
     except ArchiveError as error:
         raise _damaged(error) from error
-    return TaskFiles(files, more=False)
+    return TaskFiles(files, more=False, links=links)
 
 
 async def file(api: Api, request: web.Request) -> web.StreamResponse:
@@ -152,8 +159,8 @@ async def file(api: Api, request: web.Request) -> web.StreamResponse:
 def _chunks(packed: _Packed | None, wanted: str) -> Iterator[bytes]:
     """Yields the contents of the file named `wanted` in a task's archive. Errors: Problem not_found, result_gone."""
     try:
-        for name, _, chunks in packed.files() if packed else ():
-            if name == wanted:
+        for name, target, _, chunks in packed.files() if packed else ():
+            if name == wanted and not target:
                 yield from chunks
                 return
     except ArchiveError as error:

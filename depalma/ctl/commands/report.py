@@ -12,7 +12,7 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import Column, Row, print_document, show_rows, show_value
-from depalma.ctl.render.text_format import count, duration, listed, moment, size
+from depalma.ctl.render.text_format import clean, count, duration, listed, moment, size
 from depalma.ctl.render.working_directories import offer_of
 from depalma.ctl.session import CliSession
 
@@ -106,6 +106,8 @@ def files(session: CliSession, target: ids.Target) -> None:
         show_rows(
             session, found["files"], [_field("name", right=False), _field("size_bytes", size, "SIZE")], key="name"
         )
+        for name, target_name in found["links"].items():
+            session.narrate(clean(f"{name} is a link to {target_name}"))
         if found["more"]:
             session.warn(f"these are only the first {len(found['files']):,} files")
         if offer := offer_of(session, session.run(job_routes.task(f"{job}.{index}"))):

@@ -1,13 +1,14 @@
 // The files in the scratch directory of an attempt, which its host hands out in pieces.
 //
-// A file is `{name, size_bytes, problem, read(limit)}`. A file with a `problem` cannot be read.
+// A file is `{name, size_bytes, problem, read(limit, onBytes)}`. A file with a `problem` cannot be read.
 
 import { request } from "./api.js";
 import { withQuery } from "./router.js";
 
-async function read(task, route, query, start = 0, length = Infinity) {
+async function read(task, route, query, start = 0, length = Infinity, onBytes = null) {
   const [pieces, versions] = [[], new Set()];
   for (let done = 0, ended = false; done < length && !ended; done += pieces.at(-1).byteLength) {
+    onBytes?.(done);
     const path = withQuery(`/v1/tasks/${task.id}/${route}`, { ...query, attempt: task.attempt, offset: start + done });
     const { response, content } = await request("GET", path);
     if (versions.add(response.headers.get("Depalma-Modified-Ns")).size > 1)
@@ -33,7 +34,7 @@ async function list(task, route) {
 
 /** Returns the files that a running task has written so far. */
 export async function listLiveFiles(task) {
-  const readable = (file) => ({ ...file, read: (limit) => read(task, "live-files", { path: file.path }, 0, limit) });
+  const readable = (file) => ({ ...file, read: (...how) => read(task, "live-files", { path: file.path }, 0, ...how) });
   return (await list(task, "live-files")).map(readable);
 }
 
@@ -43,9 +44,9 @@ export async function listLeftFiles(task) {
   return (await list(task, "left-files")).map((file) => {
     const start = end;
     end += file.size_bytes;
-    const readFile = async (limit = Infinity) => {
+    const readFile = async (limit = Infinity, onBytes = null) => {
       const length = Math.min(limit, file.size_bytes);
-      const content = await read(task, "left-files", { part: "bytes" }, start, length);
+      const content = await read(task, "left-files", { part: "bytes" }, start, length, onBytes);
       if (content.size < length) throw new Error(`Host ${task.host} has removed this file.`);
       return content;
     };

@@ -1,21 +1,13 @@
 // The button that downloads the code of a job.
 
-import { request, saveFile } from "../core/api.js";
-import { html, useState } from "../core/html.js";
-import { perform } from "./actions.js";
-import { Icon } from "./icon.js";
+import { bytesOf } from "../core/api.js";
+import { html } from "../core/html.js";
+import { Download } from "./download.js";
 
 function CodeButton({ id }) {
-  const [isBusy, setBusy] = useState(false);
   const name = `code-${id}.tar.gz`;
-  async function download() {
-    setBusy(true);
-    await perform(async () => saveFile(name, [(await request("GET", `/v1/jobs/${id}/code`)).content]));
-    setBusy(false);
-  }
-  return html`
-    <button aria-label="Download ${name}" disabled=${isBusy} onClick=${download}><${Icon} name="download" />${name}</button>
-  `;
+  const read = async (onBytes) => [await bytesOf(`/v1/jobs/${id}/code`, onBytes)];
+  return html`<${Download} aria-label="Download ${name}" of="code" name=${name} read=${read}>${name}<//>`;
 }
 
 /** Returns nothing if the job has no code, or if this user may not read the job. */

@@ -1,14 +1,13 @@
 // The output of a task, a window of bytes at a time: its end while it grows, or any place that the address names.
 
 import { parseLine } from "../core/ansi.js";
-import { get, request, saveFile, useFetched } from "../core/api.js";
+import { get, request, useFetched } from "../core/api.js";
 import { number, size } from "../core/format.js";
 import { html, useLayoutEffect, useMemo, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { setQuery, withQuery } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
-import { perform } from "./actions.js";
-import { Icon } from "./icon.js";
+import { Download } from "./download.js";
 import { Card, Empty, loaded, Notes } from "./layout.js";
 import { drawPieces, Hits } from "./output-search.js";
 import { Choice, useSettled } from "./table.js";
@@ -110,13 +109,12 @@ function Window({ latest, context, query, following, go }) {
   `;
 }
 
-function Download({ task, source }) {
-  const [bytes, setBytes] = useState(null);
-  async function download() {
+function DownloadOutput({ task, source }) {
+  async function read(onBytes) {
     const { size_bytes: end, first } = await get(`/v1/tasks/${task}/output`, { ...source, limit: 1024 });
     const parts = [];
     for (let offset = first; offset < end;) {
-      setBytes(offset);
+      onBytes(offset - first);
       const { response, content } = await request("GET", withQuery(`/v1/tasks/${task}/logs`, { ...source, offset }));
       const next = Number(response.headers.get("Depalma-Next-Offset"));
       if (next - content.byteLength !== offset || next === offset)
@@ -124,15 +122,10 @@ function Download({ task, source }) {
       parts.push(new Blob([content])); // which the browser may move to disk
       offset = next;
     }
-    saveFile(`${task}.${source.stream.replace("both", "output")}.txt`, parts);
+    return parts;
   }
-  const click = () => bytes == null && perform(download).then(() => setBytes(null));
-  return html`
-    <button onClick=${click}>
-      <${Icon} name="download" />
-      ${bytes == null ? "Download" : `${size(bytes)}…`}
-    </button>
-  `;
+  const name = `${task}.${source.stream.replace("both", "output")}.txt`;
+  return html`<${Download} of="attempt ${source.attempt}" name=${name} read=${read}>Download<//>`;
 }
 
 export function Output({ task, query: asked }) {
@@ -175,7 +168,7 @@ export function Output({ task, query: asked }) {
           value=${query.find ?? ""}
           onInput=${(event) => setQuery({ find: event.target.value })}
         />
-        <${Download} task=${task.id} source=${source} />
+        <${DownloadOutput} task=${task.id} source=${source} />
       </div>
       ${wanted &&
       html`

@@ -33,10 +33,11 @@ async function contentOf({ name, size_bytes, read }) {
 
 const beginningOnly = () => html`<p class="note">This is only the beginning. Download the file to see all of it.</p>`;
 
+/** The suffix names the separator. A file that this does not split into the columns of its heading is shown as text. */
 function asTable(name, { text, cut }) {
-  const [heading = [], ...rows] = parseCsv(text, MAX_ROWS + 2);
-  if (!rows.length) return asLines(name, { text, cut });
-  const width = Math.max(heading.length, ...rows.map((row) => row.length));
+  const [heading = [], ...rows] = parseCsv(text, /\.tsv$/i.test(name) ? "\t" : ",", MAX_ROWS + 2);
+  const width = heading.length;
+  if (!rows.length || rows.some((row) => row.length > width)) return asLines(name, { text, cut });
   const columns = Array.from({ length: Math.min(width, MAX_COLUMNS) }, (_, index) => ({
     title: heading[index] || `Column ${index + 1}`,
     class: rows.every((row) => !isNaN(row[index] ?? "")) ? "figure" : null,

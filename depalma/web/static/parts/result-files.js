@@ -1,14 +1,13 @@
 // The files that tasks have left, with a preview of one of them.
 
-import { request, saveFile, useFetched } from "../core/api.js";
-import { size } from "../core/format.js";
+import { bytesOf, useFetched } from "../core/api.js";
+import { number, size } from "../core/format.js";
 import { html, useEffect, useState } from "../core/html.js";
 import { listLeftFiles, listLiveFiles } from "../core/host-files.js";
 import { useView } from "../core/live.js";
 import { setQuery, withQuery } from "../core/router.js";
 import { ctl } from "../core/text.js";
-import { perform } from "./actions.js";
-import { Icon } from "./icon.js";
+import { Download } from "./download.js";
 import { Card, Empty, loaded, Notes } from "./layout.js";
 import { isImage, Preview } from "./preview.js";
 import { FAILED } from "./state.js";
@@ -20,9 +19,9 @@ const LARGE_BYTES = 64 * 1024 * 1024;
 const MAX_DOWNLOAD_BYTES = 2 * 1024 ** 3;
 const [MAX_FILES, MAX_PROBLEMS, MAX_TASKS] = [1000, 5, 12];
 
-async function download({ name, size_bytes, read }) {
+async function partsOf({ size_bytes, read }, onBytes) {
   if (size_bytes > MAX_DOWNLOAD_BYTES) throw new Error("This file is too large for the browser. Use the command above the list.");
-  saveFile(name.split("/").at(-1), [await read()]);
+  return [await read(undefined, onBytes)];
 }
 
 /** `parameter` is where the address names the chosen file. */
@@ -35,9 +34,13 @@ function FileList({ task, files, more, query, parameter }) {
         <bdi>${file.name}</bdi>
       </button>
       <small class="figure">${size(file.size_bytes)}</small>
-      <button class="plain" aria-label="Download ${file.name}" onClick=${() => perform(() => download(file))}>
-        <${Icon} name="download" />
-      </button>
+      <${Download}
+        class="plain"
+        aria-label="Download ${file.name}"
+        of="${parameter} ${task}"
+        name=${file.name}
+        read=${(onBytes) => partsOf(file, onBytes)}
+      />
     </li>
   `;
   return html`
@@ -49,16 +52,22 @@ function FileList({ task, files, more, query, parameter }) {
   `;
 }
 
+const linkNotes = (links) => [
+  ...links.slice(0, MAX_PROBLEMS).map(([name, target]) => `${name} is a link to ${target}.`),
+  ...(links.length > MAX_PROBLEMS ? [`The command above gets all ${number(links.length)} links.`] : []),
+];
+
 function Browser({ task, packedBytes, query }) {
   const [wanted, setWanted] = useState(packedBytes < LARGE_BYTES);
   const view = useFetched(wanted && `/v1/tasks/${task}/files`);
   if (!wanted)
     return html`<${Empty}><button onClick=${() => setWanted(true)}>List the files (${size(packedBytes)})</button><//>`;
-  const read = async (name, limit) =>
-    new Blob([(await request("GET", withQuery(`/v1/tasks/${task}/file`, { name, limit }))).content]);
-  const readable = (file) => ({ ...file, read: (limit) => read(file.name, limit) });
-  const show = ({ files, more }) => html`
+  const read = async (name, limit, onBytes) =>
+    new Blob([await bytesOf(withQuery(`/v1/tasks/${task}/file`, { name, limit }), onBytes)]);
+  const readable = (file) => ({ ...file, read: (...how) => read(file.name, ...how) });
+  const show = ({ files, links, more }) => html`
     <${FileList} task=${task} files=${files.map(readable)} more=${more} query=${query} parameter="file" />
+    <${Notes} notes=${linkNotes(Object.entries(links))} />
   `;
   return loaded(view, show);
 }
