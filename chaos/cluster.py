@@ -193,9 +193,13 @@ class ChaosCluster:
         """Returns a client for all masters."""
         return Client(self.urls, token_file=self.token_file, **options)
 
+    def connection(self, name: str, timeout_s: float) -> http.client.HTTPConnection:
+        """Returns a connection to one master, which opens with its first request."""
+        return http.client.HTTPConnection(self.network.address(name), PORT, timeout=timeout_s)
+
     def get(self, name: str, path: str, *, token: str = "", timeout_s: float = 0.5) -> tuple[int, bytes]:
         """Sends a GET to one master; returns status and body, or status 0 without an answer in time."""
-        connection = http.client.HTTPConnection(self.network.address(name), PORT, timeout=timeout_s)
+        connection = self.connection(name, timeout_s)
         headers = {"Authorization": f"Bearer {token or self.token_file.read_text().strip()}"}
         try:
             connection.request("GET", path, headers=headers)

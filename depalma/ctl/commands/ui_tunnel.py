@@ -20,10 +20,22 @@ def serve(masters: list[str], trust: Trust | None, port: int, on_ready: Callable
     `on_ready` gets the local base URL. Errors: Failure.
     """
 
+    browsers: dict[asyncio.StreamWriter, str] = {}  #: the open connections, each with the URL of its master
+
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer):
-            if master := await _connect(masters, trust):
+            if (found := await _connect(masters, trust)) is None:
+                return
+            url, master = found
+            # A machine that loses power closes nothing, and the browser would go on sending requests to it.
+            for other, its_url in browsers.items():
+                if its_url != url:
+                    other.transport.abort()
+            browsers[writer] = url
+            try:
                 await asyncio.gather(_copy(reader, master[1]), _copy(master[0], writer))
+            finally:
+                del browsers[writer]
 
     async def run() -> None:
         try:
@@ -37,8 +49,8 @@ def serve(masters: list[str], trust: Trust | None, port: int, on_ready: Callable
     asyncio.run(run())
 
 
-async def _connect(masters: list[str], trust: Trust | None) -> Stream | None:
-    """Returns a connection to the first master that accepts one, or None.
+async def _connect(masters: list[str], trust: Trust | None) -> tuple[str, Stream] | None:
+    """Returns the first master that accepts a connection, with that connection, or None.
 
     A master that does not is moved to the end of `masters`, so that later connections do not wait for it.
     """
@@ -47,7 +59,7 @@ async def _connect(masters: list[str], trust: Trust | None) -> Stream | None:
         tls = verifying(trust) if parts.scheme == "https" else None
         try:
             async with asyncio.timeout(_CONNECT_S):
-                return await asyncio.open_connection(parts.hostname, parts.port or (443 if tls else 80), ssl=tls)
+                return url, await asyncio.open_connection(parts.hostname, parts.port or (443 if tls else 80), ssl=tls)
         except OSError:
             masters.sort(key=url.__eq__)
     return None
