@@ -35,6 +35,7 @@ def expected_roles(route: Route) -> set[str]:
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.path}")
 async def test_each_route_with_each_token(bench: Bench, route: Route) -> None:
     names = {
+        "id": "1",
         "job": 1,
         "task": "1.0",
         "digest": "0" * 64,
