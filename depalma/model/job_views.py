@@ -143,6 +143,7 @@ class TaskFiles(Struct, frozen=True):
     files: list[ResultFile]
     more: bool
     warning: str = ""  #: always empty, but clients of the previous release read it
+    links: dict[str, str] = {}  #: the path that each link leads to, by the link's name
 
 
 class OutputWindow(Struct, frozen=True, kw_only=True):

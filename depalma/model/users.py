@@ -63,6 +63,7 @@ class Identity(Struct, frozen=True, kw_only=True):
     submits_for: tuple[str, ...]
     hosts: tuple[str, ...]
     has_people: bool  #: whether the cluster has any users
+    login: str = ""  #: for a browser that came by the shared token, the name that was given at its sign-in
 
 
 class AuditView(Struct, frozen=True, gc=False):
@@ -80,7 +81,7 @@ class AuditView(Struct, frozen=True, gc=False):
 
 
 class AuditPage(Struct, frozen=True):
-    """Entries, oldest first. A page may be empty and still name a next one."""
+    """Entries, in the order that was asked for. A page may be empty and still name a next one."""
 
     entries: list[AuditView]
     next: int | None = None  #: what to give as `after` for the next page; None = this is the last one

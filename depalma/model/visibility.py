@@ -125,7 +125,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     CurrentGpuUse: _seen_by(everybody="busy_percent memory_bytes idle_s"),
     HostedBlob: _seen_by(everybody="id size_bytes hosts missing_copies jobs data_sets problem awaits_masters"),
     Lifetime: _seen_by(everybody="things how_long"),
-    StoredItem: _seen_by(everybody="kind id size_bytes command is_active shared_bytes shared_with"),
+    StoredItem: _seen_by(everybody="kind id size_bytes command is_active is_kept shared_bytes shared_with"),
     WhyWaiting: _seen_by(
         everybody="job state waiting reason needs asked what_if obstacles ahead_total ahead position starting "
         "starts_about forecast outages verdict never_starts in_the_way reuses",

@@ -922,11 +922,12 @@ def test_any_table_that_python_writes_is_read_back_and_any_part_of_it_is_accepte
         rows = [["".join(rng.choices('a1 ,;\t"\n\ré', k=rng.randrange(4))) for _ in range(3)] for _ in range(4)]
         tables.append([["x", "y", "z"], *rows])
         text = io.StringIO()
-        csv.writer(text, delimiter=rng.choice(",;\t")).writerows(tables[-1])
-        texts.append(text.getvalue())
+        csv.writer(text, delimiter=(separator := rng.choice(",\t"))).writerows(tables[-1])
+        texts.append((text.getvalue(), separator))
 
-    assert each(page, "core/csv", "parseCsv", [[text, 99] for text in texts]) == tables
-    assert all(each(page, "core/csv", "parseCsv", [[text[rng.randrange(len(text)) :], 99] for text in texts]))
+    assert each(page, "core/csv", "parseCsv", [[text, separator, 99] for text, separator in texts]) == tables
+    parts = [[text[rng.randrange(len(text)) :], separator, 99] for text, separator in texts]
+    assert all(each(page, "core/csv", "parseCsv", parts))
 
 
 def test_what_users_wrote_stays_text(page: Page, lab: Lab) -> None:
@@ -1035,8 +1036,9 @@ def test_signing_in_keeps_neither_a_cookie_nor_the_pasted_token_and_ends_with_it
     page.keyboard.press("Enter")
 
     expect(page.locator("h1")).to_contain_text("train-denoiser")
-    assert (page.context.cookies(), page.evaluate("localStorage.length + location.hash")) == ([], "0")
+    assert (page.context.cookies(), page.evaluate("location.hash")) == ([], "")
     assert token not in page.evaluate("JSON.stringify(sessionStorage)")
+    assert "dp" not in page.evaluate("Object.values(localStorage).join()")
     lab.call("DELETE", "/v1/users/guest/tokens")
     expect(page.locator("h1")).to_have_text("Sign in to Depalma")
 

@@ -80,6 +80,7 @@ async def whoami(api: Api, request: web.Request) -> web.StreamResponse:
         submits_for=caller.submits_for,
         hosts=_hosts_by_user(api).get(caller.name, ()) if caller.is_user_directly else (),
         has_people=bool(api.state.users.by_name),
+        login=caller.login,
     )
     return api.reply(request, identity)
 

@@ -8,8 +8,17 @@ import { useStore } from "./store.js";
 const PATIENCE_MS = 20_000;
 const RETRY_MS = 250;
 
+function counted({ body }, onBytes) {
+  let bytes = 0;
+  const transform = (piece, next) => {
+    onBytes((bytes += piece.length));
+    next.enqueue(piece);
+  };
+  return new Response(body.pipeThrough(new TransformStream({ transform })));
+}
+
 /** Returns `{response, content}`, or null if no whole answer came. */
-async function attempt(path, options) {
+async function attempt(path, options, onBytes) {
   const origin = status.value.origin ?? location.origin;
   const stop = new AbortController();
   const moved = (changed) => changed.origin && changed.origin !== origin && stop.abort();
@@ -18,7 +27,7 @@ async function attempt(path, options) {
   try {
     const response = await fetch(origin + PREFIX + path, { ...options, cache: "no-store", signal: stop.signal });
     clearTimeout(timer);
-    return { response, content: await response.arrayBuffer() };
+    return { response, content: await (onBytes ? counted(response, onBytes) : response).arrayBuffer() };
   } catch {
     return null;
   } finally {
@@ -51,13 +60,13 @@ function keyOf(method, path, body) {
 }
 
 /** Repeats the request through a fail-over; a change happens once. Returns `{response, content}`. */
-export async function request(method, path, body, token = session.value?.token) {
+export async function request(method, path, body, token = session.value?.token, onBytes = null) {
   const headers = token ? { Authorization: `Bearer ${token}` } : {};
   if (method !== "GET") headers["Idempotency-Key"] = keyOf(method, path, body);
   if (body) headers["Content-Type"] = "application/json";
   const deadline = performance.now() + PATIENCE_MS;
   for (;;) {
-    const answer = await attempt(path, { method, headers, body: body && JSON.stringify(body) });
+    const answer = await attempt(path, { method, headers, body: body && JSON.stringify(body) }, onBytes);
     if (answer?.response.ok) return answer;
     if ((answer && answer.response.status !== 503) || performance.now() > deadline) throw refusal(method, answer);
     await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
@@ -66,9 +75,9 @@ export async function request(method, path, body, token = session.value?.token) 
 
 export const call = async (...what) => decode((await request(...what)).content);
 export const get = (route, query) => call("GET", withQuery(route, query));
+/** Returns the bytes at a path. `onBytes` is told how many have arrived. */
+export const bytesOf = async (path, onBytes) => (await request("GET", path, undefined, undefined, onBytes)).content;
 export const post = (path, body) => call("POST", path, body);
-/** Returns the token for the code of a sign-in. */
-export const redeem = async (code) => (await call("POST", "/v1/sign-ins/redeem", { code }, "")).token;
 
 /**
  * Like `useView`, for what is read once, and again when `version` changes. One request is under way at a time,

@@ -64,6 +64,10 @@ function byUser({ users = [] }) {
 const withShared = (item) => item.size_bytes + (item.shared_bytes ?? 0);
 const shared = (item) => (item.shared_bytes ? `${size(item.shared_bytes)} with ${item.shared_with.join(", ")}` : NOTHING);
 
+const whatIsStored = ({ kind, id, is_kept }) => html`
+  <span>${kind} ${kind === "job" ? jobLink(id) : html`<b>${id}</b>`} ${is_kept && html`<span class="tag">kept</span>`}</span>
+`;
+
 function Largest({ users = [], me }) {
   const rows = users.flatMap(({ user, largest }) => largest.map((item) => ({ ...item, user })));
   if (!rows.length) return null;
@@ -76,7 +80,7 @@ function Largest({ users = [], me }) {
   };
   const howToFree = ({ command, is_active }) => html`<span><code>${command}</code>${is_active && ", once it has ended"}</span>`;
   const columns = [
-    { title: "What", cell: ({ kind, id }) => html`<span>${kind} ${kind === "job" ? jobLink(id) : html`<b>${id}</b>`}</span>` },
+    { title: "What", cell: whatIsStored },
     { title: "Size", class: "figure", cell: (item) => size(item.size_bytes) },
     rows.some((item) => item.shared_bytes) && { title: "Shared", class: "prose named", cell: shared },
     { title: "User", class: "muted", cell: userName },
@@ -103,7 +107,7 @@ export default function DataSets({ me }) {
     { title: "Hosts", class: "fill named", cell: hostsOf },
     me.submits && { title: "Actions", cell: (data) => me.owns(data) && actionsOf(data) },
   ];
-  const empty = html`No data sets yet. Add one with <code>depalmactl data add NAME DIR</code>.`;
+  const empty = html`<span>No data sets yet. Add one with <code>depalmactl data add NAME DIR</code>.</span>`;
   const show = ({ data_sets }) => html`
     <${PagedTable} label="Data sets" stacked columns=${columns} rows=${data_sets} rowKey="name" empty=${empty} />
   `;
