@@ -324,6 +324,7 @@ class WebhookReplay(Struct, frozen=True, forbid_unknown_fields=True):
 
 class WebhookTested(Struct, frozen=True):
     id: int
+    problem: str  #: why the event was not delivered while the request waited; empty if it was
 
 
 class LoadList(Struct, frozen=True):

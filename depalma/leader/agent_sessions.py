@@ -170,17 +170,16 @@ class AgentSessions:
         runs_again = job.spec.restartable and not job.is_cancelled(index)
         return Outage(f"{job.id}.{index}", host.name, silent_since, moves_at, runs_again, self.waiting_agent(host.name))
 
-    def give_up(self, host: str, incarnation: str) -> bool:
-        """Refuses further leases to an agent whose host an operator has declared lost, and disconnects it.
+    def is_heard(self, host: str) -> bool:
+        """Returns whether a host's agent is connected and still sends heartbeats."""
+        leases = self._leases
+        return host in self.by_host and leases.silent_s(host, self._context.clock()) < leases.suspect_after_s
 
-        Returns False, and does nothing, if the agent still sends heartbeats.
-        """
-        if host in self.by_host and self._leases.silent_s(host, self._context.clock()) < self._leases.suspect_after_s:
-            return False
+    def give_up(self, host: str, incarnation: str) -> None:
+        """Refuses further leases to an agent whose host an operator has declared lost, and disconnects it."""
         self._leases.give_up(host, incarnation)
         if host in self.by_host:
             self.dismiss(self.by_host[host], Refused(f"host {host} was declared lost", restart_incarnation=True))
-        return True
 
     async def gone(
         self,

@@ -88,6 +88,7 @@ class CodeRow(Struct, frozen=True, kw_only=True):
     rollback_of: int
     hosts: int  #: hosts that have the entry
     missing: int  #: live hosts that do not
+    absent: int  #: the other hosts that do not
 
 
 class CodePage(Struct, frozen=True):

@@ -201,6 +201,7 @@ class WhyWaiting(Struct, frozen=True, kw_only=True):
     never_starts: bool = False
     in_the_way: list[JobView] = []  #: the first running jobs that hold what it needs
     warnings: tuple[str, ...] = ()  #: of its tasks, such as a checkpoint that cannot be committed
+    refusal: str = ""  #: why the caller could not apply the what-if changes with `set`; empty if they could
     reuses: bool = False  #: the job has `reuse`, and `/explain` says which of its tasks run
 
 

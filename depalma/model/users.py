@@ -27,6 +27,7 @@ class UserView(Struct, frozen=True, kw_only=True):
     hosts: tuple[str, ...]  #: their workstations
     created_at: float
     tokens: tuple[TokenView, ...]
+    actions: tuple[str, ...] = ()  #: what the caller can do now: set, token, revoke, remove
 
 
 class NewToken(Struct, frozen=True, kw_only=True):

@@ -258,6 +258,7 @@ class HostView(Struct, frozen=True, kw_only=True):
     failed_check: str = ""  #: of a `suspect` host that is connected: the `check` of the problem that keeps work from it
     isolation: Isolation = Isolation()  #: how it keeps users apart
     limit_methods: dict[str, str] = {}  #: how each limit of tasks is enforced there
+    actions: tuple[str, ...] = ()  #: what the caller can do now: drain, undrain, pause, unpause, owner, lost, remove
 
 
 class BackupGap(Struct, frozen=True, kw_only=True):
@@ -310,6 +311,7 @@ class CodeView(Struct, frozen=True, kw_only=True):
     timeout_s: float = 0.0  #: of a command
     lagging: dict[str, str] = field(default_factory=dict)  #: hosts that are marked as behind it, with the reason
     failed: dict[str, int] = field(default_factory=dict)  #: hosts where the command failed, with the exit code
+    absent: dict[str, HostState] = {}  #: the other hosts without it, which nobody waits for: down, lost or kicked
 
 
 class ProcessView(Struct, frozen=True, kw_only=True):
@@ -377,7 +379,7 @@ class WebhookView(Struct, frozen=True, kw_only=True):
     made_at: float
     by: str
     last: int  #: the newest id
-    delivered: int  #: the last id that was delivered
+    delivered: int  #: deliveries go on after this id; those up to it were delivered, skipped or dropped
     oldest: int  #: the oldest id that is kept
     waiting: int  #: ids that are kept and not delivered
     missing: int | None  #: ids that were dropped undelivered; None = not known, the cluster was restored

@@ -128,7 +128,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     StoredItem: _seen_by(everybody="kind id size_bytes command is_active is_kept shared_bytes shared_with"),
     WhyWaiting: _seen_by(
         everybody="job state waiting reason needs asked what_if obstacles ahead_total ahead position starting "
-        "starts_about forecast outages verdict never_starts in_the_way reuses",
+        "starts_about forecast outages verdict never_starts in_the_way refusal reuses",
         readers="warnings",
     ),
     Obstacle: _seen_by(everybody="id text count hosts"),

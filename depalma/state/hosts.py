@@ -216,7 +216,7 @@ class Host:
         """Returns the explanation that users see beside `shown_state`."""
         wanted = self.removing
         if self.drain is not None and not wanted:
-            wanted = (self.drain.reason or "drained") + (f" (by {self.drain.by})" if self.drain.by else "")
+            wanted = (self.drain.reason or "out of service") + (f" (by {self.drain.by})" if self.drain.by else "")
             if self.awaiting_room:
                 wanted += "; it waits until the store has room for the results of its ended tasks"
         if self.state == "up" and self.presence is not None and not wanted:

@@ -62,7 +62,7 @@ _BYTES_PER_S = 12_000
 _SLOWEST_S = 2.0
 #: Routes that tell the same to all who may read the same jobs; any other is computed for each caller.
 SHARED = (
-    "/v1/code", "/v1/groups", "/v1/history", "/v1/host", "/v1/jobs", "/v1/load", "/v1/masters", "/v1/order", "/v1/ps",
+    "/v1/code", "/v1/groups", "/v1/history", "/v1/host-map", "/v1/hosts/{host}/", "/v1/jobs", "/v1/load", "/v1/masters", "/v1/order", "/v1/ps",
     "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks", "/v1/alerts",
 )  # fmt: skip
 _OF_OWNERS: frozenset[type] = frozenset({JobDirectories, JobSpec})

@@ -9,7 +9,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
-from depalma.api.permissions import check_job
+from depalma.api.permissions import check_job, manages_host
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, duration_s, idempotency_key, query_choice, query_flag, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
@@ -79,7 +79,28 @@ def view_of(api: Api, host: Host) -> HostView:
     problems = sessions.health.problems_of(host.name)
     if advice := sessions.waiting_agent(host.name):
         problems = (HostProblem(AGENT_WAITS, advice), *problems)
-    return replace(view, problems=problems, outliving=_outliving(api, host))
+    return replace(view, problems=problems, outliving=_outliving(api, host), actions=_actions(api, host))
+
+
+def _actions(api: Api, host: Host) -> tuple[str, ...]:
+    """Returns what the caller can do to a host now, without what would change nothing."""
+    is_admin = api.caller.role in Permission.ADMIN.roles
+    may_change = manages_host(api.caller, host) and not host.removing
+    possible = {
+        "drain": may_change,  # again, to change the deadline
+        "undrain": may_change and host.drain is not None,
+        "pause": may_change,
+        "unpause": may_change and host.pause is not None and not host.pause.is_over(now()),
+        "owner": may_change,
+        "lost": is_admin and _is_silent(api, host),
+        "remove": is_admin and not host.removing,
+    }
+    return tuple(action for action, is_possible in possible.items() if is_possible)
+
+
+def _is_silent(api: Api, host: Host) -> bool:
+    """Returns whether a host may be declared lost. A suspect one may also be merely unhealthy, and be heard."""
+    return host.state == "suspect" and not api.services.sessions.is_heard(host.name)
 
 
 def _copies_obstacle(api: Api, host: Host) -> str:
@@ -336,9 +357,10 @@ async def declare_lost(api: Api, request: web.Request) -> web.StreamResponse:
     host = find_host(api, request.match_info["host"])
     if host.state in ("lost", "down"):
         return api.reply(request, Empty())
-    if host.state == "up" or not api.services.sessions.give_up(host.name, host.incarnation):
+    if not _is_silent(api, host):
         advice = f"to move its tasks, use: depalmactl host drain {host.name} --deadline 0"
         raise Problem("wrong_state", f"host {host.name} is not off: its agent was heard a moment ago; {advice}")
+    api.services.sessions.give_up(host.name, host.incarnation)
     applied = await api.execute(HostLost(host.name, host.incarnation, "an administrator said that it is off", now()))
     return api.reply(request, Empty(), version=applied.version)
 

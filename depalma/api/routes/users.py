@@ -28,7 +28,7 @@ from depalma.state.commands import (
     RevokeTokens,
     SetUser,
 )
-from depalma.state.handlers.users import TOKEN_ID, find_user, schedules_of, user_name_problem
+from depalma.state.handlers.users import TOKEN_ID, find_user, has_room_for_token, schedules_of, user_name_problem
 from depalma.state.users import User
 
 log = logging.getLogger(__name__)
@@ -89,7 +89,7 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
     """Lists the users by name; for all but administrators, only the caller."""
     uses, hosts = await _latest_uses(api), _hosts_by_user(api)
     users = [user for name, user in sorted(api.state.users.by_name.items()) if _is_in_charge(api, name)]
-    return api.reply(request, UserList([_view(user, hosts, uses) for user in users]))
+    return api.reply(request, UserList([_view(api, user, hosts, uses) for user in users]))
 
 
 async def add(api: Api, request: web.Request) -> web.StreamResponse:
@@ -139,7 +139,7 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: UserChange = await api.parsed(request, _CHANGE)
     name = _checked_name(request.match_info["user"])
     applied = await api.execute(SetUser(idempotency_key(request), name, now(), wanted.role, wanted.submits_for))
-    view = _view(known_user(api, name), _hosts_by_user(api), api.authentication.used_at)
+    view = _view(api, known_user(api, name), _hosts_by_user(api), api.authentication.used_at)
     return api.reply(request, view, version=applied.version)
 
 
@@ -193,7 +193,19 @@ def known_user(api: Api, name: str, field: str = "name") -> User:
     return user
 
 
-def _view(user: User, hosts: Mapping[str, tuple[str, ...]], uses: Mapping[str, float]) -> UserView:
+def _actions(api: Api, user: User) -> tuple[str, ...]:
+    """Returns what the caller can do to a user now, without what would change nothing."""
+    is_admin = api.caller.role in Permission.ADMIN.roles
+    possible = {
+        "set": is_admin,
+        "token": is_admin and has_room_for_token(user, now()),
+        "revoke": _is_in_charge(api, user.name) and bool(user.tokens),
+        "remove": is_admin,
+    }
+    return tuple(action for action, is_possible in possible.items() if is_possible)
+
+
+def _view(api: Api, user: User, hosts: Mapping[str, tuple[str, ...]], uses: Mapping[str, float]) -> UserView:
     tokens = tuple(
         TokenView(
             id=one.id, created_at=one.created_at, expires_at=one.expires_at, used_at=uses.get(one.id, one.used_at)
@@ -207,6 +219,7 @@ def _view(user: User, hosts: Mapping[str, tuple[str, ...]], uses: Mapping[str, f
         hosts=hosts.get(user.name, ()),
         created_at=user.created_at,
         tokens=tokens,
+        actions=_actions(api, user),
     )
 
 

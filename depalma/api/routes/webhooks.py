@@ -9,7 +9,7 @@ from aiohttp import web
 
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, bad_field, shown
-from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import (
     Empty,
@@ -19,7 +19,9 @@ from depalma.api.schemas import (
     WebhookTested,
     WebhookToAdd,
 )
+from depalma.leader.change_notifier import ANY
 from depalma.model import WebhookView
+from depalma.model.amounts import counted
 from depalma.model.views import WebhookSaved
 from depalma.state.commands import AddWebhook, RemoveWebhook, ReplayWebhook, SetWebhook, TryWebhook
 from depalma.state.outbox import OWN_KINDS, Webhook, matches
@@ -136,11 +138,29 @@ async def replay(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def test(api: Api, request: web.Request) -> web.StreamResponse:
-    """Creates a test event for this webhook only."""
-    name, by = request.match_info["webhook"], request.query.get("by", "")
+    """Creates a test event for this webhook only, and says whether it was delivered within `wait`."""
+    name, by, wait_s = request.match_info["webhook"], request.query.get("by", ""), query_wait_s(request)
     applied = await api.execute(TryWebhook(idempotency_key(request), name, now(), by))
-    assert isinstance(applied.value, int)
-    return api.reply(request, WebhookTested(applied.value), version=applied.version)
+    number, epoch = applied.value, _find(api, name).epoch
+    assert isinstance(number, int)
+
+    def is_passed() -> bool:
+        webhook = api.state.webhooks.by_name.get(name)
+        return webhook is None or webhook.delivered >= number
+
+    await api.wait_until(is_passed, (ANY,), wait_s)
+    answer = WebhookTested(number, _delivery_problem(api, _find(api, name), number, epoch))
+    return api.reply(request, answer, version=applied.version)
+
+
+def _delivery_problem(api: Api, webhook: Webhook, number: int, epoch: int) -> str:
+    """Returns why an event that was made in this epoch of the webhook is not known to be delivered; else empty."""
+    if webhook.delivered < number:
+        waiting = counted(api.state.webhooks.undelivered(webhook.name), "event")
+        return webhook.error or f"the receiver has not answered yet ({waiting} waiting)"
+    if webhook.epoch != epoch:  # A replay can move past an event without delivering it.
+        return "the webhook was changed or replayed meanwhile; test it again"
+    return webhook.error if webhook.has_dropped and webhook.delivered == number else ""
 
 
 _BY = frozenset({"by"})
@@ -157,6 +177,6 @@ ROUTES = (
           returns=Empty),
     Route("POST", "/v1/webhooks/{webhook}/replay", Permission.ADMIN, replay, Mode.WRITE,
           "Deliver messages again, from an id on", body=_REPLAY, returns=WebhookView),
-    Route("POST", "/v1/webhooks/{webhook}/test", Permission.ADMIN, test, Mode.WRITE, "Deliver a test event", query=_BY,
-          returns=WebhookTested),
+    Route("POST", "/v1/webhooks/{webhook}/test", Permission.ADMIN, test, Mode.WRITE, "Deliver a test event",
+          query=_BY | {"wait"}, returns=WebhookTested),
 )  # fmt: skip

@@ -37,6 +37,7 @@ async def log(api: Api, request: web.Request) -> web.StreamResponse:
             rollback_of=entry.rollback_of,
             hosts=len(of_all) - bisect_left(of_all, entry.index),
             missing=bisect_left(of_awaited, entry.index),
+            absent=bisect_left(of_all, entry.index) - bisect_left(of_awaited, entry.index),
         )
         for entry in api.state.code[::-1][page]
     ]

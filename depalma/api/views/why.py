@@ -11,6 +11,7 @@ from typing import Any
 from aiohttp import web
 
 from depalma.api.context import Api, now
+from depalma.api.permissions import permitted
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import MAX_INTEGER, integer
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
@@ -18,12 +19,14 @@ from depalma.api.views.job_details import find_verdict
 from depalma.api.views.job_search import job_rows
 from depalma.api.views.parameters import PAGE_QUERY, number_of, page_of, text_of, with_job
 from depalma.event_loop import in_slices
-from depalma.model.job_changes import changed_spec
+from depalma.model.job_changes import JobChanges, changed_spec
 from depalma.model.job_views import QueuePage, WhyWaiting
 from depalma.model.views import Outage
 from depalma.scheduler import foreign_load
 from depalma.scheduler.forecast import Forecast, Forecaster
 from depalma.state.cluster_state import ClusterState
+from depalma.state.commands import SetJobs
+from depalma.state.handlers.job_changes import change_problem
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import needs_text
@@ -38,6 +41,7 @@ from depalma.state.queue.eligibility import room_of_gang
 from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import UserQueues
 from depalma.state.queue.resource_requests import request_of
+from depalma.state.task_states import QUEUED
 
 _WHAT_IF = (
     "memory_bytes",
@@ -49,6 +53,7 @@ _WHAT_IF = (
     "priority",
     "timeout_s",
     "start_at",
+    "hosts",
 )
 _AHEAD = 10
 
@@ -65,29 +70,50 @@ async def queue(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, QueuePage(api.state.ready.jobs, page.start, job_rows(api, ids)))
 
 
-def _tried(job: Job, request: web.Request) -> Job:
-    """Returns a copy of the job with the what-if changes in the query, or the job itself if there are none.
-
-    The copy is not in the state.
-    """
+def _changes(request: web.Request) -> dict[str, Any]:
+    """Returns the what-if changes in the query, by the fields of a job."""
     query = request.query
     changes: dict[str, Any] = {}
     for name in query.keys() & set(_WHAT_IF):
         if name in ("group", "gpu_model"):
             changes[name] = text_of(query, name)
-        elif name in ("memory_bytes", "gpu_memory_bytes", "priority"):
-            changes[name] = integer(query[name], name, least=-MAX_INTEGER * (name == "priority"))
+        elif name in ("memory_bytes", "gpu_memory_bytes", "priority", "hosts"):
+            changes[name] = integer(query[name], name, least={"priority": -MAX_INTEGER, "hosts": 1}.get(name, 0))
         else:
             changes[name] = number_of(query, name, 0.0, "a number, 0 or more")
+    return changes
+
+
+def _tried(job: Job, changes: dict[str, Any]) -> Job:
+    """Returns a copy of the job with the changes, or the job itself if there are none. The copy is not in the state."""
     if not changes:
         return job
+    hosts, former_hosts = changes.get("hosts"), job.spec.hosts or 1
+    if hosts:  # Each host has a task of its own.
+        changes = changes | {"gang": hosts, "count": job.spec.count // former_hosts * hosts}
     tried = copy(job)
     tried.spec = changed_spec(job.spec, changes)
     if wrong := spec_problem(tried.spec):
         raise Problem(wrong.code, wrong.message)
     tried.request, tried.queue = request_of(tried.spec, job.code_index, is_personal=job.request.is_personal), None
     tried.asleep = tried.spec.start_at > now()
+    if hosts:
+        tried.states = job.states[: job.total - job.queued] + bytes([QUEUED]) * (job.queued // former_hosts * hosts)
     return tried
+
+
+def _refusal(api: Api, request: web.Request, job: Job, changes: dict[str, Any]) -> str:
+    """Returns why `set` would refuse the caller these changes of a job; empty if it would make them."""
+    settable = {name: value for name, value in changes.items() if name != "hosts"}
+    try:
+        permitted(SetJobs("", (job.id,), now(), changes=JobChanges(**settable)), api.caller, api.state, request)
+    except Problem as problem:
+        return problem.detail
+    if changes.get("hosts", job.spec.hosts) != job.spec.hosts:
+        again = f"depalmactl submit --like {job.id} --hosts {changes['hosts']}"
+        return f"a job keeps its number of hosts; cancel it and submit a copy, as with `{again}`"
+    wrong = change_problem(api.state, job, settable, now())
+    return wrong.message if wrong else ""
 
 
 def _starting(state: ClusterState, job: Job) -> int:
@@ -116,7 +142,8 @@ def _outages(api: Api, job: Job) -> Iterator[Outage]:
 @with_job
 async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
     """Explains why a job waits and when it may start. With resources in the query, answers as if it asked for those."""
-    tried, state, at = _tried(job, request), api.state, now()
+    changes = _changes(request)
+    tried, state, at = _tried(job, changes), api.state, now()
     waits, offers = job.queued > 0, api.services.free_capacity()
     forecast = Forecast(None, "it has no task that waits")
     review = api.services.sessions.review
@@ -143,11 +170,12 @@ async def why(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
         job=job.id,
         reuses=job.spec.reuse,
         state=tried.state(),
-        waiting=job.queued,
+        waiting=tried.queued,
         reason="" if job.is_final else waiting_reason(state, tried, quotes) or review.pause_reason(job.id, quotes),
         needs=needs_text(tried),
         asked={name: getattr(tried.spec, name) for name in _WHAT_IF},
         what_if=tried is not job,
+        refusal=_refusal(api, request, job, changes) if changes else "",
         ahead_total=ahead_total,
         ahead=job_rows(api, ahead),
         position=position_lines(state, tried) if job.ready and tried.spec.priority >= job.spec.priority else [],

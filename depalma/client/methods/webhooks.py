@@ -63,7 +63,7 @@ class WebhookMethods:
     @api_method
     def test_webhook(self, name: str) -> ApiCall[int]:
         """Sends a test event to this webhook only; returns its id."""
-        return (yield from webhook_routes.send_test_event(name))
+        return (yield from webhook_routes.send_test_event(name))["id"]
 
 
 def _checked(options: WebhookOptions) -> dict[str, Any]:

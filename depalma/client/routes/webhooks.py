@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from depalma.client.http.transport import segment
 from depalma.client.login import login_name
-from depalma.client.routes.plain import ask, get, send
+from depalma.client.routes.plain import get, send
 
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
     from depalma.client.routes.json_types import WebhookListJson, WebhookSavedJson, WebhookTestedJson, WebhookViewJson
-
-#: The length of one long poll. A longer wait is made of several.
-_SLICE_S = 5.0
 
 
 def webhooks() -> ApiCall[list[WebhookViewJson]]:
@@ -25,19 +21,6 @@ def webhooks() -> ApiCall[list[WebhookViewJson]]:
 
 def webhook(name: str) -> ApiCall[WebhookViewJson]:
     return get(_path(name))
-
-
-def webhook_when_delivered(name: str, event_id: int, timeout_s: float) -> ApiCall[WebhookViewJson]:
-    """Returns a webhook as soon as it has delivered or dropped the event, or as it is after `timeout_s` seconds."""
-    deadline = time.monotonic() + timeout_s
-    answer = yield from ask(_path(name))
-    while True:
-        view: WebhookViewJson = answer.json()
-        if view["delivered"] >= event_id or (left_s := deadline - time.monotonic()) <= 0:
-            return view
-        # With the index of the last answer, the master holds the next one back until the state has changed.
-        index = answer.headers.get("depalma-index", "0")
-        answer = yield from ask(_path(name), {"index": index}, wait_s=min(_SLICE_S, left_s))
 
 
 def add(name: str, url: str, settings: Mapping[str, object]) -> ApiCall[WebhookSavedJson]:
@@ -60,10 +43,10 @@ def replay(name: str, from_id: int, *, skip: bool) -> ApiCall[WebhookViewJson]:
     return send("POST", f"{_path(name)}/replay", {"from": from_id, "skip": skip, "by": login_name()})
 
 
-def send_test_event(name: str) -> ApiCall[int]:
-    """Queues a test event for this webhook only, and returns the event's id."""
-    answer: WebhookTestedJson = yield from send("POST", f"{_path(name)}/test", params={"by": login_name()})
-    return answer["id"]
+def send_test_event(name: str, wait_s: float = 0.0) -> ApiCall[WebhookTestedJson]:
+    """Queues a test event for this webhook only, and returns its id and whether it was delivered within `wait_s`."""
+    params = {"by": login_name(), "wait": f"{wait_s:.3f}s"}
+    return send("POST", f"{_path(name)}/test", params=params, extra_time_s=wait_s)
 
 
 def _path(name: str) -> str:

@@ -36,8 +36,8 @@ _ENTRY_COLUMNS: Sequence[Column[CodeViewJson]] = (
     Column("SIZE", lambda row: size(row["size"]), right=True),
     Column("ADDED", lambda row: ago(row["added_at"])),
     Column("BY", lambda row: row["added_by"]),
-    Column("HOSTS", lambda row: f"{len(row['acknowledged'])}/{len(row['acknowledged']) + len(row['missing'])}"),
-    Column("MISSING", lambda row: listed(row["missing"], limit=5), cut=True),
+    Column("HOSTS", lambda row: f"{len(row['acknowledged'])}/{len(row['acknowledged']) + len(_lacking(row))}"),
+    Column("MISSING", lambda row: listed(_lacking(row), limit=5), cut=True),
     Column("DIGEST", lambda row: row["digest"][:16], wide=True),
 )
 _STATUS_COLUMNS: Sequence[Column[HostCodeJson]] = (
@@ -70,6 +70,15 @@ def one_line(text: str) -> str:
     """Returns the last line of a text that is not blank, where an installer or a command usually names its error."""
     lines = text.strip().splitlines()
     return lines[-1] if lines else ""
+
+
+def _lacking(view: CodeViewJson) -> list[str]:
+    """Names all hosts that lack an entry: first the live ones, then the others with their states."""
+    return [*view["missing"], *_absent(view)]
+
+
+def _absent(view: CodeViewJson) -> list[str]:
+    return [f"{host} ({state})" for host, state in view["absent"].items()]
 
 
 @click.group(
@@ -188,11 +197,11 @@ def _added(session: CliSession, index: int, wait_s: float) -> CodeViewJson:
     if view["missing"]:
         why = [f"{host} ({one_line(reason)})" for host, reason in view["lagging"].items() if host in view["missing"]]
         quiet = [host for host in view["missing"] if host not in view["lagging"]]
-        session.warn(f"code index {index} is in force; not there yet: {listed(why + quiet, limit=10)}")
+        session.warn(f"code index {index} is in force; not there yet: {listed(why + quiet + _absent(view), limit=10)}")
     else:
-        session.narrate(
-            f"code index {index}: {view['name']} is on {listed(view['acknowledged'], limit=10) or 'no host'}"
-        )
+        hosts = listed(view["acknowledged"], limit=10) or "no host"
+        later = f"; not on {listed(_absent(view), limit=10)}" if view["absent"] else ""
+        session.narrate(f"code index {index}: {view['name']} is on {hosts}{later}")
     return view
 
 
@@ -222,7 +231,7 @@ code.add_command(code_diff)
 @code.command("ls", examples=("depalmactl code ls", "depalmactl code ls -o json"))
 @click.pass_obj
 def code_ls(session: CliSession) -> None:
-    """List the entries of the code log, and how many live hosts have each."""
+    """List the entries of the code log, and how many hosts have each."""
     show_rows(session, session.run(code_routes.entries()), _ENTRY_COLUMNS, key="index")
 
 
@@ -242,7 +251,7 @@ def code_show(session: CliSession, index: int) -> None:
         ("Command", shlex.join(view["argv"])),
         ("Added", f"{moment(view['added_at'])} by {view['added_by'] or '?'}"),
         ("Acknowledged", listed(view["acknowledged"])),
-        ("Missing", listed(view["missing"])),
+        ("Missing", listed(_lacking(view))),
         ("Lagging", "; ".join(f"{host}: {one_line(why)}" for host, why in view["lagging"].items())),
     ]
     shown = [line for line in lines if line[1] or line[0] not in ("Requirements", "Command", "Lagging")]

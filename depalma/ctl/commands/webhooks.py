@@ -43,7 +43,7 @@ _COLUMNS: Sequence[Column[WebhookViewJson]] = (
     Column("KINDS", lambda webhook: listed(webhook["kinds"]), cut=True),
     Column("OF", _of, cut=True),
     Column("LAST", lambda webhook: webhook["last"], right=True),
-    Column("DELIVERED", lambda webhook: webhook["delivered"], right=True),
+    Column("NEXT", lambda webhook: webhook["delivered"] + 1, right=True),
     Column("WAITING", lambda webhook: webhook["waiting"], right=True),
     Column("MISSING", _missing, right=True),
     Column("FAILING", lambda webhook: ago(webhook["failing_since"]), right=True),
@@ -199,7 +199,7 @@ def webhook_show(session: CliSession, name: str) -> None:
     """Show a webhook."""
     view = session.run(webhook_routes.webhook(name))
     since, error = view["failing_since"], view["error"]
-    ids = f"{view['last']} made, {view['delivered']} delivered, {view['waiting']} waiting, {_missing(view)} missing"
+    ids = f"last {view['last']}, next {view['delivered'] + 1}; {view['waiting']} waiting, {_missing(view)} missing"
     lines = [
         ("Name", view["name"]), ("URL", view["url"]), ("Kinds", listed(view["kinds"])), ("Of", _of(view)),
         ("State", f"failing for {ago(since).removesuffix(' ago')}: {error}" if error else "ok"),
@@ -253,7 +253,7 @@ def webhook_replay(session: CliSession, name: str, from_id: int, skip: bool) -> 
     default="10s",
     show_default=True,
     metavar="TIME",
-    help="Wait this long for the delivery.",
+    help="Wait this long for the delivery, at most 10m.",
 )
 @_NAME
 @click.pass_obj
@@ -263,11 +263,10 @@ def webhook_test(session: CliSession, name: str, wait_s: float) -> None:
     Events that already wait are sent first. If it is not delivered in time, the reason is printed and the exit code is
     1.
     """
-    number = session.run(webhook_routes.send_test_event(name))
-    view = session.run(webhook_routes.webhook_when_delivered(name, number, wait_s))
-    if view["delivered"] < number or (view["has_dropped"] and view["delivered"] == number):
-        why = view["error"] or f"the receiver has not answered yet ({count(view['waiting'], 'event')} waiting)"
+    answer = session.run(webhook_routes.send_test_event(name, wait_s))
+    number = answer["id"]
+    if why := answer["problem"]:
         raise failures.Failure(f"webhook {name}: id {number} is not delivered: {why}", code="not_delivered")
     if session.structured or session.output == "name":
-        show_value(session, {"id": number, **view}, [], key="id")
+        show_value(session, {"id": number, **session.run(webhook_routes.webhook(name))}, [], key="id")
     session.narrate(f"webhook {clean(name)}: id {number} delivered")

@@ -10,7 +10,7 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.search import show_queue
-from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number
+from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number, Whole
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed, moment, outage_text
 from depalma.ctl.session import CliSession
@@ -37,6 +37,7 @@ _IN_THE_WAY_ROWS = 5
 @click.option("--gpu-memory", "gpu_memory_bytes", type=SIZE, help="Try with this much GPU memory.")
 @click.option("--gpu-model", metavar="MODEL", help="Try with this model of GPU ('': any).")
 @click.option("--group", metavar="GROUP", help="Try with this group of hosts ('': any host).")
+@click.option("--hosts", type=Whole(1), metavar="N", help="Try on this many hosts at once.")
 @click.option("--priority", type=int, metavar="N", help="Try with this priority.")
 @click.option("--timeout", "timeout_s", type=DURATION, metavar="TIME", help="Try with this time limit.")
 @click.option("--at", "start_at", type=MOMENT, help="Try with this earliest start.")
@@ -120,7 +121,9 @@ def _details(found: WhyWaitingJson) -> list[tuple[str, object]]:
     for group in found["obstacles"]:
         first = group["hosts"][0]
         lines.append(("Hosts", f"that {group['text']}: {group['count']:,} ({first['name']}: {first['detail']})"))
-    if found["never_starts"]:
+    if found["refusal"]:
+        lines.append(("Cannot apply", found["refusal"]))
+    elif found["never_starts"]:
         lines.append(("To change it", f"depalmactl set {found['job']} --help"))
     elif found["what_if"] and found["waiting"]:
         lines.append(("To apply it", f"give the same options to `depalmactl set {found['job']}`"))

@@ -81,12 +81,16 @@ def add_token(state: ClusterState, command: AddToken) -> Applied | LogCommandRej
     user = _token_problem(state, command) or find_user(state, command.name)
     if isinstance(user, LogCommandRejected):
         return user
+    if not has_room_for_token(user, command.at):
+        return LogCommandRejected("too_many", f"{user.name} has {MAX_TOKENS} tokens; revoke some first")
     if len(user.tokens) >= MAX_TOKENS:
-        oldest = min(user.tokens.values(), key=lambda token: token.expires_at)
-        if oldest.expires_at > command.at:
-            return LogCommandRejected("too_many", f"{user.name} has {MAX_TOKENS} tokens; revoke some first")
-        state.users.revoke(oldest.id)
+        state.users.revoke(min(user.tokens.values(), key=lambda token: token.expires_at).id)
     return _give_token(state, "user.token", user, command)
+
+
+def has_room_for_token(user: User, at: float) -> bool:
+    """Returns whether a user has fewer tokens than the limit, or an expired one that can make room."""
+    return len(user.tokens) < MAX_TOKENS or any(token.expires_at <= at for token in user.tokens.values())
 
 
 def _give_token(state: ClusterState, kind: str, user: User, command: AddUser | AddToken) -> Applied:

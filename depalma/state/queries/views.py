@@ -434,5 +434,6 @@ def code_view(state: ClusterState, entry: CodeEntry) -> CodeView:
         argv=entry.argv,
         timeout_s=entry.timeout_s,
         lagging={host.name: host.lag.reason for host in behind if host.lag is not None},
+        absent={host.name: host.shown_state for host in behind if not is_awaited(host)},
         failed={host.name: host.runs[entry.index].exit_code for host in behind if entry.index in host.runs},
     )

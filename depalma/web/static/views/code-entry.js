@@ -77,6 +77,7 @@ function Holders({ entry }) {
   const all = [
     Object.entries(entry.failed).map(([host, code]) => ({ host, state: "failed", words: `Exit code ${code}` })),
     Object.entries(entry.lagging).map(([host, reason]) => ({ host, state: "lagging", reason })),
+    Object.entries(entry.absent).map(([host, state]) => ({ host, state, reason: "It gets the entry when it is back." })),
     entry.missing.map((host) => ({ host, state: "queued", words: "Not yet" })),
     entry.acknowledged.map((host) => ({ host, state: "succeeded", words: "Has it" })),
   ].flatMap((group) => group.sort((one, other) => compare(one.host, other.host)));

@@ -21,9 +21,10 @@ const COLUMNS = [
   { title: "Kind", class: "muted", cell: (entry) => (entry.rollback_of ? `back to ${entry.rollback_of}` : entry.kind) },
   {
     title: "Hosts that have it",
-    cell: ({ hosts, missing }) => html`
-      <${Meter} tone="good" value=${hosts} of=${hosts + missing}>${number(hosts)}/${number(hosts + missing)}<//>
-    `,
+    cell({ hosts, missing, absent }) {
+      const all = hosts + missing + absent;
+      return html`<${Meter} tone=${hosts < all ? "warn" : "good"} value=${hosts} of=${all}>${number(hosts)}/${number(all)}<//>`;
+    },
   },
   { title: "Size", class: "figure minor muted", cell: (entry) => size(entry.size_bytes) },
   { title: "By", class: "minor muted", cell: (entry) => entry.added_by },

@@ -1,7 +1,7 @@
 // Who is told what happens, and whether they listen.
 
 import { call, post } from "../core/api.js";
-import { count, number, parseList, time } from "../core/format.js";
+import { count, parseList, time } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { path } from "../core/router.js";
@@ -36,8 +36,13 @@ const actionsOf = ({ name, by, oldest, last }) => [
   {
     title: `Send a test event to ${name}`,
     verb: "Test",
+    about: "Events that already wait are sent first. The test waits up to 10 seconds for the receiver.",
     command: () => ctl("webhook", "test", name),
-    run: () => post(path`/v1/webhooks/${name}/test`),
+    async run() {
+      const { id, problem } = await post(path`/v1/webhooks/${name}/test?wait=10s`);
+      if (problem) throw new Error(`Event ${id} is not delivered: ${problem}.`);
+      return { message: `Event ${id} was delivered to ${name}.` };
+    },
   },
   {
     title: `Deliver events to ${name} again`,
@@ -46,14 +51,16 @@ const actionsOf = ({ name, by, oldest, last }) => [
       {
         name: "from",
         label: "From id",
-        value: oldest,
         type: "number",
         required: true,
         hint: last ? `Ids ${oldest} to ${last} are kept.` : "There are none yet.",
       },
     ],
-    command: (values) => ctl("webhook", "replay", name, flags(values)),
-    run: ({ from }) => post(path`/v1/webhooks/${name}/replay`, { from: Number(from) }),
+    command: ({ from }) => ctl("webhook", "replay", name, "--from", from || "ID"),
+    async run({ from }) {
+      const { waiting } = await post(path`/v1/webhooks/${name}/replay`, { from: Number(from) });
+      return { message: `${count(waiting, "event")} will be sent to ${name}, starting with id ${from}.` };
+    },
   },
   {
     ...removal(`the webhook ${name}`, by),
@@ -63,19 +70,21 @@ const actionsOf = ({ name, by, oldest, last }) => [
   },
 ];
 
+function stateOf({ error, failing_since: since, waiting }) {
+  if (error) return html`<${State} state="failed">Failing since ${time(since)}<//>`;
+  return waiting ? html`<${State} state="running">Sending<//>` : html`<${State} state="up">Nothing waits<//>`;
+}
+
 function Webhook({ hook }) {
   const facts = {
-    State: html`
-      <${State} state=${hook.error ? "failed" : "up"}>
-        ${hook.error ? `Failing since ${time(hook.failing_since)}` : "No errors"}
-      <//>
-    `,
+    State: stateOf(hook),
     URL: html`<code>${hook.url}</code>`,
     Events: tags(hook.kinds),
     "Only jobs": hook.jobs.join(", "),
     "Only tags": tags(hook.tags),
     "Only users": tags(hook.users),
-    Delivered: `${number(hook.delivered)} of ${count(hook.last, "event")}`,
+    "Last id": hook.last,
+    Waiting: hook.waiting && `${count(hook.waiting, "event")}, from id ${Math.max(hook.delivered + 1, hook.oldest)}`,
     Dropped: hook.missing && count(hook.missing, "event"),
   };
   const buttons = actionsOf(hook).map((action) => html`<${ActionButton} action=${action} />`);

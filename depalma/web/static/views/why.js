@@ -17,16 +17,22 @@ import { Table, useSettled } from "../parts/table.js";
 
 // By the option of `depalmactl why`, which is also the name in the address.
 const TRIALS = ["memory", "cpus", "gpus", "gpu-memory", "gpu-model", "group", "priority", "timeout"];
+// Stands in the address for a field that was emptied.
+const LIFTED = "''";
 // Obstacles that pass by themselves; the others need somebody to act.
 const TONES = { free: "good", busy: "busy", taken: "busy", owner: "owner", code: "warn", drained: "warn", down: "off" };
 
-const triedIn = (query) => Object.fromEntries(TRIALS.filter((name) => query[name]).map((name) => [name, query[name]]));
+const typed = (text) => (text === LIFTED ? "" : text);
+const triedIn = (query) =>
+  Object.fromEntries(TRIALS.filter((name) => query[name]).map((name) => [name, typed(query[name])]));
 const changesOf = (query) => ({ ...parseOptions(triedIn(query)), start_at: query.at && Number(query.at) });
 const wordsOf = (query) => [optionWords(triedIn(query)), flags({ at: isoTime(query.at) })];
 
 function parametersOf(query) {
   try {
-    return { parameters: changesOf(query) };
+    // A query leaves out empty texts, but not a list of one.
+    const entries = Object.entries(changesOf(query)).map(([key, value]) => [key, value === "" ? [""] : value]);
+    return { parameters: { ...Object.fromEntries(entries), hosts: query.hosts } };
   } catch (error) {
     return { error };
   }
@@ -128,17 +134,34 @@ const Ahead = ({ why }) => html`
   <//>
 `;
 
-function WhatIf({ why, query, trial, error, mayApply }) {
-  const field = (name) => html`
+function WhatIf({ why, query, trial, error, isCurrent }) {
+  const field = (name) => {
+    const present = textOf(name, why.asked);
+    return html`
+      <${Field}
+        short
+        label=${OPTIONS[name].label}
+        placeholder=${OPTIONS[name].placeholder}
+        maxlength="100"
+        value=${typed(query[name] ?? present)}
+        onValue=${(text) => setQuery({ [name]: text === present ? null : text || LIFTED })}
+      />
+    `;
+  };
+  const hosts = html`
     <${Field}
       short
-      label=${OPTIONS[name].label}
-      placeholder=${textOf(name, why.asked) || OPTIONS[name].placeholder}
-      maxlength="100"
-      value=${query[name] ?? ""}
-      onValue=${(text) => setQuery({ [name]: text })}
+      label="Hosts"
+      type="number"
+      min="1"
+      placeholder=${why.asked.hosts}
+      value=${query.hosts ?? ""}
+      onValue=${(text) => setQuery({ hosts: text })}
     />
   `;
+  const apply = trial?.refusal
+    ? html`<p class="note">This cannot be applied: ${trial.refusal}.</p>`
+    : html`<${ActionButton} primary action=${applyTrial(why.job, query)}>Apply to the job<//>`;
   const look = trial?.starting ? { tone: "good", icon: "check" } : { tone: "warn", icon: "clock" };
   return html`
     <${Card}
@@ -146,7 +169,7 @@ function WhatIf({ why, query, trial, error, mayApply }) {
       tools=${Object.keys(query).length > 0 && html`<a href=${href(`/jobs/${why.job}/why`)}>Reset</a>`}
     >
       <p class="muted">See what would happen if the job asked for something else. Nothing changes until you apply it.</p>
-      <div class="fields">${TRIALS.map(field)}</div>
+      <div class="fields">${TRIALS.map(field)}${why.asked.hosts > 0 && hosts}</div>
       <${MomentField} label="Start no earlier than" name="at" />
       <${Problem} error=${error} />
       <div role="status">
@@ -158,17 +181,17 @@ function WhatIf({ why, query, trial, error, mayApply }) {
           <//>
         `}
       </div>
-      ${trial && mayApply && html`<${ActionButton} primary action=${applyTrial(why.job, query)}>Apply to the job<//>`}
+      ${trial && isCurrent && apply}
     <//>
   `;
 }
 
-export default function Why({ id, query, me }) {
+export default function Why({ id, query }) {
   const route = `/v1/jobs/${id}/why`;
   const view = useView(route);
-  const { parameters = {}, error } = parametersOf(useSettled(query, 250));
+  const settled = useSettled(query, 250);
+  const { parameters = {}, error } = parametersOf(settled);
   const trial = useView(Object.values(parameters).some((value) => value != null) && route, parameters);
-  const job = useView(`/v1/jobs/${id}`).data;
   const nothingWaits = html`<${Card}><p class="lead">No task of this job waits.</p><//>`;
   const show = (why) => html`
     <${Card}>${answer(why)}<//>
@@ -183,7 +206,7 @@ export default function Why({ id, query, me }) {
         query=${query}
         trial=${trial.data}
         error=${error ?? trial.error}
-        mayApply=${job && me.mayControl(job)}
+        isCurrent=${!trial.pending && JSON.stringify(settled) === JSON.stringify(query)}
       />
     </div>
   `;
@@ -195,7 +218,7 @@ export default function Why({ id, query, me }) {
         [`Job ${id}`, `/jobs/${id}`],
       ]}
       badge=${view.data && html`<${State} state=${shownState(view.data)} />`}
-      command=${ctl("why", id, wordsOf(query))}
+      command=${ctl("why", id, wordsOf(query), flags({ hosts: query.hosts }))}
     >
       ${view.data?.outages?.map(outageNotice)}
       ${loaded(view, (why) => (why.waiting ? show(why) : nothingWaits))}

@@ -3,7 +3,7 @@
 import { call, post } from "../core/api.js";
 import { count, duration, parseDuration, percent, size, sum, time } from "../core/format.js";
 import { html, useState } from "../core/html.js";
-import { useView } from "../core/live.js";
+import { now, useView } from "../core/live.js";
 import { path } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { ActionButton, perform } from "../parts/actions.js";
@@ -20,7 +20,8 @@ const PAUSES = [
   ["", "until I say so"],
 ];
 
-function Switch({ host: { name, pause } }) {
+// Each button keeps its place and its meaning, so that a second press cannot undo the first.
+function Switch({ host: { name, actions } }) {
   const [length, setLength] = useState("2h");
   const notNow = () =>
     perform(
@@ -28,21 +29,17 @@ function Switch({ host: { name, pause } }) {
       `${name} is paused.`,
     );
   const goOn = () => perform(() => post(`/v1/hosts/${name}/unpause`), `${name} may compute again.`);
-  const lengths = html`
-    <select aria-label="How long" value=${length} onChange=${(event) => setLength(event.target.value)}>
-      ${PAUSES.map(([value, text]) => html`<option value=${value}>${text}</option>`)}
-    </select>
-  `;
+  const isPaused = actions.includes("unpause");
   return html`
     <div class="row apart">
       <div class="row">
-        <button class="primary large" onClick=${pause ? goOn : notNow}>
-          <${Icon} name=${pause ? "play" : "pause"} />
-          ${pause ? "Let it compute" : "Not now"}
-        </button>
-        ${!pause && lengths}
+        <button class=${isPaused ? "large" : "primary large"} onClick=${notNow}><${Icon} name="pause" />Not now</button>
+        <select aria-label="How long" value=${length} onChange=${(event) => setLength(event.target.value)}>
+          ${PAUSES.map(([value, text]) => html`<option value=${value}>${text}</option>`)}
+        </select>
+        ${isPaused && html`<button class="primary large" onClick=${goOn}><${Icon} name="play" />Let it compute</button>`}
       </div>
-      <${Command} text=${pause ? ctl("host", "unpause", name) : ctl("host", "pause", name, flags({ for: length }))} />
+      <${Command} text=${isPaused ? ctl("host", "unpause", name) : ctl("host", "pause", name, flags({ for: length }))} />
     </div>
   `;
 }
@@ -83,7 +80,8 @@ const editRules = ({ name, owner_policy: policy }) => ({
     }),
 });
 
-function Rules({ host, mine }) {
+function Rules({ host }) {
+  const mine = host.actions.includes("owner");
   const policy = host.owner_policy;
   const after = (seconds) => (seconds == null ? "Never" : seconds ? `After ${duration(seconds)}` : "At once");
   const conditions = {
@@ -107,7 +105,7 @@ function Rules({ host, mine }) {
 }
 
 function sentence({ pause, name }, users) {
-  if (pause)
+  if (pause && (pause.until ?? Infinity) > now())
     return `${name} is yours ${pause.until ? `until ${time(pause.until)}` : "until you let it compute again"}.`;
   if (!users.length) return `Nobody computes on ${name} right now.`;
   return `${new Intl.ListFormat("en").format(users)} ${users.length === 1 ? "computes" : "compute"} on ${name}.`;
@@ -125,8 +123,8 @@ function Body({ host, query, me }) {
   return html`
     <${HostProblems} host=${host} />
     <${Card}>
+      ${host.actions.includes("pause") && html`<${Switch} host=${host} />`}
       <p class="lead">${sentence(host, users)}</p>
-      ${me.mayManage(host) && html`<${Switch} host=${host} />`}
     <//>
     <div class="tiles">
       <${Figure} label="Tasks here" icon="play" tone="busy" value=${host.running}>
@@ -145,7 +143,7 @@ function Body({ host, query, me }) {
         <${HostTasks} name=${host.name} title="Who computes here" />
         <${HostLoad} host=${host} history=${query.history} />
       </div>
-      <${Rules} host=${host} mine=${me.mayManage(host)} />
+      <${Rules} host=${host} />
     </div>
   `;
 }
