@@ -16,6 +16,8 @@ from depalma.errors import Rejected
 if TYPE_CHECKING:
     from depalma.client.api_call import ApiCall
 
+YES = click.option("-y", "--yes", is_flag=True, help="Do not ask at a terminal.")
+
 
 def confirmed[T](
     session: CliSession,
@@ -52,6 +54,11 @@ def confirmed[T](
         else:
             return done
     return session.run(call())
+
+
+def confirmed_if_lossy[T](session: CliSession, call: Callable[[], ApiCall[T]], question: str, *, yes: bool) -> T:
+    """Like `confirmed`, but it asks only if something would be lost."""
+    return confirmed(session, call, question, yes=yes, unless=lambda preview: not preview["loses"])
 
 
 def lines_of(preview: Any) -> list[str]:

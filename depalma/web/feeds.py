@@ -21,7 +21,8 @@ from depalma.api.problems import Problem, bad_field
 from depalma.api.redaction import may_hold
 from depalma.api.request_parsing import check_query
 from depalma.api.route import READ_QUERY, Mode, Route
-from depalma.model import JobSpec
+from depalma.model import HostView, JobSpec
+from depalma.model.job_views import WhyWaiting
 from depalma.model.working_directory import JobDirectories
 from depalma.web.pacing import BEAT_S, SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s, stretched_s
 from depalma.web.patches import difference
@@ -62,10 +63,11 @@ _BYTES_PER_S = 12_000
 _SLOWEST_S = 2.0
 #: Routes that tell the same to all who may read the same jobs; any other is computed for each caller.
 SHARED = (
-    "/v1/code", "/v1/groups", "/v1/history", "/v1/host-map", "/v1/hosts/{host}/", "/v1/jobs", "/v1/load", "/v1/masters", "/v1/order", "/v1/ps",
+    "/v1/code", "/v1/groups", "/v1/history", "/v1/host", "/v1/jobs", "/v1/load", "/v1/masters", "/v1/order", "/v1/ps",
     "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks", "/v1/alerts",
 )  # fmt: skip
-_OF_OWNERS: frozenset[type] = frozenset({JobDirectories, JobSpec})
+#: Views that tell an owner more, or say what the caller may do.
+_OF_OWNERS: frozenset[type] = frozenset({HostView, JobDirectories, JobSpec, WhyWaiting})
 _encode = msgspec.json.Encoder().encode
 
 

@@ -9,7 +9,8 @@ from operator import methodcaller
 from aiohttp import web
 
 from depalma.api.context import Api, now
-from depalma.api.problems import Problem, bad_field
+from depalma.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.api.problems import Problem, accepted, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import (
@@ -30,10 +31,12 @@ from depalma.blobs.service import BlobService
 from depalma.joining import is_signed
 from depalma.leader.change_notifier import CODE, HOSTS
 from depalma.model import CodeView
-from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_digest
+from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, code_tree_at, command_digest
 from depalma.model.digests import is_chunked
+from depalma.model.previews import Preview
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode
+from depalma.state.handlers.code import entry_to_restore
 from depalma.state.handlers.validation import name_problem
 from depalma.state.hosts import Host
 from depalma.state.queries.views import code_view
@@ -93,7 +96,35 @@ async def rollback(api: Api, request: web.Request) -> web.StreamResponse:
     if wanted.index < 1:
         raise bad_field("index", wanted.index, "1 to the newest code index")
     command = AddCode(idempotency_key(request), "", "", "", 0, wanted.by, now(), rollback_of=wanted.index)
+
+    async def preview() -> Preview:
+        accepted(entry_to_restore(api.state, wanted.index))
+        return _preview_of_rollback(api.state, wanted.index)
+
+    if (answer := await previewed(api, request, preview, "add_code")) is not None:
+        return answer
     return await _append(api, request, command)
+
+
+def _preview_of_rollback(state: ClusterState, index: int) -> Preview:
+    """Returns which names of the code log a rollback takes away, takes back or restores, and who has added them."""
+    present, then = state.code_in_force(), code_tree_at(state.code, index)
+    will = [f"A new entry makes all code what it was at entry {index}. Jobs that are already submitted keep theirs."]
+    loses = []
+    for name in sorted(present.keys() | then.keys()):
+        if name not in then:
+            loses.append(f"{name} ({_origin(present[name])}) goes, so new jobs cannot import it.")
+        elif name not in present:
+            will.append(f"{name} ({_origin(then[name])}) comes back.")
+        elif present[name].index != then[name].index:
+            loses.append(f"{name} ({_origin(present[name])}) goes back to {_origin(then[name])}.")
+    commands = [entry.index for entry in state.code[index:] if entry.kind == COMMAND]
+    will_not = [f"Commands are not undone (in the entries: {', '.join(map(str, commands))})."] * bool(commands)
+    return Preview(will=will, loses=loses, will_not=will_not, digest=digest_of(will, loses))
+
+
+def _origin(entry: CodeEntry) -> str:
+    return f"entry {entry.index} of {entry.added_by}" if entry.added_by else f"entry {entry.index}"
 
 
 async def run(api: Api, request: web.Request) -> web.StreamResponse:
@@ -215,7 +246,8 @@ ROUTES = (
     Route("POST", "/v1/code", Permission.SUBMIT, add, Mode.WRITE, "Append to the code log", body=_ADD,
           returns=CodeAdded, status=201),
     Route("POST", "/v1/code/rollback", Permission.ADMIN, rollback, Mode.WRITE,
-          "Append an entry that restores an earlier code tree", body=_ROLLBACK, returns=CodeAdded, status=201),
+          "Append an entry that restores an earlier code tree", query=PREVIEW_QUERY, body=_ROLLBACK,
+          returns=CodeAdded, status=201),
     Route("POST", "/v1/code/run", Permission.ADMIN, run, Mode.WRITE, "Append a command that every host runs once",
           body=_RUN, returns=CodeAdded, status=201),
     Route("POST", "/v1/code/retry", Permission.ADMIN, retry, Mode.WRITE,

@@ -10,6 +10,7 @@ from depalma.api.context import Api, now
 from depalma.api.job_data import check_reader, find_data_set
 from depalma.api.job_packing import store_data_set
 from depalma.api.permissions import check_job, refusal
+from depalma.api.previews import PREVIEW_QUERY, digest_of, previewed
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_choice
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
@@ -17,8 +18,11 @@ from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_payload
 from depalma.blob_files.errors import BadBlob
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of, has_too_many_tasks
-from depalma.model import Dependency, Payload
+from depalma.model import Dependency, JobSpec, Payload
+from depalma.model.amounts import counted, size_text
 from depalma.model.data_sets import DataSet, DataSetView
+from depalma.model.id_lists import ids_text
+from depalma.model.previews import Preview
 from depalma.state.commands import Applied
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
 from depalma.state.handlers.data_sets import data_set_problem
@@ -163,10 +167,35 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a data set. Jobs keep the version that they read, and the reply lists those that have the last one."""
     name = request.match_info["name"]
     user = await _owner_to_change(api, name)
+
+    async def preview() -> Preview:
+        return _preview_of_removal(api, find_data_set(api.state, name))
+
+    if (answer := await previewed(api, request, preview, "data.remove")) is not None:
+        return answer
     removed = api.state.data_sets.get(name)
     applied = await _execute_and_free(api, RemoveDataSet(idempotency_key(request), name, user, now()))
     jobs = api.services.blobs.referenced.jobs(removed.tree.digest) if removed else []
     return api.reply(request, DataSetRemoved(sorted(job.id for job in jobs)), version=applied.version)
+
+
+def _preview_of_removal(api: Api, data_set: DataSet) -> Preview:
+    """Returns which version goes, who can no longer use it, and what keeps its files."""
+    state, name = api.state, data_set.name
+
+    def uses_it(spec: JobSpec) -> bool:
+        return any(used.tree == data_set.tree for used in spec.data)
+
+    owner, size = data_set.user or "the shared token", size_text(data_set.size_bytes)
+    loses = [f"Version {data_set.version} of {owner}'s {name} goes, with {counted(data_set.files, 'file')} ({size})."]
+    if data_set.readers:
+        loses.append(f"Its readers lose it too: {', '.join(data_set.readers)}.")
+    will_not = []
+    if jobs := [job.id for job in state.jobs.values() if uses_it(job.spec) and not job.removed]:
+        will_not.append(f"Its jobs keep this version, which takes room until they are removed (ids: {ids_text(jobs)}).")
+    if schedules := [schedule.name for schedule in state.schedules.values() if uses_it(schedule.spec)]:
+        will_not.append(f"These schedules go on with this version: {', '.join(schedules)}.")
+    return Preview(loses=loses, will_not=will_not, digest=digest_of(data_set))
 
 
 async def _execute_and_free(api: Api, command: AddDataSet | RemoveDataSet) -> Applied:
@@ -215,5 +244,5 @@ ROUTES = (
     Route("PATCH", "/v1/data/{name}", Permission.SUBMIT, change, Mode.WRITE, "Set who reads a data set of your own",
           body=_CHANGE, returns=Empty),
     Route("DELETE", "/v1/data/{name}", Permission.SUBMIT, remove, Mode.WRITE, "Remove a data set of your own",
-          returns=DataSetRemoved),
+          query=PREVIEW_QUERY, returns=DataSetRemoved),
 )  # fmt: skip

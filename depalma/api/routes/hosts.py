@@ -8,9 +8,11 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from depalma.api import host_previews
 from depalma.api.context import Api, now
 from depalma.api.permissions import check_job, manages_host
-from depalma.api.problems import Problem, bad_field, shown
+from depalma.api.previews import PREVIEW_QUERY, previewed
+from depalma.api.problems import Problem, accepted, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, duration_s, idempotency_key, query_choice, query_flag, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.jobs import find_job
@@ -32,6 +34,7 @@ from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
 from depalma.model.health import AGENT_WAITS, DATA_LEFT, HELD_LEFT, HostProblem
 from depalma.model.lease import outlives_agent
+from depalma.model.previews import Preview
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 from depalma.state.commands import (
     AddHost,
@@ -49,7 +52,9 @@ from depalma.state.commands import (
     UndrainHost,
     UnpauseHost,
 )
+from depalma.state.handlers.draining import host_to_drain
 from depalma.state.handlers.groups import members
+from depalma.state.handlers.host_settings import host_to_remove
 from depalma.state.handlers.validation import range_problem
 from depalma.state.hosts import Host
 from depalma.state.queries.views import host_view
@@ -282,12 +287,24 @@ async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a host. Without `force`, refuses a host with the last copy of some data, or with held checkpoints."""
     name, by = request.match_info["host"], request.query.get("by", "")
     force = query_flag(request, "force")
+    command = RemoveHost(idempotency_key(request), name, force, now(), by)
+
+    async def preview() -> Preview:
+        has_held = await api.services.blobs.restore_hold.holds_checkpoint_on(name)
+        lost = [f"{name} {_HAS_HELD}."] * has_held
+        lost += [f"{name} may have {kind}." for kind in _data_at_risk(api, name)]
+        return host_previews.of_removal(api.state, accepted(host_to_remove(api.state, command)), lost)
+
     await _look_for_missing_data(api, name)
     async with api.removing_host:
         if not force:
             await _check_removal(api, name)
-        warning = _removal_warning(api, name)
-        applied = await api.execute(RemoveHost(idempotency_key(request), name, force, now(), by))
+        if (answer := await previewed(api, request, preview, "remove_host")) is not None:
+            return answer
+        kinds = " and ".join(_data_at_risk(api, name))
+        advice = "before you wipe it, add it again, start its agent, and see depalmactl doctor"
+        warning = kinds and f"host {name} may have {kinds}; {advice}"
+        applied = await api.execute(replace(command, at=now()))
     assert isinstance(applied.value, int)
     return api.reply(request, HostRemoval(not applied.value, applied.value, warning), version=applied.version)
 
@@ -312,22 +329,21 @@ async def _check_removal(api: Api, name: str) -> None:
         raise Problem("wrong_state", f"host {name} {_HAS_HELD}; {advice}")
 
 
-def _removal_warning(api: Api, name: str) -> str:
-    """Returns a warning if a host that is being removed may have data that exists nowhere else; otherwise empty."""
+def _data_at_risk(api: Api, name: str) -> list[str]:
+    """Returns the kinds of data that may exist only on this host."""
     blobs = api.services.blobs
     kinds = []
     if blobs.copies.has_last_copy(name) or blobs.copies.may_have_missing_data(name):
         kinds.append("data that no connected machine has")
     if blobs.restore_hold.may_hold_on_absent(name):
         kinds.append(_NEWER)
-    advice = "before you wipe it, add it again, start its agent, and see depalmactl doctor"
-    return f"host {name} may have {' and '.join(kinds)}; {advice}" if kinds else ""
+    return kinds
 
 
 async def drain(api: Api, request: web.Request) -> web.StreamResponse:
     """Begins to drain a host: it gets no new tasks, and blobs that depend on it are copied elsewhere.
 
-    With a deadline, the tasks that still run then are moved to other hosts.
+    With a deadline, the tasks that still run then are stopped. Those that are restartable run again elsewhere.
     """
     name = request.match_info["host"]
     wanted: DrainToBegin = await api.parsed(request, _DRAIN, optional=True)
@@ -339,6 +355,12 @@ async def drain(api: Api, request: web.Request) -> web.StreamResponse:
     await _look_for_missing_data(api, name)
     awaits_copies = bool(api.services.blobs.copies.drain_obstacle(name))
     command = DrainHost(idempotency_key(request), name, deadline_at, now(), wanted.reason, wanted.by, awaits_copies)
+
+    async def preview() -> Preview:
+        return host_previews.of_drain(api.state, accepted(host_to_drain(api.state, command)), wanted.deadline_s)
+
+    if (answer := await previewed(api, request, preview, "drain_host")) is not None:
+        return answer
     applied = await api.execute(command)
     if awaits_copies:
         # The copying begins now, and the host's latest blobs are missed if it is lost before the next round of upkeep.
@@ -355,11 +377,22 @@ async def undrain(api: Api, request: web.Request) -> web.StreamResponse:
 async def declare_lost(api: Api, request: web.Request) -> web.StreamResponse:
     """Moves the tasks of a silent host at once, on the caller's word that the machine is off."""
     host = find_host(api, request.match_info["host"])
-    if host.state in ("lost", "down"):
+
+    def is_off() -> bool:
+        """Returns whether the host is known to be off already. Errors: Problem wrong_state if it is heard."""
+        if host.state not in ("lost", "down") and not _is_silent(api, host):
+            advice = f"to move its tasks, use: depalmactl host drain {host.name} --deadline 0"
+            raise Problem("wrong_state", f"host {host.name} is not off: its agent was heard a moment ago; {advice}")
+        return host.state in ("lost", "down")
+
+    async def preview() -> Preview:
+        is_off()
+        return host_previews.of_loss(api.state, host)
+
+    if (answer := await previewed(api, request, preview, is_off)) is not None:
+        return answer
+    if is_off():
         return api.reply(request, Empty())
-    if not _is_silent(api, host):
-        advice = f"to move its tasks, use: depalmactl host drain {host.name} --deadline 0"
-        raise Problem("wrong_state", f"host {host.name} is not off: its agent was heard a moment ago; {advice}")
     api.services.sessions.give_up(host.name, host.incarnation)
     applied = await api.execute(HostLost(host.name, host.incarnation, "an administrator said that it is off", now()))
     return api.reply(request, Empty(), version=applied.version)
@@ -454,13 +487,13 @@ ROUTES = (
     Route("PATCH", "/v1/hosts/{host}", Permission.ADMIN, change, Mode.WRITE,
           "Change groups, labels, priority, slots, GPUs or the user of a host", body=_CHANGE, returns=HostView),
     Route("DELETE", "/v1/hosts/{host}", Permission.ADMIN, remove, Mode.WRITE, "Remove a host",
-          query=frozenset({"force", "by"}), returns=HostRemoval),
+          query=PREVIEW_QUERY | {"force", "by"}, returns=HostRemoval),
     Route("POST", "/v1/hosts/{host}/drain", Permission.HOST, drain, Mode.WRITE, "Stop giving work to a host",
-          body=_DRAIN, returns=HostView),
+          query=PREVIEW_QUERY, body=_DRAIN, returns=HostView),
     Route("POST", "/v1/hosts/{host}/undrain", Permission.HOST, undrain, Mode.WRITE, "Give a host work again",
           returns=HostView),
     Route("POST", "/v1/hosts/{host}/lost", Permission.ADMIN, declare_lost, Mode.WRITE,
-          "Say that a silent host is off, so that its tasks move at once", returns=Empty),
+          "Say that a silent host is off, so that its tasks move at once", query=PREVIEW_QUERY, returns=Empty),
     Route("POST", "/v1/hosts/{host}/pause", Permission.HOST, pause, Mode.WRITE, "Evict the tasks of a host at once",
           body=_PAUSE, returns=HostView),
     Route("POST", "/v1/hosts/{host}/unpause", Permission.HOST, unpause, Mode.WRITE, "End the pause of a host",

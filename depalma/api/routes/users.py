@@ -13,16 +13,19 @@ from msgspec import Struct
 from depalma.api.context import Api, now
 from depalma.api.master_status import master_statuses
 from depalma.api.permissions import refusal
-from depalma.api.problems import Problem, bad_field
+from depalma.api.previews import PREVIEW_QUERY, digest_of, previewed
+from depalma.api.problems import Problem, accepted, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.consensus import ConsensusError
+from depalma.model.amounts import counted
+from depalma.model.id_lists import ids_text
+from depalma.model.previews import Preview
 from depalma.model.users import VALID_S, Identity, NewToken, TokenView, UserRemoval, UserView
 from depalma.security.tokens import personal_token, token_hash
 from depalma.state.commands import (
     AddToken,
     AddUser,
-    LogCommandRejected,
     NoteTokenUses,
     RemoveUser,
     RevokeTokens,
@@ -146,11 +149,32 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes a user; the response names their jobs, which go on, and their schedules, which are gone."""
     name = _checked_name(request.match_info["user"])
+
+    async def preview() -> Preview:
+        return _preview_of_removal(api, known_user(api, name))
+
+    if (answer := await previewed(api, request, preview, "user.remove")) is not None:
+        return answer
     schedules = schedules_of(api.state, name)
     applied = await api.execute(RemoveUser(idempotency_key(request), name, now()))
-    jobs = (job for job in api.state.jobs.values() if name in (job.spec.user, job.submitted_by) and not job.is_final)
-    left = UserRemoval(tuple(job.id for job in jobs), schedules)
-    return api.reply(request, left, version=applied.version)
+    return api.reply(request, UserRemoval(tuple(_live_jobs(api, name)), schedules), version=applied.version)
+
+
+def _live_jobs(api: Api, name: str) -> list[int]:
+    """Returns the jobs that run or wait under a user's name, or that the user has submitted for another."""
+    return [job.id for job in api.state.jobs.values() if name in (job.spec.user, job.submitted_by) and not job.is_final]
+
+
+def _preview_of_removal(api: Api, user: User) -> Preview:
+    """Returns what goes with a user, and what stays."""
+    name, jobs, hosts = user.name, _live_jobs(api, user.name), _hosts_by_user(api).get(user.name, ())
+    will = [f"{name} loses {counted(len(user.tokens), 'token')}, and is no longer a reader of jobs and data sets."]
+    will += [f"{host} will be nobody's workstation." for host in hosts]
+    loses = ["That is you, so your own token ends."] * (api.caller.proven and api.caller.name == name)
+    for schedule in schedules_of(api.state, name):
+        loses.append(f"The schedule {schedule} of {api.state.schedules[schedule].spec.user} is removed.")
+    will_not = [f"The jobs of {name} go on until somebody cancels them (ids: {ids_text(jobs)})."] * bool(jobs)
+    return Preview(will=will, loses=loses, will_not=will_not, digest=digest_of(user.created_at, hosts, loses))
 
 
 async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
@@ -187,10 +211,7 @@ def _hosts_by_user(api: Api) -> dict[str, tuple[str, ...]]:
 
 def known_user(api: Api, name: str, field: str = "name") -> User:
     """Returns the user of a name. Errors: Problem unknown_user, bad_field."""
-    user = find_user(api.state, name, field)
-    if isinstance(user, LogCommandRejected):
-        raise Problem(user.code, user.message)
-    return user
+    return accepted(find_user(api.state, name, field))
 
 
 def _actions(api: Api, user: User) -> tuple[str, ...]:
@@ -267,7 +288,8 @@ ROUTES = (
           returns=NewToken, status=201),
     Route("PATCH", "/v1/users/{user}", Permission.ADMIN, change, Mode.WRITE, "Change the permissions of a user",
           body=_CHANGE, returns=UserView),
-    Route("DELETE", "/v1/users/{user}", Permission.ADMIN, remove, Mode.WRITE, "Remove a user", returns=UserRemoval),
+    Route("DELETE", "/v1/users/{user}", Permission.ADMIN, remove, Mode.WRITE, "Remove a user", query=PREVIEW_QUERY,
+          returns=UserRemoval),
     Route("POST", "/v1/users/{user}/tokens", Permission.ADMIN, add_token, Mode.WRITE,
           "Make a further token; it is shown only once", body=_TOKEN, returns=NewToken, status=201),
     Route("DELETE", "/v1/users/{user}/tokens", Permission.SELF, revoke, Mode.WRITE,

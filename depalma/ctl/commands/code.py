@@ -6,6 +6,7 @@ import shlex
 import sys
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,6 +18,7 @@ from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, SubGroup
 from depalma.ctl.commands.code_diff import code_diff
 from depalma.ctl.option_values import DURATION, Whole
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, listed, moment, size
 from depalma.ctl.session import CliSession
@@ -135,14 +137,16 @@ def code_add(ctx: click.Context, path: Path, name: str | None, requirements: Pat
 
 @code.command("rollback", examples=("depalmactl code rollback 3", "depalmactl code rollback 3 --wait 5m"))
 @_WAIT
+@YES
 @click.argument("index", type=Whole(1), metavar="INDEX")
 @click.pass_obj
-def code_rollback(session: CliSession, index: int, wait_s: float) -> None:
+def code_rollback(session: CliSession, index: int, wait_s: float, yes: bool) -> None:
     """Restore all code as of an earlier index, as a new entry.
 
-    Nothing is removed from the log: prints the new code index, whose tree is exactly that of INDEX.
+    Nothing is removed from the log: prints the new code index, whose tree is exactly that of INDEX. At a terminal, it
+    names the code that goes, and asks first.
     """
-    _added(session, session.run(code_routes.roll_back(index)), wait_s)
+    _added(session, confirmed_if_lossy(session, partial(code_routes.roll_back, index), "Roll back?", yes=yes), wait_s)
 
 
 @code.command(

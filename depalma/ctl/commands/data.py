@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ from depalma.client.routes import data_sets as data_routes
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, size
@@ -132,13 +134,14 @@ def data_set(session: CliSession, name: str, readers: tuple[str, ...]) -> None:
 
 @data.command("rm", examples=("depalmactl data rm images", "depalmactl data rm images -o json"))
 @click.argument("name", metavar="NAME")
+@YES
 @click.pass_obj
-def data_rm(session: CliSession, name: str) -> None:
-    """Remove a data set.
+def data_rm(session: CliSession, name: str, yes: bool) -> None:
+    """Remove a data set. At a terminal, it asks first.
 
     Jobs and schedules keep their versions. The disk space is freed as soon as none of them has it: see `rm`.
     """
-    jobs = session.run(data_routes.remove(name)).get("jobs")
+    jobs = confirmed_if_lossy(session, partial(data_routes.remove, name), f"Remove {name}?", yes=yes).get("jobs")
     _tell(session, {"name": name}, f"removed data set {name}")
     if jobs:
         named = " ".join(map(str, jobs))

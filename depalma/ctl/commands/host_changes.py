@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -15,6 +16,7 @@ from depalma.ctl.commands.hosts import group, host
 from depalma.ctl.commands.invite import host_invite
 from depalma.ctl.commands.revoke import host_revoke
 from depalma.ctl.option_values import DURATION, Whole, parse_counts
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
@@ -197,21 +199,20 @@ def host_set(
         "depalmactl host remove h9 --force          # the machine is gone, or must be free now",
     ),
 )
-@click.option(
-    "--force", is_flag=True, help="Remove it even if tasks run there. They are stopped and run again elsewhere."
-)
+@click.option("--force", is_flag=True, help="Remove it even if tasks run there. They are stopped.")
+@YES
 @_NAME
 @click.pass_obj
-def host_remove(session: CliSession, name: str, force: bool) -> None:
+def host_remove(session: CliSession, name: str, force: bool, yes: bool) -> None:
     """Remove a host for good.
 
     To take it out only for a while, use `host drain`. The agent of a removed host exits with code 3, and only `host
     add` brings the host back.
 
-    A busy host needs --force. Its tasks start elsewhere when its agent has stopped them, or when their lease has
-    expired.
+    A busy host needs --force. Its restartable tasks start elsewhere when its agent has stopped them, or when their
+    lease has expired. At a terminal, it asks before work or data is lost.
     """
-    answer = session.run(host_routes.remove(name, force=force))
+    answer = confirmed_if_lossy(session, partial(host_routes.remove, name, force=force), f"Remove {name}?", yes=yes)
     if session.structured:
         show_value(session, {"name": name, **answer}, [], key="name")
     elif session.output == "name":
@@ -237,7 +238,7 @@ def host_remove(session: CliSession, name: str, force: bool) -> None:
     "deadline_s",
     type=DURATION,
     metavar="TIME",
-    help="After this time, stop the remaining tasks and run them elsewhere (default: let them finish).",
+    help="After this time, stop the remaining tasks (default: let them finish).",
 )
 @click.option("--reason", default="", metavar="TEXT", help="Show this reason with the host.")
 @click.option(
@@ -245,18 +246,20 @@ def host_remove(session: CliSession, name: str, force: bool) -> None:
     is_flag=True,
     help="Wait until no task runs on the host and its data is copied. Fail if it is off and data is missing.",
 )
+@YES
 @_NAME
 @click.pass_obj
-def host_drain(session: CliSession, name: str, deadline_s: float | None, reason: str, wait: bool) -> None:
+def host_drain(session: CliSession, name: str, deadline_s: float | None, reason: str, wait: bool, yes: bool) -> None:
     """Take a host out of service, for example for maintenance.
 
     It gets no new tasks until `host undrain`, even after a reboot. Its state is `draining` while tasks still run, and
-    then `drained`. At the deadline, tasks get SIGTERM and later SIGKILL. Those that are not restartable end as lost.
-    Repeat the command to change the deadline.
+    then `drained`. At the deadline, tasks get SIGTERM and later SIGKILL. They run again elsewhere, but those that are
+    not restartable end as lost; at a terminal, it names these and asks first. Repeat the command to change the
+    deadline.
     """
     from depalma.model.health import HELD_LEFT
 
-    view = session.run(host_routes.drain(name, deadline_s, reason))
+    view = confirmed_if_lossy(session, partial(host_routes.drain, name, deadline_s, reason), f"Drain {name}?", yes=yes)
     if wait:
         view = _drained(session, name, view)
     for problem in view["problems"]:
@@ -298,15 +301,16 @@ def host_undrain(session: CliSession, name: str) -> None:
 
 
 @host.command("lost", examples=("depalmactl host lost h2",))
+@YES
 @_NAME
 @click.pass_obj
-def host_lost(session: CliSession, name: str) -> None:
+def host_lost(session: CliSession, name: str, yes: bool) -> None:
     """Declare that a silent host is off, so that its tasks move now.
 
     Normally a long task moves only after its deadline, because it may still be running. Be sure that the machine is
     off: if it has only lost its network, its tasks run twice until that deadline.
     """
-    session.run(host_routes.declare_lost(name))
+    confirmed_if_lossy(session, partial(host_routes.declare_lost, name), f"Declare {name} lost?", yes=yes)
     if session.structured or session.output == "name":
         show_value(session, {"name": name, "state": "lost"}, [], key="name")
     session.narrate(f"host {clean(name)}: lost")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -11,6 +12,7 @@ import click
 from depalma.client.routes import users as user_routes
 from depalma.ctl.command import SubGroup, command
 from depalma.ctl.option_values import DURATION
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import Column, Row, print_document, show_rows, show_value
 from depalma.ctl.render.text_format import ago, count, listed, moment
 from depalma.ctl.session import CliSession
@@ -169,14 +171,15 @@ def user_revoke(session: CliSession, name: str, token_id: str | None) -> None:
 
 
 @user.command("remove", examples=("depalmactl user remove ann",))
+@YES
 @_NAME
 @click.pass_obj
-def user_remove(session: CliSession, name: str) -> None:
+def user_remove(session: CliSession, name: str, yes: bool) -> None:
     """Remove a user with their tokens and schedules.
 
-    Their jobs continue, and the ids are printed.
+    Their jobs continue, and the ids are printed. At a terminal, it asks first if schedules would go.
     """
-    left = session.run(user_routes.remove(name))
+    left = confirmed_if_lossy(session, partial(user_routes.remove, name), f"Remove {name}?", yes=yes)
     _show_change(session, {"name": name, **left}, "removed")
     if left["schedules"]:
         session.warn(f"schedules of {name} were removed too: {listed(left['schedules'], limit=20)}")

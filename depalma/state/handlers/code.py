@@ -60,15 +60,9 @@ def _command_problem(command: AddCode) -> LogCommandRejected | None:
 
 def _roll_back(state: ClusterState, command: AddCode) -> Applied | LogCommandRejected:
     """Appends an entry to the code log that restores the code of an earlier index. The log itself only grows."""
-    target = command.rollback_of
-    if not 1 <= target <= state.code_index:
-        return LogCommandRejected("unknown_code", f"there is no code index {target}; the newest is {state.code_index}")
-    # A host-wide command changes no files, so the target is the last entry before it that does.
-    while target and state.code[target - 1].kind == COMMAND:
-        target -= 1
-    if not target:
-        return bad_field("rollback_of", command.rollback_of, "an index at which there was code")
-    old = state.code[target - 1]
+    old = entry_to_restore(state, command.rollback_of)
+    if isinstance(old, LogCommandRejected):
+        return old
     return _append(
         state,
         AddCode(
@@ -76,6 +70,15 @@ def _roll_back(state: ClusterState, command: AddCode) -> Applied | LogCommandRej
             old.requirements, rollback_of=command.rollback_of, chunked=old.chunked,
         ),
     )  # fmt: skip
+
+
+def entry_to_restore(state: ClusterState, index: int) -> CodeEntry | LogCommandRejected:
+    """Returns the entry that a rollback to an index repeats, or the refusal."""
+    if not 1 <= index <= state.code_index:
+        return LogCommandRejected("unknown_code", f"there is no code index {index}; the newest is {state.code_index}")
+    # A host-wide command changes no files, so it is the last entry up to the index that does.
+    with_files = (entry for entry in reversed(state.code[:index]) if entry.kind != COMMAND)
+    return next(with_files, None) or bad_field("rollback_of", index, "an index at which there was code")
 
 
 def _append(state: ClusterState, command: AddCode) -> Applied:

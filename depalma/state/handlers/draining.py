@@ -13,7 +13,7 @@ from depalma.state.commands import Applied, DrainHost, LogCommandRejected, NoteC
 from depalma.state.event_log import Detail
 from depalma.state.handlers.host_settings import host_that_stays
 from depalma.state.handlers.validation import bad_field
-from depalma.state.hosts import Drain
+from depalma.state.hosts import Drain, Host
 
 _MAX_REASON = 500
 _MAX_BY = 200
@@ -23,11 +23,9 @@ def drain_host(state: ClusterState, command: DrainHost) -> Applied | LogCommandR
     """Gives the host nothing more; it is drained when the last attempt has left. Answers Applied(attempts there)."""
     if known := state.dedup.find("drain_host", command.request):
         return Applied(known.value, state.version)
-    host = host_that_stays(state, command.host)
+    host = host_to_drain(state, command)
     if isinstance(host, LogCommandRejected):
         return host
-    if wrong := _drain_problem(command):
-        return wrong
     if host.drain is None:
         host.drain = Drain(command.at, command.deadline_at, command.reason, command.by)
         host.drain.awaits_copies = command.awaits_copies
@@ -39,6 +37,12 @@ def drain_host(state: ClusterState, command: DrainHost) -> Applied | LogCommandR
     live = len(host.attempts)
     state.dedup.keep("drain_host", command.request, live, command.at)
     return Applied(live, state.version)
+
+
+def host_to_drain(state: ClusterState, command: DrainHost) -> Host | LogCommandRejected:
+    """Returns the host that a log command drains, or its refusal."""
+    host = host_that_stays(state, command.host)
+    return host if isinstance(host, LogCommandRejected) else _drain_problem(command) or host
 
 
 def _drain_problem(command: DrainHost) -> LogCommandRejected | None:

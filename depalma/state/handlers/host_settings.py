@@ -6,6 +6,7 @@ lost host.
 
 from __future__ import annotations
 
+from depalma.model.amounts import counted
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, RemoveHost, SetHost
 from depalma.state.handlers.host_lifecycle import groups_problem, labels_problem, numbers_problem, unknown_host
@@ -57,17 +58,10 @@ def remove_host(state: ClusterState, command: RemoveHost) -> Applied | LogComman
     """Removes an idle host at once; with `force`, a busy one after its last attempt. Answers Applied(live attempts)."""
     if known := state.dedup.find("remove_host", command.request):
         return Applied(known.value, state.version)
-    host = state.hosts.get(command.host)
-    if host is None:
-        return unknown_host(command.host)
-    if len(command.by) > _MAX_BY:
-        return bad_field("by", command.by, f"at most {_MAX_BY} characters")
+    host = host_to_remove(state, command)
+    if isinstance(host, LogCommandRejected):
+        return host
     live = len(host.attempts)
-    if live and not command.force:
-        tasks = f"{live} task{'s' if live > 1 else ''}"
-        return LogCommandRejected(
-            "host_busy", f"host {host.name} has {tasks}; drain it first, or force: then they run elsewhere"
-        )
     if not host.removing:
         host.removing = f"removed{' by ' + command.by if command.by else ''}"
         if live:
@@ -75,6 +69,19 @@ def remove_host(state: ClusterState, command: RemoveHost) -> Applied | LogComman
         state.settle_host(host, command.at)
     state.dedup.keep("remove_host", command.request, live, command.at)
     return Applied(live, state.version)
+
+
+def host_to_remove(state: ClusterState, command: RemoveHost) -> Host | LogCommandRejected:
+    """Returns the host that a log command removes, or its refusal."""
+    host = state.hosts.get(command.host)
+    if host is None:
+        return unknown_host(command.host)
+    if len(command.by) > _MAX_BY:
+        return bad_field("by", command.by, f"at most {_MAX_BY} characters")
+    if host.attempts and not command.force:
+        tasks = counted(len(host.attempts), "task")
+        return LogCommandRejected("host_busy", f"host {host.name} has {tasks}; drain it first, or force the removal")
+    return host
 
 
 def host_that_stays(state: ClusterState, name: str) -> Host | LogCommandRejected:

@@ -28,7 +28,7 @@ OBSTACLES = {
     "release": "run an agent of the previous release",
     "namespaces": "deny the user namespaces that images need",
     "sandbox": "have no sandbox, which jobs of personal tokens need",
-    "drained": "are drained",
+    "drained": "are draining or drained",
     "down": "are not connected",
     "driver": "have a GPU driver that the job's image does not accept",
     "slots": "offer too few CPUs",

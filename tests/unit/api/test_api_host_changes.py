@@ -117,6 +117,28 @@ async def test_groups_over_http(bench: Bench) -> None:
     assert (await bench.get("/v1/groups/g", 404))["detail"] == "there is no group 'g'; there are: none"
 
 
+async def test_a_removal_is_previewed_done_as_shown_and_may_be_repeated(bench: Bench) -> None:
+    host_without_data(bench)
+    kept, spent = bench.submit(), bench.submit(lost_retries=0, user="bob")
+    bench.assign(kept, 0)
+    assert (await call(bench, "DELETE", "/v1/hosts/h1?dry_run=1", None, 409))["code"] == "host_busy"
+    harmless = await call(bench, "DELETE", "/v1/hosts/h1?force=1&dry_run=1")
+    assert (harmless["jobs"], harmless["loses"]) == ([kept], [])
+    assert "No other host can take this work" in harmless["will"][1]
+    bench.assign(spent, 0)
+    refused = await call(bench, "DELETE", f"/v1/hosts/h1?force=1&shown={harmless['digest']}", None, 409)
+    assert refused["code"] == "preview_changed"
+    # Being moved by a drain uses no retry, but being lost with a host does.
+    assert (await bench.post("/v1/hosts/h1/drain?dry_run=1", {"deadline_s": 0}))["loses"] == []
+    shown = await call(bench, "DELETE", "/v1/hosts/h1?force=1&dry_run=1")
+    assert f"job {spent} (bob) will be stopped now and end as lost, since the job has no retries" in shown["loses"][0]
+    assert (await bench.get("/v1/hosts/h1"))["state"] == "up"
+    for _ in range(2):
+        path = f"/v1/hosts/h1?force=1&shown={shown['digest']}"
+        assert (await bench.call("DELETE", path, 200, headers={"Idempotency-Key": "k"}))["waits_for"] == 2
+    assert (await bench.get("/v1/hosts/h1"))["actions"] == []
+
+
 async def test_one_waits_until_a_host_is_drained(bench: Bench) -> None:
     host_without_data(bench)
     job = bench.submit()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -33,7 +34,8 @@ async def test_a_webhook_from_its_making_to_its_removal(bench: Bench) -> None:
     for _ in range(5):
         bench.submit(user="ann")
     bench.submit(user="ben")
-    assert await bench.post("/v1/webhooks/w/test?by=ann") == {"id": 6}
+    tested = await bench.post("/v1/webhooks/w/test?by=ann")
+    assert tested == {"id": 6, "problem": "the receiver has not answered yet (2 events waiting)"}
     shown = await bench.get("/v1/webhooks/w")
     assert (shown["last"], shown["oldest"], shown["waiting"], shown["missing"]) == (6, 5, 2, 4)
     async with bench.http.get(f"{bench.url}/metrics") as answer:
@@ -45,6 +47,15 @@ async def test_a_webhook_from_its_making_to_its_removal(bench: Bench) -> None:
     assert await bench.get("/v1/webhooks") == {"webhooks": [replayed]}
     assert await call(bench, "DELETE", "/v1/webhooks/w?by=ann") == {}
     assert await bench.get("/v1/webhooks") == {"webhooks": []}
+
+
+async def test_a_test_event_that_is_skipped_does_not_count_as_delivered(bench: Bench) -> None:
+    await bench.post("/v1/webhooks", {"name": "w", "url": URL}, 201)
+    index = bench.master.state.version
+    testing = asyncio.create_task(bench.post("/v1/webhooks/w/test?wait=20s"))
+    await bench.get(f"/v1/webhooks/w?index={index}&wait=20s")
+    await bench.post("/v1/webhooks/w/replay", {"from": 2, "skip": True})
+    assert "replayed meanwhile" in (await testing)["problem"]
 
 
 async def test_a_secret_is_shown_to_who_made_it_and_to_nobody_else(bench: Bench) -> None:

@@ -1,6 +1,6 @@
 // One entry of the code log: what changed, who has it, and the way back to it.
 
-import { post, useFetched } from "../core/api.js";
+import { useFetched } from "../core/api.js";
 import { count, size } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
@@ -17,11 +17,9 @@ const OPEN_FILES = 5;
 const rollBack = (index) => ({
   title: `Roll back to entry ${index}`,
   verb: "Roll back",
-  about: `A new entry makes all code what it was at entry ${index}, for jobs submitted from now on.`,
   command: () => ctl("code", "rollback", index),
-  run: async () => ({
-    message: `Entry ${(await post("/v1/code/rollback", { index })).index} restores the code of entry ${index}.`,
-  }),
+  request: () => ({ path: "/v1/code/rollback", body: { index } }),
+  outcome: (added) => ({ message: `Entry ${added.index} restores the code of entry ${index}.` }),
 });
 
 function FileChange({ file, first }) {

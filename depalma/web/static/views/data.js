@@ -16,9 +16,9 @@ const NAMED_HOSTS = 4;
 
 const remove = ({ name, user }) => ({
   ...removal(`the data set ${name}`, user),
-  about: "Jobs and schedules keep their versions. The disk space is freed as soon as none of them has it.",
   command: () => ctl("data", "rm", name),
-  run: () => call("DELETE", path`/v1/data/${name}`),
+  request: () => ({ method: "DELETE", path: path`/v1/data/${name}` }),
+  outcome: () => ({ message: `The data set ${name} is removed.` }),
 });
 
 const setReaders = ({ name, readers }) =>

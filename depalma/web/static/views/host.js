@@ -1,55 +1,76 @@
-// One host: its load, its tasks, what happened to it, and draining.
+// One host: its load, its tasks, what happened to it, and taking it out of service.
 
 import { post } from "../core/api.js";
 import { capital, count, number, parseDuration, percent, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
-import { href } from "../core/router.js";
+import { href, navigate } from "../core/router.js";
 import { ctl, flags } from "../core/text.js";
 import { ActionButton } from "../parts/actions.js";
 import { HostLoad, HostProblems, HostTasks, ifMeasured, reasonOf } from "../parts/host-cards.js";
 import { Card, Facts, Figure, loaded, Page, tags, when } from "../parts/layout.js";
 import { Marks } from "../parts/marks.js";
-import { HostState } from "../parts/state.js";
+import { HostState, wordOf } from "../parts/state.js";
 
 /** Only the answer to a drain has these problems, so the host's page would never show them. */
 const leavesData = ({ check }) => check === "data" || check === "held";
 
-const drain = (name) => ({
-  title: `Drain ${name}`,
-  verb: "Drain",
-  about: "The host gets no new tasks until it is undrained.",
-  fields: [
-    { name: "reason", label: "Reason" },
-    {
-      name: "deadline",
-      label: "Deadline",
-      hint: "Such as 30m: what still runs then is stopped and runs elsewhere. Empty: tasks may finish.",
-    },
-  ],
-  command: (values) => ctl("host", "drain", name, flags(values)),
-  run: async ({ reason, deadline }) => {
-    const body = { reason, deadline_s: deadline ? parseDuration(deadline) : null };
-    const { problems = [] } = await post(`/v1/hosts/${name}/drain`, body);
-    return { warnings: problems.filter(leavesData).map(({ text }) => `${capital(text)}.`) };
+function drain({ name, drain_reason: present }) {
+  const again = present != null;
+  return {
+    title: again ? `Change the drain of ${name}` : `Drain ${name}`,
+    verb: again ? "Change drain" : "Drain",
+    fields: [
+      { name: "reason", label: "Reason", value: present },
+      { name: "deadline", key: "deadline_s", label: "Deadline", hint: "From now, such as 30m. Empty: tasks may finish." },
+    ],
+    command: (values) => ctl("host", "drain", name, flags(values)),
+    request: ({ reason, deadline }) => ({
+      path: `/v1/hosts/${name}/drain`,
+      body: { reason, deadline_s: deadline ? parseDuration(deadline) : null },
+    }),
+    outcome: ({ state, running, problems = [] }) => ({
+      message: `${name} gets no new tasks. It is ${state}${running ? `, with ${count(running, "task")} left` : ""}.`,
+      warnings: problems.filter(leavesData).map(({ text }) => `${capital(text)}.`),
+    }),
+  };
+}
+
+const undrain = ({ name }) => ({
+  title: `Undrain ${name}`,
+  verb: "Undrain",
+  about: "The host takes tasks again whenever it is up.",
+  command: () => ctl("host", "undrain", name),
+  async run() {
+    const { state } = await post(`/v1/hosts/${name}/undrain`);
+    return { message: `The drain of ${name} is over. Its state is “${wordOf(state)}”.` };
   },
 });
 
-const undrain = (name) => ({
-  title: `Undrain ${name}`,
-  verb: "Undrain",
-  about: "The host takes tasks again.",
-  command: () => ctl("host", "undrain", name),
-  run: () => post(`/v1/hosts/${name}/undrain`),
-});
-
-const declareLost = (name) => ({
+const lost = ({ name }) => ({
   title: `Declare ${name} lost`,
   verb: "Declare lost",
-  about: "Its tasks move at once. Do this only if the machine is off: if it is merely cut off, they run twice.",
+  about: "Do this only if the machine is off.",
   command: () => ctl("host", "lost", name),
-  run: () => post(`/v1/hosts/${name}/lost`),
+  request: () => ({ path: `/v1/hosts/${name}/lost` }),
 });
+
+const remove = ({ name }) => ({
+  title: `Remove ${name}`,
+  verb: "Remove",
+  danger: true,
+  fields: [{ name: "force", label: "Force it, despite tasks or data there", value: "no", options: ["no", "yes"] }],
+  command: ({ force }) => ctl("host", "remove", name, flags({ force: force === "yes" })),
+  request: ({ force }) => ({ method: "DELETE", path: `/v1/hosts/${name}`, query: { force: force === "yes" } }),
+  outcome({ removed, waits_for: tasks, warning }) {
+    navigate(href("/hosts"));
+    const message = removed ? `${name} is removed.` : `${name} will be removed after the end of ${count(tasks, "task")}.`;
+    return { message, warnings: warning ? [`${capital(warning)}.`] : [] };
+  },
+});
+
+/** The workstation's view has the host's other actions. */
+const ACTIONS = { drain, undrain, lost, remove };
 
 function Figures({ host }) {
   const { load } = host;
@@ -99,7 +120,7 @@ function Limits({ host: { limit_methods, isolation } }) {
   `;
 }
 
-export default function Host({ id, query, me }) {
+export default function Host({ id, query }) {
   const view = useView(`/v1/hosts/${id}`);
   const history = useView("/v1/history/marks", { host: id, limit: 20 });
   const host = view.data;
@@ -126,13 +147,9 @@ export default function Host({ id, query, me }) {
       </div>
     </div>
   `;
-  const actions =
-    host && me.mayManage(host) &&
-    html`
-      <a class="button" href=${href("/workstation", { host: id })}>Owner's view</a>
-      <${ActionButton} action=${host.state.startsWith("drain") ? undrain(id) : drain(id)} />
-      ${host.state === "suspect" && me.admin && html`<${ActionButton} action=${declareLost(id)} />`}
-    `;
+  const button = (name) => ACTIONS[name] && html`<${ActionButton} key=${name} action=${ACTIONS[name](host)} />`;
+  const ownersView = html`<a class="button" href=${href("/workstation", { host: id })}>Owner's view</a>`;
+  const actions = host && html`${host.actions.includes("pause") && ownersView}${host.actions.map(button)}`;
   return html`
     <${Page}
       title=${id}

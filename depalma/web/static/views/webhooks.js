@@ -70,14 +70,15 @@ const actionsOf = ({ name, by, oldest, last }) => [
   },
 ];
 
-function stateOf({ error, failing_since: since, waiting }) {
-  if (error) return html`<${State} state="failed">Failing since ${time(since)}<//>`;
+function stateOf({ error, waiting }) {
+  if (error) return html`<${State} state="failed">Failing<//>`;
   return waiting ? html`<${State} state="running">Sending<//>` : html`<${State} state="up">Nothing waits<//>`;
 }
 
 function Webhook({ hook }) {
   const facts = {
     State: stateOf(hook),
+    Since: hook.failing_since && time(hook.failing_since),
     URL: html`<code>${hook.url}</code>`,
     Events: tags(hook.kinds),
     "Only jobs": hook.jobs.join(", "),
