@@ -21,7 +21,7 @@ from depalma.api.problems import Problem, bad_field
 from depalma.api.redaction import may_hold
 from depalma.api.request_parsing import check_query
 from depalma.api.route import READ_QUERY, Mode, Route
-from depalma.model import HostView, JobSpec
+from depalma.model import JobSpec
 from depalma.model.job_views import WhyWaiting
 from depalma.model.working_directory import JobDirectories
 from depalma.web.pacing import BEAT_S, SEND_S, TICK_S, budget_at, cost_of, is_due, pauses_s, stretched_s
@@ -63,11 +63,10 @@ _BYTES_PER_S = 12_000
 _SLOWEST_S = 2.0
 #: Routes that tell the same to all who may read the same jobs; any other is computed for each caller.
 SHARED = (
-    "/v1/code", "/v1/groups", "/v1/history", "/v1/host", "/v1/jobs", "/v1/load", "/v1/masters", "/v1/order", "/v1/ps",
-    "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks", "/v1/alerts",
+    "/v1/code", "/v1/groups", "/v1/history", "/v1/host-map", "/v1/hosts/{host}/", "/v1/jobs", "/v1/load", "/v1/masters",
+    "/v1/order", "/v1/ps", "/v1/queue", "/v1/search", "/v1/summary", "/v1/tasks", "/v1/alerts",
 )  # fmt: skip
-#: Views that tell an owner more, or say what the caller may do.
-_OF_OWNERS: frozenset[type] = frozenset({HostView, JobDirectories, JobSpec, WhyWaiting})
+_OF_OWNERS: frozenset[type] = frozenset({JobDirectories, JobSpec})
 _encode = msgspec.json.Encoder().encode
 
 
@@ -93,6 +92,7 @@ class Watch:
         # `last` and a name mean each user's own job, and a job's specification shows more to its owner.
         path = self.request.match_info
         personal = any(map(str.isalpha, path.get("job") or path.get("task") or self.request.query.get("job", "")))
+        personal |= self.route.returns is WhyWaiting  # It says whether this caller could apply a what-if.
         if personal or may_hold(self.route.returns, _OF_OWNERS) or not self.route.path.startswith(SHARED):
             return self.path, caller
         if caller.role == "viewer" or (caller.reads_all and self.route.path not in WITH_ACTIONS):

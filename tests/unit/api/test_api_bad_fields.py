@@ -26,7 +26,7 @@ PLACES = {
     "digest": CHUNKED_SUFFIX.rjust(64, "0"),
 }  # fmt: skip
 #: Parameters that any text fits.
-FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "person", "action", "q", "kind"})
+FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "person", "action", "q", "kind", "shown"})
 #: The same for single paths: names that tasks choose, models of GPU, a kind, and opaque values that are only compared.
 FREE_TEXT_AT = {
     "/v1/jobs/{job}/progress": {"sort"},
@@ -138,7 +138,7 @@ async def test_bodies(stage: Bench, route: Route) -> None:
 @pytest.mark.parametrize("route", QUERIES, ids=name_of)
 async def test_parameters(stage: Bench, route: Route) -> None:
     """Those that say nothing, and one that there is not."""
-    body = {} if route.body else None
+    body = good(inspect.type_info(route.body.type)) if route.body else None
     required = {"jobs": "1"} if route.path == "/v1/ranking" else {}
     for name in sorted(route.query - FREE_TEXT - FREE_TEXT_AT.get(route.path, set())):
         for text in ("", "é", "nan", "1e999"):
