@@ -24,6 +24,7 @@ from depalma.model.ports import ALL_USERS
 from depalma.model.sources import jobs_read_by, source_jobs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, AnyLogCommand, ExecTask, RemoveSchedule, RetryJobs, SetJobs, SubmitJob
+from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 
 _NO_CHANGES = JobChanges()
@@ -92,14 +93,17 @@ def may_raise_priority(caller: Caller) -> bool:
     return caller.role == "admin"
 
 
+def manages_host(caller: Caller, host: Host | None) -> bool:
+    """Returns whether the caller is an administrator or the host's owner."""
+    return caller.role == "admin" or (host is not None and caller.is_user_directly and host.person == caller.name)
+
+
 def check_host(caller: Caller, state: ClusterState, name: str) -> None:
     """Refuses a caller who is neither an administrator nor the host's owner.
 
     Errors: Problem not_authorised, also for an unknown host.
     """
-    host = state.hosts.get(name)
-    is_own = host is not None and caller.is_user_directly and host.person == caller.name
-    if caller.role != "admin" and not is_own:
+    if not manages_host(caller, state.hosts.get(name)):
         advice = "an administrator says whose it is (depalmactl host set HOST --person NAME)"
         raise refusal(f"this host is not your workstation; {advice}")
 

@@ -8,6 +8,8 @@ import msgspec
 from aiohttp import web
 from msgspec import Struct
 
+from depalma.state.commands import LogCommandRejected
+
 #: HTTP status of each code; other codes, which the state may use, get 409.
 STATUS: dict[str, int] = {
     "bad_field": 400,
@@ -116,6 +118,13 @@ class Problem(Exception):
         # `type` is always included, although it is the default.
         body = msgspec.json.encode({"type": "about:blank", **msgspec.to_builtins(self.view(leader))})
         return web.Response(status=self.status, body=body, headers=headers)
+
+
+def accepted[T](value: T | LogCommandRejected) -> T:
+    """Returns what a check of the state has returned, unless that is a refusal. Errors: Problem."""
+    if isinstance(value, LogCommandRejected):
+        raise Problem(value.code, value.message)
+    return value
 
 
 def bad_field(field: str, value: object, allowed: str) -> Problem:

@@ -393,8 +393,9 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
     expect(row(page, command)).to_have_count(0)
     visit(page, "/webhooks")
     act(page, button(page, "Add a webhook"), name="second", url=lab.url("m1") + "/second")
-    for verb in ("Test", "Replay", "Remove"):
-        act(page, button(page.locator(".card", has_text="second"), verb))
+    lab.call("POST", "/v1/webhooks/second/test")
+    act(page, button(page.locator(".card", has_text="second"), "Replay"), **{"from": "1"})
+    act(page, button(page.locator(".card", has_text="second"), "Remove"))
     visit(page, "/queue")
     act(page, button(page, "Set a limit"), name="*", limit="70")
     act(page, page.get_by_title("Set the share of ann"), weight="2.5")
@@ -412,7 +413,7 @@ def test_what_an_administrator_changes_is_done_and_recorded(page: Page, lab: Lab
 
     visit(page, "/audit?person=ada")
     check_commands(page)
-    for target, changes in {"yearly": 2, "second": 4, "cleo": 5}.items():
+    for target, changes in {"yearly": 2, "second": 3, "cleo": 5}.items():
         expect(row(page, target)).to_have_count(changes)
     assert lab.call("GET", "/v1/code/3")["rollback_of"] == 1
     assert lab.call("GET", "/v1/jobs/3")["tags"] == ["a", "b"]

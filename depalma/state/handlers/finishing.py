@@ -160,14 +160,23 @@ def lose_attempts(
         attempt = host.attempts.pop(ref)
         job = endings.touched.setdefault(ref[0], state.jobs[ref[0]])
         host.release(ref, attempt, job.request_of(attempt), at)
-        cancelled = job.is_cancelled(ref[1])
-        code = CANCELLED if cancelled else LOST
-        again = job.spec.restartable and not cancelled and _may_retry(job, ref[1], LOST, None)
+        code = CANCELLED if job.is_cancelled(ref[1]) else LOST
+        again = runs_again_if_lost(job, ref[1])
         report = Report(*ref, WORDS[code], error=reason, code_index=job.code_index)
         _end_attempt(state, job, attempt, report, _Decision(code, again, True, "lost"), at, endings)
         yield
     yield from endings.publish(state, host, at, reason)
     return len(gone)
+
+
+def runs_again_if_moved(job: Job, index: int) -> bool:
+    """Returns whether a task is queued again after it was stopped to free its host, which uses no retry."""
+    return job.spec.restartable and not job.is_cancelled(index)
+
+
+def runs_again_if_lost(job: Job, index: int) -> bool:
+    """Returns whether a task is queued again after its attempt was lost with its host."""
+    return runs_again_if_moved(job, index) and _may_retry(job, index, LOST, None)
 
 
 def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> _Decision:
@@ -183,12 +192,10 @@ def _decide(state: ClusterState, job: Job, attempt: Attempt, report: Report) -> 
     if outcome == "returned":
         return _Decision(CANCELLED, not cancelled, False, outcome)
     if outcome == "moved":
-        again = job.spec.restartable and not cancelled
-        return _Decision(CANCELLED if cancelled else LOST, again, False, outcome)
+        return _Decision(CANCELLED if cancelled else LOST, runs_again_if_moved(job, report.task), False, outcome)
     if outcome == "lost" and not state.replays_before(4):  # Old rule: this outcome is a failure like any other.
         # The lease of this attempt ended, while other attempts on its host went on.
-        again = job.spec.restartable and not cancelled and _may_retry(job, report.task, LOST, None)
-        return _Decision(CANCELLED if cancelled else LOST, again, True, outcome)
+        return _Decision(CANCELLED if cancelled else LOST, runs_again_if_lost(job, report.task), True, outcome)
     lacked_memory = report.error_code == "memory_limit" and not cancelled
     if lacked_memory and memory_ranges.grow(job, report.task, attempt, state.hosts.values(), state.quotas):
         return _Decision(FAILED, True, False, WORDS[FAILED])

@@ -70,6 +70,11 @@ class Dependents:
             if one.each or one.task is not None:
                 self.seen[one.job] = seen[one.job]
 
+    def waiters_of(self, job: int) -> set[int]:
+        """Returns the jobs that wait for a job, or for some of its tasks or results."""
+        found = {*self.whole.get(job, ()), *self.each.get(job, ())}.union(*self.single.get(job, {}).values())
+        return found | {waiter.job for waiters in self.results.by_job.get(job, {}).values() for waiter in waiters}
+
     def between(self, source: Job, waiter: Job) -> list[Dependency]:
         """Returns the unmet dependencies of `waiter` on `source` in spec order, except those on single tasks."""
         found = [

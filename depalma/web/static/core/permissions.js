@@ -12,6 +12,5 @@ export function withPermissions(me) {
     submits,
     owns,
     mayRead: (job) => job.actions.includes("read"),
-    mayManage: (host) => admin || me.hosts.includes(host.name),
   };
 }

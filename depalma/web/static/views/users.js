@@ -60,16 +60,15 @@ const revoke = ({ name, tokens }) => ({
 const remove = ({ name }) => ({
   title: `Remove ${name}`,
   verb: "Remove",
-  about: "Their tokens and schedules end at once. Their jobs go on.",
   danger: true,
   command: () => ctl("user", "remove", name),
-  async run() {
-    const { jobs, schedules } = await call("DELETE", path`/v1/users/${name}`);
-    return {
-      message: `${name} is removed with ${count(schedules.length, "schedule")}; ${count(jobs.length, "job")} will go on.`,
-    };
-  },
+  request: () => ({ method: "DELETE", path: path`/v1/users/${name}` }),
+  outcome: ({ jobs, schedules }) => ({
+    message: `${name} is removed with ${count(schedules.length, "schedule")}; ${count(jobs.length, "job")} will go on.`,
+  }),
 });
+
+const ACTIONS = { set: setRole, token: newToken, revoke, remove };
 
 const until = (end) => html`<span class="time">until ${dateTime(end).slice(0, 10)}</span>`;
 
@@ -82,7 +81,6 @@ const token = ({ id, expires_at: end, used_at: used }) => html`
 `;
 
 export default function Users({ me }) {
-  const actions = me.admin ? [setRole, newToken, revoke, remove] : [revoke];
   const columns = [
     {
       title: "Name",
@@ -104,7 +102,7 @@ export default function Users({ me }) {
       title: "Actions",
       cell: (user) => html`
         <div class="row">
-          ${actions.map((make) => html`<${ActionButton} action=${make(user)} />`)}
+          ${user.actions.map((name) => html`<${ActionButton} key=${name} action=${ACTIONS[name](user)} />`)}
         </div>
       `,
     },
