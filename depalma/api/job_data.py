@@ -7,13 +7,15 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from depalma.api.each_file import with_checked_tasks, with_followed_tasks
 from depalma.api.permissions import not_a_reader
 from depalma.api.problems import Problem, bad_field
-from depalma.api.submission import prepare_payload
+from depalma.api.submission import check_spec, prepare_payload
 from depalma.event_loop import Slices
 from depalma.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
 from depalma.model.data_sets import DataSet, readers_of
-from depalma.model.jobs import DataVersion, Dependency, JobSpec, checkpoint_dependency, takes_job_outputs
+from depalma.model.each_file import lacks_tasks
+from depalma.model.jobs import DataVersion, Dependency, EachFile, JobSpec, checkpoint_dependency, takes_job_outputs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.state.handlers.validation import spec_problem
@@ -50,8 +52,9 @@ async def with_data_versions(api: Api, command: AnyLogCommand) -> AnyLogCommand:
     if isinstance(command, SubmitGraph) and any(map(_takes_data, command.specs)):
         await api.services.barrier()
         specs, slices = [], Slices()
-        for spec in command.specs:
-            specs.append(await spec_with_data_versions(api, spec, command.specs))
+        graph = with_followed_tasks(api.state.jobs, command.specs)
+        for spec in graph:
+            specs.append(await spec_with_data_versions(api, spec, graph))
             await slices.pause_if_due()
         return replace(command, specs=tuple(specs))
     return command
@@ -61,7 +64,12 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
     """Returns a spec with its data sets pinned to versions, after checking what it takes from other jobs.
 
     `graph` has all specs of the graph that the job belongs to. The negative job ids -1, -2, … refer to these.
+    They must have passed `with_followed_tasks`.
     """
+    if not graph:
+        (spec,) = with_followed_tasks(api.state.jobs, [spec])
+    if spec.each_file is not None:
+        spec = await _with_own_tree(api, spec, spec.each_file)
     _check_checkpoint(api, spec)
     for dependency in spec.after:
         if dependency.files:
@@ -71,6 +79,21 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
 
 
+async def _with_own_tree(api: Api, spec: JobSpec, own: EachFile) -> JobSpec:
+    """Checks a job with a task for each file, and pins the tree of its files if that is known by now."""
+    check_spec(spec)
+    if own.paths and own.tree is None and spec.arguments is not None:
+        raise bad_field("each_file", own.pattern, "no arguments beside it, since the files are the arguments")
+    data, tree = own.data and await _version_of(api, own.data), own.tree
+    if data is not None:
+        tree = data.tree
+    elif tree is not None:
+        tree = await prepare_payload(tree, "each_file.tree", api.services.blobs)
+    # Later jobs rely on `packed_from`, so only the leader sets it.
+    own = replace(own, data=data, tree=tree, packed_from="")
+    return await with_checked_tasks(api.services.blobs, replace(spec, each_file=own))
+
+
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
     """Adds the source's name to a dependency that takes files or a checkpoint from another job of the same graph."""
     is_input_from_graph = (one.files or one.checkpoint) and -len(graph) <= one.job < 0
@@ -78,7 +101,9 @@ def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
 
 
 def _takes_data(spec: JobSpec) -> bool:
-    """Returns whether a job reads a data set, or the files or the checkpoint of another job."""
+    """Returns whether a job reads a data set, or the files or the checkpoint of another job, or may get tasks."""
+    if spec.each_file is not None or any(one.each for one in spec.after):
+        return True
     return bool(spec.data) or takes_job_outputs(spec) or checkpoint_dependency(spec) is not None
 
 
@@ -106,14 +131,18 @@ def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[JobSpec])
     if job is not None and api.caller.may_read(job):
         if job.removed:
             raise Problem("job_removed", f"inputs: the files of job {job_id} were removed")
-        if task is not None and not job.has(task) and not job.open:
+        if task is not None and not job.has(task) and not (job.open or job.awaits_tasks):
             raise Problem("unknown_task", f"inputs: {job.no_such_task(task)}")
         is_due = must_have_files(job, dependency) and end_of(job, task) == "succeeded"
         if is_due and not has_too_many_tasks(job, task) and not files_of(job, task):
             raise Problem("bad_field", f"inputs: {dependency.source} {NO_FILES}")
     elif -len(graph) <= job_id < 0:
         source = graph[-1 - job_id]
-        if task is not None and not source.open and not 0 <= task - source.first_index < source.count:
+        if (
+            task is not None
+            and not (source.open or lacks_tasks(source))
+            and not 0 <= task - source.first_index < source.count
+        ):
             raise Problem("unknown_task", f"inputs: job {source.name!r} of the graph has no task {task}")
 
 

@@ -1,130 +1,37 @@
-"""Has hosts pack the files of a job (agent/leftovers/job_packer.py). Callers repeat a call while its result is pending.
-
-The leader remembers nothing between two calls, so the next leader can take the repeat.
-Errors of all functions: BadBlob, with the code FILES_GONE if a later try cannot help.
-"""
+"""Stores the files of a job as the tree of a data set, within the quota of the user who asks for that."""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-
-from msgspec.structs import replace
-
 from depalma.api.caller import Caller
 from depalma.api.polling import within_one_poll
-from depalma.blob_files.errors import BadBlob, Unreachable
-from depalma.blobs.host_links import HostLink, HostLinks
+from depalma.blob_files.errors import BadBlob
 from depalma.blobs.service import BlobService
 from depalma.leader.job_outputs import JobFiles
-from depalma.model.blob_protocol import (
-    FILES_GONE,
-    HOST_AWAY,
-    NOT_PACKED,
-    POLL_S,
-    LeftBy,
-    Order,
-    PackDataSet,
-    Packed,
-    PackLeftFiles,
-    UploadPacked,
-)
+from depalma.leader.job_packing import pack_tree, upload_tree
+from depalma.model.blob_protocol import HOST_AWAY, NOT_PACKED, Packed
 
 _PENDING = Packed(pending=True)
 
 
-class _NotFromHost(BadBlob):
-    """A host does not hand out the files that attempts have left there; with the code FILES_GONE, it never will."""
-
-    def __init__(self, host: str, message: str, code: str) -> None:
-        super().__init__(message, code=code)
-        self.host = host
-
-
-async def pack_left_files(links: HostLinks, host: str, left: list[LeftBy], reader: str) -> Packed:
-    """Has `host` pack the files that attempts have left there, and allows the host `reader` to fetch the archive."""
-    packed = await _ask(links, host, PackLeftFiles(tuple(left)))
-    if packed.digest:
-        links.locations.allow(reader, packed.digest)
-    return packed
-
-
 async def store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
-    """Packs a job's files into a tree, and stores that as if the caller had uploaded it. The result may be pending.
+    """Packs a job's files into a tree, and stores that as if the caller had uploaded it.
 
-    Only empty directories and caches may be missing in it.
+    Callers repeat the call while its result is pending. Errors: BadBlob, with FILES_GONE if a later try cannot help.
     """
-    await blobs.hosts.wait_for_hosts()
-    while True:
-        try:
-            return await _store_tree(blobs, files, caller)
-        except _NotFromHost as error:
-            if error.host not in files.left or error.host in files.needed_hosts:
-                raise BadBlob(str(error), code=FILES_GONE if error.code == FILES_GONE else NOT_PACKED) from error
-            files = replace(files, left={host: left for host, left in files.left.items() if host != error.host})
-
-
-async def _store_tree(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
-    """Has one host merge a job's stored outputs and the files left on all hosts into a tree, and makes that durable."""
-    links = blobs.hosts
-    packer = _packing_host(links, files)
-    elsewhere = await asyncio.gather(
-        *(pack_left_files(links, host, left, packer) for host, left in files.left.items() if host != packer)
-    )
-    if any(packed.pending for packed in elsewhere):
-        return _PENDING
-    stored = ((part.archive.digest, part.directory) for part in files.stored)
-    archives = (*stored, *((packed.digest, ".") for packed in elsewhere))
-    for digest, _ in archives:
-        links.locations.allow(packer, digest)
-    order = PackDataSet(tuple(files.left.get(packer, ())), archives)
-    tree = await _ask(links, packer, order)
-    if tree.pending:
-        return _PENDING
-    if await blobs.admission.admit_upload(caller, tree.digest, tree.size_bytes):
-        if (await _ask(links, packer, UploadPacked(tree.digest, order))).pending:
+    try:
+        packed = await pack_tree(blobs.hosts, files)
+        if packed is None:
             return _PENDING
-    else:  # The caller's share of the masters is used up.
-        try:
-            await within_one_poll(blobs.copies.ensure(tree.digest, tree.size_bytes))
-        except TimeoutError:
+        tree = packed.tree
+        if not await blobs.admission.admit_upload(caller, tree.digest, tree.size_bytes):
+            await within_one_poll(blobs.copies.ensure(tree.digest, tree.size_bytes))  # The masters' share is used up.
+        elif not await upload_tree(blobs.hosts, packed):
             return _PENDING
+    except TimeoutError:
+        return _PENDING
+    except BadBlob as error:
+        if error.code == HOST_AWAY:
+            raise BadBlob(str(error), code=NOT_PACKED) from error
+        raise
     await blobs.readers.note_upload(caller, tree.digest)
     return tree
-
-
-def _packing_host(links: HostLinks, files: JobFiles) -> str:
-    """Chooses the host that packs a job's files, preferring one that already has them.
-
-    The choice rests on facts that do not change meanwhile, so that a repeated request reaches the same host.
-    """
-    if files.left:
-        return max(files.left, key=lambda host: len(files.left[host]))
-    usable = links.connected()
-    if not usable:
-        raise BadBlob("no host is connected that could pack them", code=NOT_PACKED)
-
-    def fitness(link: HostLink) -> tuple[bool, int, str]:
-        """Ranks a host: first by whether it ran the job, then by its disk budget. The name breaks ties."""
-        return link.host in files.hosts, link.budget_bytes, link.host
-
-    return max(usable, key=fitness).host
-
-
-async def _ask(links: HostLinks, name: str, order: Order) -> Packed:
-    """Sends a packing order to a host. The result is pending if the host is still at work or is reconnecting."""
-    host = links.state().hosts.get(name)
-    if host is None:
-        raise _NotFromHost(name, f"host {name}, which had them, has left the cluster", FILES_GONE)
-    if host.state in ("lost", "down") or host.is_silent:
-        raise _NotFromHost(name, f"host {name}, which has them, does not answer; try again when it is back", HOST_AWAY)
-    if link := links.of(name):
-        try:
-            with contextlib.suppress(Unreachable):
-                return (await link.call(order, POLL_S)).packed or _PENDING
-        except BadBlob as error:
-            if error.code == FILES_GONE:
-                raise _NotFromHost(name, str(error), FILES_GONE) from error
-            raise
-    await links.wait_for_hosts()  # The host connects again in a moment, or else is noticed to be silent.
-    return _PENDING

@@ -36,5 +36,5 @@ async def forecasts(api: Api, specs: tuple[JobSpec, ...]) -> list[ReuseForecast]
     ):
         raise Problem(wrong.code, wrong.message)
     return await forecasts_of(
-        api.state, api.services.comparer, graph.specs, api.caller.name if api.caller.proven else ""
+        api.state, api.services.blobs, api.services.comparer, graph.specs, api.caller.name if api.caller.proven else ""
     )

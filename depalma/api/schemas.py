@@ -67,6 +67,7 @@ class Lines(Struct, frozen=True):
 class Explanation(Struct, frozen=True):
     lines: list[str]
     deadlock: str = ""  #: why the job cannot start while the tasks that have submitted it wait; empty if it can
+    reuse: list[str] = []  #: those of the lines that say which tasks are reused, and why the others are not
 
 
 class WorkersToEnd(Struct, frozen=True, forbid_unknown_fields=True):

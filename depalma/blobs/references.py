@@ -86,7 +86,8 @@ class ReferencedBlobs:
 
         Using a data set does not make it one's own, so such a reference names the data set.
         """
-        used = {data.tree.digest: (data.name, data.user) for data in spec.data if data.tree and not data.hub}
+        data_sets = (*spec.data, spec.each_file.data) if spec.each_file and spec.each_file.data else spec.data
+        used = {data.tree.digest: (data.name, data.user) for data in data_sets if data.tree and not data.hub}
         if used:
             for digest in used.keys() & digests:
                 self.note_owner([digest], owner._replace(data_set=used[digest]))

@@ -205,8 +205,10 @@ def _command_job(argv: Sequence[str], options: dict[str, Any], *, is_line: bool 
         raise bad_option("literal_braces", literal_braces, "true or false")
     rows = None if given is None else _rows(given)
     firsts = None if rows is None else [row[0] for row in rows]
-    job = specs.command_job(argv, cwd=cwd, indices=array, arguments=firsts, options=options, is_line=is_line)
+    job = specs.command_job(argv, cwd=cwd, indices=array, arguments=firsts, options=options, is_line=is_line, rows=rows)
     if not rows and not job.spec.open:
+        if literal_braces:  # The job may get its arguments later, from files or from the job that it follows.
+            return msgspec.structs.replace(job, spec=msgspec.structs.replace(job.spec, columns=ONE_VALUE))
         return job
     rows = rows or []
     columns = Columns(count=len(rows[0]) if rows else 1, literal_braces=bool(literal_braces))
@@ -326,16 +328,22 @@ def resolved(prepared_jobs: Mapping[str, tuple[PreparedJob, list[_Named]]]) -> d
                 raise GraphError(f"{where}: there is no {other.job!r} in the graph; allowed: {', '.join(positions)}")
             after.append(Dependency(positions[job], other.when, other.each, other.files, task=task))
         spec = msgspec.structs.replace(
-            prepared.spec, after=(*(_in_graph(one, positions) for one in prepared.spec.after), *after)
+            prepared.spec, after=(*(_in_graph(name, one, positions) for one in prepared.spec.after), *after)
         )
         jobs[name] = msgspec.structs.replace(prepared, spec=spec)
     return jobs
 
 
-def _in_graph(one: Dependency, positions: Mapping[str, int]) -> Dependency:
+def _in_graph(step: str, one: Dependency, positions: Mapping[str, int]) -> Dependency:
     """Resolves the name in `checkpoint: ckpt=job:NAME` to a job of the graph, which takes precedence over an earlier
-    job of that name.
+    job of that name. The name in `each_file` must be of the graph, like those of inputs. Errors: GraphError.
     """
+    if isinstance(one, NamedDependency) and one.gives_tasks:
+        if normalised(one.name) not in positions:
+            raise GraphError(
+                f"{step}: each_file: there is no {one.name!r} in the graph; allowed: {', '.join(positions)}"
+            )
+        return Dependency(positions[normalised(one.name)], gives_tasks=True)
     if isinstance(one, NamedDependency) and one.checkpoint:
         name, task = _job_and_task(normalised(one.name), positions)
         if name in positions:

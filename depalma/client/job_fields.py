@@ -21,7 +21,7 @@ from depalma.client.login import login_name
 from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
 from depalma.model.function_names import check_module_names
 from depalma.model.job_names import is_job_name
-from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, Dependency, Parent
+from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, DataVersion, Dependency, EachFile, Parent
 from depalma.model.mail import checked_types, recipients_of
 from depalma.model.nesting import AGENT_SOCKET, JOB_USER, own_attempt
 from depalma.model.quantities import Ambiguous, SizeRange, parse_size, parse_size_range
@@ -97,6 +97,9 @@ def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
     if "checkpoint" in values:
         values["checkpoint"], origin = values["checkpoint"]
         after += filter(None, [origin])
+    if "each_file" in values:
+        values["each_file"], giver = values["each_file"]
+        after += filter(None, [giver])
     if after:
         fields["after"] = tuple(after)
     return {OPTIONS[name].field: value for name, value in values.items()} | fields
@@ -228,6 +231,15 @@ def _checkpoint(name: str, given: Any) -> tuple[str, Dependency | None]:
     return posixpath.normpath(directory.replace(os.sep, "/")), origin
 
 
+def _each_file(name: str, given: Any) -> tuple[EachFile, Dependency | None]:
+    """Reads `job:42/GLOB` or `data:NAME/GLOB` as what the tasks get, and the job that has to end first."""
+    match = re.fullmatch(r"(job|data):([^/]+)/(.+)", given) if isinstance(given, str) else None
+    giver = _on_job(match[2], gives_tasks=True) if match and match[1] == "job" else None
+    if match is None or (match[1] == "job" and giver is None):
+        raise bad_option(name, given, "a job or a data set and a pattern, as in job:42/*.txt or data:corpus/**/*.txt")
+    return EachFile(pattern=posixpath.normpath(match[3]), data=None if giver else DataVersion(match[2])), giver
+
+
 def _mail_type(name: str, given: Any) -> tuple[str, ...]:
     """Reads the events for mail: a list, or a text with commas."""
     return _named(name, checked_types, texts(name, given))
@@ -327,6 +339,6 @@ _BY_KEYWORD: dict[str, Callable[[str, Any], Any]] = {
     "data": lambda name, given: tuple(dict.fromkeys(map(data_version, texts(name, given)))),
     "env": lambda name, given: {str(key): str(value) for key, value in _mapping(name, given).items()},
     "ports": lambda name, given: tuple(dict.fromkeys(texts(name, given))),
-    "preload": _preload, "readers": user_names,
+    "preload": _preload, "readers": user_names, "each_file": _each_file,
     "terminal": lambda _, given: "detached" if given else "",
 }  # fmt: skip

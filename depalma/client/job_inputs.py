@@ -58,3 +58,14 @@ def data_version(text: str) -> DataVersion:
     name, equals, path = text.partition("=")
     path = posixpath.normpath(path.replace(os.sep, "/")) if equals else name
     return DataVersion(name, path="" if path == name else path)
+
+
+def split_own_inputs(given: Any) -> tuple[list[str], list[Any]]:
+    """Divides the `inputs` of a map into those that differ by task, such as `{}`, and the rest. Errors: ValueError.
+
+    A file whose name has braces stays a file.
+    """
+    paths, jobs = split_inputs(given)
+    with_braces = [path for path in paths if isinstance(path, str) and re.search(r"\{[^{}]*\}", path)]
+    own = [path for path in with_braces if not (os.path.exists(path) or os.path.exists(path.rpartition("=")[0]))]
+    return own, [*(path for path in paths if path not in own), *(f"{_PREFIX}{job}={place}" for job, place in jobs)]

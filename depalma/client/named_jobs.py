@@ -71,7 +71,7 @@ def spare_sources(after: Iterable[Dependency]) -> ApiCall[None]:
     """Protects the jobs whose files or checkpoint a new job takes, so that its uploads do not evict them."""
     jobs = []
     for one in after:
-        if one.files or one.checkpoint:
+        if one.files or one.checkpoint or one.gives_tasks:
             with contextlib.suppress(Rejected):  # The submission reports an unknown name.
                 jobs.append((yield from _with_id(one)).job if isinstance(one, NamedDependency) else one.job)
     yield from storage_routes.spare([job for job in jobs if job > 0])

@@ -149,6 +149,9 @@ class JobOptions(ChangeOptions, total=False):
     """Names of data sets, which tasks find as read-only directories; `NAME=PATH` says where.
     `hf://ORG/NAME[@REVISION]` is a model of the Hugging Face Hub, and `/PATTERN` after that takes only some of its
     files. Default: none."""
+    each_file: str
+    """For a command: a task for each file that matches in the results of a job or in a data set, such as
+    `"job:split/shards/*.txt"` or `"data:corpus/**/*.txt"`. It gets only that file, at `{}`. Default: none."""
     outputs: Sequence[str]
     """Patterns of the files to keep; the cluster stores them if the task succeeds.
 

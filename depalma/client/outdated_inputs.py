@@ -76,9 +76,9 @@ def notes_on_inputs(jobs: Sequence[int]) -> ApiCall[list[str]]:
     with contextlib.suppress(DepalmaError, OSError):  # The jobs run already, so this must not fail the call.
         for job_id in jobs[:_CHECKED_JOBS]:
             directories = yield from job_reports.directories_unless_refused(job_id)
-            digest = directories["inputs_digest"] if directories else ""
-            if digest and digest not in sentences and (note := _read(digest)):
-                sentences[digest] = _sentence((yield from job_routes.job(job_id)), note)
+            for digest in (directories["inputs_digest"], directories["own_files_digest"]) if directories else ():
+                if digest and digest not in sentences and (note := _read(digest)):
+                    sentences[digest] = _sentence((yield from job_routes.job(job_id)), note)
     return list(filter(None, sentences.values()))
 
 
@@ -89,8 +89,8 @@ def _sentence(job: JobViewJson, note: _Note) -> str:
     if not changed:
         return ""
     files = ", ".join(changed[:_NAMED_FILES]) + (", …" if changed[_NAMED_FILES:] else "")
-    how = "run your program again"
-    if job["kind"] == "command":
+    how = "submit it anew" if job["kind"] == "command" else "run your program again"
+    if job["kind"] == "command" and (note.inputs or note.script):  # A copy cannot replace the files of `--input {}`.
         words = ["--like", str(job["id"]), *(word for typed in note.inputs for word in ("--input", typed))]
         how = f"depalmactl submit {shlex.join(words)}"
         if note.script:  # It is replaced together with the inputs. The command line begins with its name.

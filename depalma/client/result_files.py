@@ -27,7 +27,7 @@ from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.client.task_archives import fetch_archive
 from depalma.errors import Rejected
-from depalma.files import merging
+from depalma.files import merging, walker
 from depalma.model import Payload
 from depalma.model.arrays import MAX_LISTED_INDICES
 from depalma.model.task_parts import Part, parts_of, place_of, slurm_index, task_directories
@@ -66,6 +66,76 @@ def fetch(
     return target
 
 
+def fetch_merged(
+    job: int,
+    directory: str | os.PathLike[str] | None,
+    warn: Warn,
+    *,
+    everything: bool,
+    force: bool,
+    progress: bool | None = None,
+) -> ApiCall[tuple[Path, list[str]]]:
+    """Saves the files of a job's succeeded tasks in one directory: all of them or none. Returns it, and these tasks.
+
+    Equal files of one name count as one. Errors: FileExistsError if two tasks have different ones, even with `force`;
+    those of `save`; Rejected (no_outputs).
+    """
+    view = yield from job_routes.job(job)
+    target = Path(tempfile.mkdtemp(prefix="depalma-outputs-") if directory is None else directory).resolve()
+    workplace = merging.hidden_place_for(target, f"merged-{job}")
+    merged, of_task = workplace / "all", workplace / "next"
+    owners: dict[str, str] = {}  #: the first task with each name
+    saved: list[str] = []
+    succeeded = 0
+    shutil.rmtree(workplace, ignore_errors=True)  # A download that was killed may have left it.
+    try:
+        merged.mkdir(parents=True)
+        after: int | None = -1
+        while after is not None:
+            page = yield from job_routes.task_page(job, {"state": "succeeded", "after": after})
+            after, succeeded = job_routes.next_after(page), succeeded + len(page["tasks"])
+            for task in page["tasks"]:
+                saving = save(
+                    task, of_task, warn, checkpoint_directory=checkpoint_directory_of(view), everything=everything,
+                    attempt=None, force=False, progress=progress,
+                )  # fmt: skip
+                if (yield from saving):
+                    _add_to_merged(of_task, merged, task["id"], owners)
+                    saved.append(task["id"])
+        if not saved:
+            yield from job_reports.check_reader(job)
+            raise Rejected(f"no task of job {job} has succeeded with output files ({view['state']})", code="no_outputs")
+        _move_to_user(merged, target, force=force)
+    finally:
+        shutil.rmtree(workplace, ignore_errors=True)
+    if others := view["tasks"]["total"] - succeeded:
+        warn(f"{others:,} of the {view['tasks']['total']:,} tasks of job {job} have not succeeded, and are left out")
+    return target, saved
+
+
+def _add_to_merged(files: Path, merged: Path, task: str, owners: dict[str, str]) -> None:
+    """Moves the files of a task to those of the earlier ones. Errors: FileExistsError, OSError."""
+    for path in merging.conflicts(files, merged):
+        name = path.relative_to(merged).as_posix()
+        raise FileExistsError(
+            f"tasks {owners[name]} and {task} both have {name!r}, so nothing was merged; "
+            "let each task name its files after its argument, as with {/.}, or fetch them without merging"
+        )
+    for found in walker.walk(str(files)):
+        owners.setdefault(found.name, task)
+    merging.merge(files, merged)
+
+
+def _move_to_user(fetched: Path, target: Path, *, force: bool) -> None:
+    """Moves fetched files into the user's directory. Errors: FileExistsError before anything has moved; OSError."""
+    in_the_way = None if force else next(merging.conflicts(fetched, target), None)
+    if in_the_way is not None:
+        raise FileExistsError(
+            f"{in_the_way} exists and differs from the task's; replace it with --force, or name a new directory"
+        )
+    merging.replace_files(fetched, target)
+
+
 def checkpoint_directory_of(job: JobViewJson) -> str:
     """Returns the directory that a job has named with `--checkpoint`; empty if the job has no checkpoints."""
     return (job["asked"] or {}).get("checkpoint", "")
@@ -81,7 +151,7 @@ def with_directories(
 ) -> Iterator[tuple[TaskViewJson, Path]]:
     """Pairs the views of one task, or of all tasks of a job, with the directories for their files.
 
-    A task that `is_alone` gets `top`. Otherwise each gets a subdirectory, named by its index in the array or job.
+    A task that `is_alone` gets `top`. Otherwise each gets a subdirectory, named by its argument or its index.
     """
     # An array that lists its indices has at most MAX_LISTED_INDICES tasks. Other jobs may be too large for memory.
     first_tasks = list(islice(tasks, MAX_LISTED_INDICES))
@@ -92,7 +162,7 @@ def with_directories(
         indices = ()  # A Slurm array: its tags give the indices, also for the tasks after `first_tasks`.
     directory_of = task_directories(numbers, indices, tags)
     for task in chain(first_tasks, tasks):
-        yield task, top if is_alone else top / directory_of(task["index"])
+        yield task, top if is_alone else top / (task["files_name"] or directory_of(task["index"]))
 
 
 def helping_ranks(members: Sequence[tuple[TaskViewJson, Path]]) -> set[str]:
@@ -159,12 +229,7 @@ def save(
             yield from host_files.fetch_live(task["id"], number, fetched, warn, everything=everything)
         ):
             return False
-        in_the_way = None if force else next(merging.conflicts(fetched, target), None)
-        if in_the_way is not None:
-            raise FileExistsError(
-                f"{in_the_way} exists and differs from the task's; replace it with --force, or name a new directory"
-            )
-        merging.replace_files(fetched, target)
+        _move_to_user(fetched, target, force=force)
     finally:
         shutil.rmtree(workplace, ignore_errors=True)
     if Part.CHECKPOINT in parts and (checkpoint := task["checkpoint"]):

@@ -7,23 +7,28 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
-from typing import IO, Any, Protocol, TypeVar
+from typing import IO, TYPE_CHECKING, Any, Protocol, TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from depalma.client import functions, setup_method, submit_directory
 from depalma.client.api_call import ApiCall
 from depalma.client.functions import Function
 from depalma.client.job_fields import bad_option, listed, new_job_fields, path_text
-from depalma.client.job_inputs import split_inputs
+from depalma.client.job_inputs import split_inputs, split_own_inputs
 from depalma.client.options import FunctionOptions as FunctionOptions
 from depalma.client.options import JobOptions as JobOptions
 from depalma.files import whole_files
 from depalma.model import JobSpec, hash_seeds
 from depalma.model.function_names import name_of
 from depalma.model.job_names import default_name
+from depalma.model.jobs import EachFile
 from depalma.shipping import log_levels
 from depalma.shipping.pickling import FutureArgument, Nested, Packed
+
+if TYPE_CHECKING:
+    from depalma.client.own_files import PackedFiles
 
 T = TypeVar("T")
 #: What replaces `{}` in the command of one task.
@@ -199,6 +204,7 @@ class PreparedJob(Struct, frozen=True):
     project_options: dict[str, Any] = {}  #: for `ClientProjects.attach`
     attached: AttachedProject | None = None  #: set by that method
     was_cwd_relative: bool = False  #: as the caller gave it; in the spec it is absolute
+    own_files: PackedFiles | None = None  #: what becomes the tree of `spec.each_file`
 
     @property
     def pickles(self) -> list[bytes]:
@@ -207,8 +213,9 @@ class PreparedJob(Struct, frozen=True):
 
     @property
     def count(self) -> int | None:
-        """How many tasks the job has; None if more may be added."""
-        return None if self.spec.open else self.spec.count
+        """How many tasks the job has; None if more may be added, or if files or another job may decide that."""
+        may_grow = self.spec.each_file is not None or any(one.each for one in self.spec.after)
+        return None if self.spec.open or (may_grow and self.spec.count == 1) else self.spec.count
 
 
 def command_job(
@@ -219,10 +226,12 @@ def command_job(
     arguments: Iterable[CommandArgument] | None = None,
     options: Mapping[str, Any],
     is_line: bool = False,
+    rows: Sequence[Sequence[CommandArgument]] | None = None,
 ) -> PreparedJob:
     """Returns a command job: one task an index, or one an argument (which replaces `{}`).
 
-    With `is_line`, the only word of `argv` is a line for a shell. Errors: ValueError.
+    With `is_line`, the only word of `argv` is a line for a shell. `rows` are all values of each task, if it has
+    more than its argument. Errors: ValueError.
     """
     if indices is not None and arguments is not None:
         raise bad_option("array", indices, "no array beside arguments, which say themselves how many tasks there are")
@@ -238,7 +247,26 @@ def command_job(
     items = None if arguments is None else _for_each_host(_encoded("arguments", arguments), values)
     if items is not None:
         values["count"] = len(items)
-    return _prepared(JobSpec(kind="command", **values), b"", items, {**options, "cwd": cwd})
+    own, shared = split_own_inputs(options.get("inputs")) if items else ([], options.get("inputs"))
+    job = _prepared(JobSpec(kind="command", **values), b"", items, {**options, "cwd": cwd, "inputs": shared})
+    if not own:
+        return job
+    texts = [tuple(_argument_text("arguments", value) for value in row) for row in rows or ()]
+    return _with_own_files(job, own, texts or [(item.decode(),) for item in items or ()])
+
+
+def _with_own_files(job: PreparedJob, entries: list[str], rows: list[tuple[str, ...]]) -> PreparedJob:
+    """Returns a job whose tasks each get the files that these inputs name with their values. Errors: ArchiveError."""
+    from depalma.client.own_files import pack_own_files, task_paths
+    from depalma.errors import ArchiveError
+
+    if job.spec.each_file is not None:
+        raise bad_option("each_file", job.spec.each_file.pattern, "no arguments beside it")
+    try:
+        spec = replace(job.spec, each_file=EachFile(paths=task_paths(entries, len(rows[0]))))
+        return replace(job, spec=spec, own_files=pack_own_files(entries, rows))
+    except ArchiveError as error:
+        raise ArchiveError(f"inputs: {error}") from error
 
 
 def rereadable(options: Mapping[str, Any]) -> dict[str, Any]:

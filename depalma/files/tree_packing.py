@@ -63,7 +63,7 @@ _CHUNK = struct.Struct("<32sI")  #: hash and size
 
 #: Package files are stored without modes and times, so that every download of them gives the same tree.
 #: The files of a job are packed by an agent from a temporary directory, so their hashes are not cached.
-Purpose = Literal["data set", "snapshot", "packages", "files of a job"]
+Purpose = Literal["data set", "snapshot", "packages", "files of a job", "own files"]
 
 
 def scan(root: Path, leaves_out: Callable[[str, bool], bool] | None = None) -> Iterator[Found]:

@@ -107,7 +107,7 @@ class UnpackedTree:
                     writer.add_hard_link(entry.path, names.unescaped(entry.same_file))
                 else:
                     # This is checked before sharing: knowing a fingerprint must not give access to another's file.
-                    data = b"" if entry.is_large else _packed_file(member, pack_at(member.chunks.start))
+                    data = b"" if entry.is_large else packed_file(member, pack_at(member.chunks.start))
                     equal = find_equal(entry)
                     if equal and writer.share_file(entry.path, entry.attributes, sparse.end_of(entry.extents), equal):
                         continue
@@ -183,7 +183,7 @@ class UnpackedTree:
         return large
 
 
-def _packed_file(member: Member, pack: bytes) -> bytes:
+def packed_file(member: Member, pack: bytes) -> bytes:
     """Returns the contents of a small file from its pack, after checking them against its fingerprint."""
     data = pack[member.offset : member.offset + member.entry.size_bytes]
     if fingerprint_of([chunk_hash(data)]) != member.entry.fingerprint:

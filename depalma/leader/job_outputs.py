@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from depalma import items
+from depalma.blob_files.errors import BadBlob, UnknownBlob
+from depalma.blobs.service import BlobService
+from depalma.event_loop import Slices
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.blob_protocol import LeftBy
+from depalma.model.each_file import files_name
 from depalma.model.protocol import JobOutput
 from depalma.model.task_parts import Part, is_array, parts_of, place_of, task_directories
 from depalma.state.jobs import Job
@@ -21,6 +26,8 @@ from depalma.state.queue.gangs import checkpoint_owner
 #: The outputs of so many tasks can be listed without a pause, and fit into one frame.
 MAX_SOURCE_TASKS = 10_000
 NO_FILES = "keeps no output files, has left none in a scratch directory, and has no checkpoint"
+#: The directories that tasks have by their arguments, by index. The other tasks have those of their numbers.
+Names = Mapping[int, str]
 
 
 class StoredPart(NamedTuple):
@@ -44,22 +51,45 @@ class JobFiles(Struct):
         return bool(self.stored or self.needed_hosts)
 
 
-def files_of(job: Job, task: int | None = None, *, everything: bool = True) -> JobFiles:
+def files_of(job: Job, task: int | None = None, *, everything: bool = True, names: Names | None = None) -> JobFiles:
     """Returns where the files of one ended task are, or those of all tasks of a job with at most `MAX_SOURCE_TASKS`.
 
     Without `everything`, named outputs are returned alone if there are any, without checkpoints and left files.
+    The directories of a whole job are right only with its `names`; `named_files_of` reads them.
     """
     files = JobFiles()
     if task is not None or _is_single(job):
         _add_task(files, job, job.first if task is None else task, ".", everything=everything)
     else:
-        directory_of = _directories_of(job)
+        directory_of = _directories_of(job, names)
         for index in range(job.first, job.first + job.total):
             _add_task(files, job, index, directory_of(index), everything=everything)
     outputs = [stored for stored in files.stored if stored.part is Part.OUTPUTS]
     if outputs and not everything:  # If any task has named outputs, only outputs count, for all tasks.
         return replace(files, stored=outputs, left={}, needed_hosts=set())
     return files
+
+
+async def named_files_of(blobs: BlobService, job: Job, task: int | None = None, *, everything: bool = True) -> JobFiles:
+    """Returns `files_of` with the directories that users see. Errors: UnknownBlob, BadBlob, OSError."""
+    names = await names_of(blobs, job) if task is None else None
+    return files_of(job, task, everything=everything, names=names)
+
+
+async def names_of(blobs: BlobService, job: Job, tasks: Iterable[int] | None = None) -> Names:
+    """Returns the directories of these tasks, or of all, if the job has a task for each file.
+
+    Errors: UnknownBlob, BadBlob, OSError.
+    """
+    spec, packed, names, slices = job.spec, job.spec.arguments, {}, Slices()
+    if spec.each_file is None or packed is None or job.removed:
+        return {}
+    for index in range(job.first, job.first + job.total) if tasks is None else filter(job.has, tasks):
+        position = index - job.first
+        argument = await blobs.item(packed.digest, position) if packed.digest else items.read(packed.inline, position)
+        names[index] = files_name(spec, argument)
+        await slices.pause_if_due()
+    return names
 
 
 def has_too_many_tasks(job: Job, task: int | None) -> bool:
@@ -80,8 +110,10 @@ def _is_single(job: Job) -> bool:
     return job.total == 1 and not is_array(job.spec)
 
 
-def _directories_of(job: Job) -> Callable[[int], str]:
+def _directories_of(job: Job, names: Names | None) -> Callable[[int], str]:
     """Returns a function that gives, for a task's index, the name of the subdirectory for that task's files."""
+    if names:
+        return names.__getitem__
     return task_directories(range(job.first, job.first + job.total), job.spec.indices, job.spec.tags)
 
 
@@ -124,19 +156,38 @@ def job_outputs_for(jobs: Mapping[int, Job], spec: JobSpec) -> tuple[JobOutput, 
 
     These never change, so a host gets them once, with the job's template.
     """
-    return _outputs_for(jobs, spec, [one for one in spec.after if one.files and not one.takes_some_files])
+    return _outputs_for(jobs, spec, [one for one in spec.after if one.files and not _goes_with_attempt(jobs, one)], {})
 
 
-def attempt_outputs_for(jobs: Mapping[int, Job], spec: JobSpec, task: int) -> tuple[JobOutput, ...]:
-    """Returns the files of other jobs that are sent with each attempt, and not with the job's template.
+async def attempt_outputs_for(
+    blobs: BlobService, jobs: Mapping[int, Job], spec: JobSpec, task: int
+) -> tuple[JobOutput, ...]:
+    """Returns the files of other jobs that are sent with each attempt, and not with the job's template."""
+    wanted = [replace(one, task=task) if one.each else one for one in spec.after if _goes_with_attempt(jobs, one)]
+    names: dict[Dependency, Names] = {}
+    for one in wanted:
+        if (source := jobs.get(one.job)) and not has_too_many_tasks(source, one.task):
+            try:
+                names[one] = await names_of(blobs, source, None if one.task is None else [one.task])
+            except (UnknownBlob, BadBlob, OSError) as error:
+                return (JobOutput(one.job, problem=f"the arguments that name them cannot be read: {error}"),)
+    return _outputs_for(jobs, spec, wanted, names)
 
-    These depend on the task, or change when the other job is retried.
-    """
-    wanted = (one for one in spec.after if one.takes_some_files)
-    return _outputs_for(jobs, spec, [replace(one, task=task) if one.each else one for one in wanted])
+
+def has_attempt_outputs(jobs: Mapping[int, Job], spec: JobSpec) -> bool:
+    """Returns whether `attempt_outputs_for` has anything to find for the tasks of a job."""
+    return any(_goes_with_attempt(jobs, one) for one in spec.after)
 
 
-def _outputs_for(jobs: Mapping[int, Job], spec: JobSpec, dependencies: list[Dependency]) -> tuple[JobOutput, ...]:
+def _goes_with_attempt(jobs: Mapping[int, Job], one: Dependency) -> bool:
+    """Returns whether files depend on the task, change with a retry of their job, or need a blob for their names."""
+    source = jobs.get(one.job)
+    return one.takes_some_files or bool(one.files and source and source.spec.each_file)
+
+
+def _outputs_for(
+    jobs: Mapping[int, Job], spec: JobSpec, dependencies: list[Dependency], names: Mapping[Dependency, Names]
+) -> tuple[JobOutput, ...]:
     """Returns the files that these dependencies take, or a single entry whose `problem` says why they cannot be had."""
     outputs: list[JobOutput] = []
     tasks = 0
@@ -149,24 +200,24 @@ def _outputs_for(jobs: Mapping[int, Job], spec: JobSpec, dependencies: list[Depe
         tasks += source.total if dependency.task is None else 1
         if tasks > MAX_SOURCE_TASKS:
             return (JobOutput(source.id, problem=f"a job can take the files of at most {MAX_SOURCE_TASKS:,} tasks"),)
-        outputs += _taken_from(source, dependency, only_stored=spec.reuse or source.spec.reuse)
+        outputs += _taken_from(source, dependency, names.get(dependency), only_stored=spec.reuse or source.spec.reuse)
     return tuple(outputs)
 
 
-def _taken_from(source: Job, dependency: Dependency, *, only_stored: bool) -> Iterator[JobOutput]:
+def _taken_from(source: Job, dependency: Dependency, names: Names | None, *, only_stored: bool) -> Iterator[JobOutput]:
     """Yields what an agent has to fetch for one dependency: each stored archive, and the left files of each host.
 
     An entry with a `problem` comes first if the source is being retried, or lacks files that it must have.
     """
     task, target = dependency.task, dependency.files
     if dependency.each and task is not None and not _is_single(source):
-        target = _below(target, _directories_of(source)(task))
+        target = _below(target, _directories_of(source, names)(task))
     # Two steps of a project find these files at the same place in it, in whichever subdirectory each has started.
     is_one_task = task is not None or _is_single(source)
     at_top = target == "." and is_one_task and bool(source.spec.project and source.spec.project.source)
     taken = JobOutput(source.id, directory=target, at_top=at_top, task=task)
 
-    files, end = files_of(source, task), end_of(source, task)
+    files, end = files_of(source, task, names=names), end_of(source, task)
     if only_stored:  # Left files cannot be compared, and a task that is reused has none.
         files = replace(files, left={}, needed_hosts=set())
     if not end and dependency.when != "ok":

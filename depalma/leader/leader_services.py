@@ -20,6 +20,7 @@ from depalma.leader.checkpoints import note_resumed_versions
 from depalma.leader.code_lag import LaggingHosts
 from depalma.leader.context import LeaderContext
 from depalma.leader.dispatch_loop import DispatchLoop
+from depalma.leader.file_tasks import FileTasks
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.host_reconciler import HostReconciler
 from depalma.leader.idle_jobs import IdleJobs
@@ -70,6 +71,7 @@ class LeaderServices:
         self._job_retention = JobRetention(context)
         self.reuse = ReuseService(context)
         self._webhook_deliveries = WebhookDeliveries(context, self._ended)
+        self._file_tasks = FileTasks(context, self._ended)
         self._tasks: list[asyncio.Task[None]] = []
         self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
         self._requeued_tasks: dict[int, object] = {}  #: likewise its `requeuing`
@@ -105,6 +107,8 @@ class LeaderServices:
         for task in self._tasks:
             task.add_done_callback(self._ended)
         self._webhook_deliveries.begin()
+        for job in self._context.state.jobs.values():
+            self._file_tasks.changed(job)
         self._dispatch_loop.wake()
 
     def end(self) -> None:
@@ -113,6 +117,7 @@ class LeaderServices:
             task.cancel()
         self._tasks = []
         self._webhook_deliveries.end()
+        self._file_tasks.end()
         self.sessions.close_all()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
@@ -165,6 +170,8 @@ class LeaderServices:
                 self.sessions.orders.kill_cancelled_tasks(job, self.sessions.by_host)
             if job is not None and not job.cancelled:
                 self._killed.discard(job_id)  # its end and its retry may have come in one batch
+            if job is not None and self._tasks:
+                self._file_tasks.changed(job)
             if job is not None and job.running:
                 self._kill_requeued(job)
                 self.sessions.orders.send_changes(job, self.sessions.by_host)

@@ -15,7 +15,7 @@ from depalma.blobs.service import BadBlob, NoMajority, UnknownBlob
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
-from depalma.leader.job_outputs import attempt_outputs_for, job_outputs_for
+from depalma.leader.job_outputs import attempt_outputs_for, has_attempt_outputs, job_outputs_for
 from depalma.leader.kept_workers import note_private_workers
 from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
 from depalma.leader.task_blobs import blobs_named
@@ -107,6 +107,8 @@ class TaskMessages:
         arguments, position = job.argument_of(task)
         sources = self._sources(ref)
         if (arguments and arguments.digest) or of_function is None or len(sources) > _FEW_SOURCES:
+            return False
+        if job.spec.after and has_attempt_outputs(self._context.state.jobs, job.spec):
             return False
         assignment = _bare(self._context.state, job, ref, attempt)
         if job.spec.kind == "function":
@@ -265,6 +267,9 @@ class TaskMessages:
         if job is None or attempt is None:
             return None
         bare = _bare(self._context.state, job, ref, attempt)
+        if job.spec.after:
+            outputs = await attempt_outputs_for(self._context.blobs, self._context.state.jobs, job.spec, task)
+            bare = replace(bare, job_outputs=outputs)
         payload, position = job.argument_of(task)
         if job.spec.kind == "function":
             function = job.spec.function_pickle
@@ -345,7 +350,6 @@ def _bare(state: ClusterState, job: Job, ref: AttemptRef, attempt: Attempt) -> A
         gang=gang,
         alternative=attempt.alternative,
         worker=attempt.worker,
-        job_outputs=attempt_outputs_for(state.jobs, job.spec, ref[1]) if job.spec.after else (),
         returned_attempts=sum(past.state == "returned" for past in history.attempts) if history else 0,
         checkpoint_values=handed_on((), history.values) if history else (),
     )

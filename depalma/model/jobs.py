@@ -66,6 +66,8 @@ class Dependency(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unkno
     checkpoint_task: int | None = None  #: whose checkpoint they all get; None = its only one, or that of equal index
     task: int | None = None  #: only this task is waited for, and only its files are taken
     job_name: str = ""  #: the name by which the user gave that job as an input; empty = by its id
+    #: the waiting job gets a task for each of that job's files that match, or with `each` for each of its tasks
+    gives_tasks: bool = False
 
     @property
     def source(self) -> str:
@@ -111,6 +113,20 @@ class DataVersion(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields
     def repository(self) -> Repository:
         """The repository of a pinned address. Errors: ValueError."""
         return repository_of(self.name, self.pattern)
+
+
+class EachFile(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
+    """How each task of a job gets files of its own: its argument names paths in a stored tree (each_file.py).
+
+    A job without `arguments` gets them later: the files that match `pattern`, in `data` or in the results of the job
+    that `gives_tasks`. Without a pattern, they are that job's arguments.
+    """
+
+    paths: tuple[str, ...] = ("{}",)  #: what a task gets of the tree, with the replacement strings of a map
+    tree: Payload | None = None
+    pattern: str = ""
+    data: DataVersion | None = None
+    packed_from: str = ""  #: set by the leader: a hash of the stored outputs of which `tree` was made
 
 
 class Alternative(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):
@@ -399,6 +415,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     readers: Annotated[tuple[str, ...], Option("--readers USER[,…]", "texts", "other", label="Readers",
         form="Nobody", changeable=True, copied=False, nested=False,
         help="Let these users, or `all`, read the job's command, output, results and files. '' means nobody.")] = ()
+    each_file: Annotated[EachFile | None, Option("--each-file SOURCE/GLOB", "text", "files", label="For each of",
+        not_in=_ATTENDED, scheduled=False, nested=False, help="Run a task for each file that matches in the results "
+        "of a job or in a data set: job:42/shards/*.txt, data:corpus/**/*.txt. It gets only that file, at {}.")] = None
     reuse: Annotated[bool, Option("--reuse", "switch", "files", label="Reuses results", not_in=("notebook",),
         nested=False, help="Do not run a task whose command, code and inputs equal those of an earlier one with "
         "this option: take its result.")] = False
@@ -445,6 +464,8 @@ def has_staged_files(spec: JobSpec) -> bool:
     """Returns whether the scratch directory of each task is prepared for it, instead of being empty."""
     if spec.inputs is not None or spec.checkpoint or spec.data or takes_job_outputs(spec):
         return True
+    if spec.each_file is not None and spec.each_file.paths:
+        return True
     # Function calls without outputs share their worker's copy of the project's source, so that they stay fast.
     has_project_files = spec.project is not None and spec.project.source is not None
     return has_project_files and (spec.kind == "command" or bool(spec.outputs))
@@ -470,10 +491,14 @@ def merged_dependencies(after: list[Dependency]) -> tuple[Dependency, ...]:
 
     An input implies that its job has to succeed, unless the user has stated another condition for that job.
     """
+    givers = {(one.job, one.each, one.task): one for one in after if one.gives_tasks}
+    after = [replace(one, gives_tasks=False) for one in after if one != Dependency(one.job, gives_tasks=True)]
     stated = {(one.job, one.each): one for one in after if not (one.files or one.checkpoint) and one.task is None}
     after = [_on_stated_condition(one, stated) if one.files else one for one in after]
     absorbed = {stated.get((one.job, one.each)) for one in after if one.files and one.task is None}
-    return _with_checkpoint_joined([one for one in after if one not in absorbed])
+    merged = _with_checkpoint_joined([one for one in after if one not in absorbed])
+    marked = [replace(one, gives_tasks=bool(givers.pop((one.job, one.each, one.task), None))) for one in merged]
+    return (*marked, *givers.values())
 
 
 def _on_stated_condition(taken: Dependency, stated: dict[tuple[int, bool], Dependency]) -> Dependency:
@@ -500,8 +525,8 @@ def _with_checkpoint_joined(after: list[Dependency]) -> tuple[Dependency, ...]:
 
 
 def trees_of(spec: JobSpec) -> list[Payload]:
-    """Returns the stored directories that a host needs for a job: its data sets, and the source of its project."""
-    trees = [data.tree for data in spec.data if data.tree is not None]
+    """Returns the stored directories that a host needs for a job: data sets, its tasks' own files, its project."""
+    trees = [one.tree for one in (*spec.data, spec.each_file) if one is not None and one.tree is not None]
     if spec.project is not None and spec.project.source is not None:
         trees.append(spec.project.source)
     return trees

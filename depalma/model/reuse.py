@@ -24,7 +24,7 @@ NOT_COMPARED = frozenset((
 #: These count by what they bring to each task, which leader/reuse/given.py finds out.
 COMPARED_BY_CONTENTS = frozenset((
     "env", "code_index", "inputs", "data", "project", "image", "attachments", "after", "sources", "arguments",
-    "count", "first_index", "indices", "is_array",
+    "count", "first_index", "indices", "is_array", "each_file",
 ))  # fmt: skip
 
 

@@ -43,5 +43,7 @@ def source_jobs(groups: Iterable[SourceGroup]) -> set[int]:
 
 def jobs_read_by(spec: JobSpec) -> set[int]:
     """Returns the jobs whose results a job gets. Its user must be allowed to read them, and they are kept for it."""
-    with_files = {one.job for one in spec.after if (one.files or one.checkpoint) and one.job > 0}
+    with_files = {one.job for one in spec.after if (one.files or one.checkpoint or one.gives_tasks) and one.job > 0}
+    if spec.each_file is not None and spec.arguments is None:  # Its tasks have yet to be paired with theirs.
+        with_files.update(one.job for one in spec.after if one.each and one.job > 0)
     return source_jobs(spec.sources) | with_files

@@ -41,7 +41,7 @@ def place_of(part: Part, checkpoint_directory: str) -> str:
 
 def is_array(spec: JobSpec) -> bool:
     """Returns whether a job is an array or a map of commands, where even a single task has its own directory."""
-    is_map = spec.kind == "command" and spec.arguments is not None
+    is_map = spec.kind == "command" and (spec.arguments is not None or spec.each_file is not None)
     has_indices = spec.is_array or spec.first_index > 0 or bool(spec.indices)
     return is_map or has_indices or any(tag.startswith(ARRAY_TAG) for tag in spec.tags)
 

@@ -141,6 +141,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     is_cancelled: bool = False  #: as a whole, although tasks of it may still be on hosts
     starts_at: float | None = None  #: the time that it waits for, if that is why it waits
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its user lets read it
+    awaits_tasks: bool = False  #: it is to have a task for each of some files, and one task stands for them all so far
     #: What the caller can do now; only of a job that is shown or found, not waited for: read, retry, hold, release,
     #: suspend, resume, cancel, set, raise_priority, again, again_task, readers, keep, remove.
     actions: tuple[str, ...] = ()
@@ -218,6 +219,7 @@ class TaskView(Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()  #: of its running or final attempt, such as that it is about to be ended as idle
     may_have_resumed: bool = False  #: from a checkpoint
     cause: str = ""  #: the exit code, signal, limit or exception that has ended it, in one line
+    files_name: str = ""  #: in a list of tasks: its directory among the job's files, if its argument names that
     reused_from: str = ""  #: the task that has computed its result, if it has not run itself
 
 

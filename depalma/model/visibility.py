@@ -17,7 +17,17 @@ from depalma.model.hub import HubPin
 from depalma.model.images import Image, Layer, PlatformImage
 from depalma.model.job_paths import HostCwd, OutsideImage, SlurmScript, SubmitDirectory
 from depalma.model.job_views import HostObstacle, JobUsage, Measured, Obstacle, TaskMap, Timeline, WhyWaiting
-from depalma.model.jobs import Alternative, Columns, DataVersion, Dependency, JobSpec, Parent, Payload, Project
+from depalma.model.jobs import (
+    Alternative,
+    Columns,
+    DataVersion,
+    Dependency,
+    EachFile,
+    JobSpec,
+    Parent,
+    Payload,
+    Project,
+)
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.ranking import RankedTask
 from depalma.model.restores import UnusedCheckpoint
@@ -71,16 +81,20 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
         "keep share readers reuse",
         readers="argv line shell script columns function cwd stdout stderr outputs checkpoint project data image "
-        "entrypoint preload",
+        "entrypoint preload each_file",
         owner="env function_pickle arguments inputs stdin",
         # Views show the paths of a submission to readers, in fields of their own.
         nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "
         "client calls_per_worker attachments outside_image slurm_script unset_env unreadable_stdin",
     ),
     Columns: _seen_by(readers="count names in_rows literal_braces"),
+    # Views name the data set to readers, in a text of their own.
+    EachFile: _seen_by(readers="paths pattern", owner="tree", nobody="data packed_from"),
     Attached: _seen_by(nobody="code data"),
     Alternative: _seen_by(everybody="cpus memory_bytes gpus resources gpu_memory_bytes gpu_model"),
-    Dependency: _seen_by(everybody="job when each checkpoint checkpoint_task task", readers="files", nobody="job_name"),
+    Dependency: _seen_by(
+        everybody="job when each checkpoint checkpoint_task task gives_tasks", readers="files", nobody="job_name"
+    ),
     Parent: _seen_by(nobody="job task attempt fence"),
     SubmitDirectory: _seen_by(nobody="path inode changed_at hosts umask uid is_shared"),
     HostCwd: _seen_by(nobody="path is_required"),
@@ -107,7 +121,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="id name user kind state priority tags group submitted_at started_at finished_at code_index tasks "
         "exit_code reason open archived removed submitted_by never_starts progress paused_s paused_since asked uses "
         "time_left_s verdict after dependents kept_on_hosts lifetimes waits_for_storage "
-        "is_cancelled starts_at readers actions",
+        "is_cancelled starts_at readers awaits_tasks actions",
         readers="command command_line failure cause advice checkpoint warnings warned_tasks",
     ),
     Asked: _seen_by(
@@ -139,7 +153,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         everybody="id job index state attempt host exit_code signal started_at finished_at code_index code_digest "
         "reason attempts error_code gpus gpu_share alternative cpu_s peak_memory_bytes disk_bytes outage memory_bytes "
         "progress array_index gpu_models gpu_use gpu_busy_s peak_gpu_memory_bytes reused_from",
-        readers="error outputs failure folder left_files checkpoint warnings may_have_resumed cause",
+        readers="error outputs failure folder left_files checkpoint warnings may_have_resumed cause files_name",
     ),
     RankedTask: _seen_by(
         everybody="job name archived task index array_index state host attempt started_at finished_at progress",

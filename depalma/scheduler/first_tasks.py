@@ -13,6 +13,7 @@ from heapq import heappop, heapreplace
 from itertools import islice
 
 from depalma.model import JobSpec, Report
+from depalma.model.each_file import lacks_tasks
 from depalma.model.environments import environment_key
 from depalma.model.sources import SourceGroup
 from depalma.scheduler.data_locality import LEAST_BYTES, data_of, hosts_with_workers
@@ -53,7 +54,7 @@ class FirstTasks:
             return []
         if isinstance(command, SubmitJob):
             spec = command.spec
-            if spec.hold or spec.after or spec.sources or spec.start_at > command.at:
+            if spec.hold or spec.after or spec.sources or spec.start_at > command.at or lacks_tasks(spec):
                 return []
             job_id, first, count, running = state.next_job, spec.first_index, spec.count, 0
             environment = environment_key(spec, authenticated=authenticated)

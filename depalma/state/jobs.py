@@ -18,9 +18,10 @@ from msgspec.structs import replace
 
 from depalma.model import AttemptRef, Dependency, JobSpec, Payload, Report, TaskCounts, TaskState
 from depalma.model.cards import recorded_use
+from depalma.model.each_file import lacks_tasks
 from depalma.model.environments import environment_key
 from depalma.model.job_changes import spec_of_attempt
-from depalma.model.jobs import Alternative, spec_as
+from depalma.model.jobs import Alternative, EachFile, spec_as
 from depalma.model.output_tail import OutputTail
 from depalma.model.storage_holds import StorageHold
 from depalma.model.task_parts import slurm_index
@@ -238,9 +239,25 @@ class Job:
         return bool(self.unmet) and not all(each.each for each in self.unmet)
 
     @property
+    def awaits_tasks(self) -> bool:
+        """Returns whether the job's tasks have yet to be found. Until then its first task stands for all of them.
+
+        So it is cancelled, fails and is retried like any job.
+        """
+        return lacks_tasks(self.spec) and self.states[0] not in FINAL_CODES
+
+    @property
+    def seeks_files(self) -> bool:
+        """Returns whether the job waits for nothing but the leader's search for the files that match its pattern."""
+        own = self.spec.each_file
+        if own is None or not own.pattern or not self.awaits_tasks:
+            return False
+        return not (self.held or self.suspension or self.asleep or self.waits_for_jobs)
+
+    @property
     def waits(self) -> bool:
-        """Returns whether the whole job waits, for its start time or for other jobs."""
-        return self.asleep or self.waits_for_jobs
+        """Returns whether the whole job waits: for its start time, for other jobs, or for its tasks to be found."""
+        return self.asleep or self.waits_for_jobs or self.awaits_tasks
 
     @property
     def cancelled_for(self) -> int | None:
@@ -261,7 +278,9 @@ class Job:
             return False
         if limit and len(self.running) + (self.request.gang or 1) > limit:
             return False
-        return not (self.asleep or (self.unmet and self.waits_for_jobs) or (self.keys is not None and self.awaits_keys))
+        if self.asleep or (self.unmet and self.waits_for_jobs) or lacks_tasks(self.spec):
+            return False
+        return self.keys is None or not self.awaits_keys
 
     @property
     def awaits_keys(self) -> bool:
@@ -688,6 +707,21 @@ class Job:
         self.states.extend(bytes(count))
         self.chunks.append((position, count, arguments))
         return self.first + position
+
+    def take_tasks(self, count: int, arguments: Payload, each_file: EachFile | None = None) -> None:
+        """Gives a job that `awaits_tasks` its tasks, as if it had been submitted with them and with `each_file`.
+
+        If each task waits for one of another job, the new ones are blocked, and the caller applies what has ended.
+        """
+        self.change_spec({"count": count, "arguments": arguments, "each_file": each_file or self.spec.each_file})
+        self.chunks = [(0, count, arguments)]
+        mask = (1 << sum(one.each for one in self.spec.after)) - 1
+        self.states.extend(bytes([BLOCKED if mask else QUEUED]) * (count - 1))
+        if mask:
+            self.masks = (self.masks or bytearray(1)) + bytes([mask]) * (count - 1)
+            self.blocked += count - 1
+            if self.cursor:
+                self.cursor = count
 
     def note_added(self, position: int, at: float) -> None:
         """Records when the tasks from `position` on were added, since their start deadline counts from then."""

@@ -78,6 +78,7 @@ _Handler = Callable[[ClusterState, Any], Outcome | Steps[Outcome]]
 _HANDLERS: Final[dict[type[LogCommand], _Handler]] = {
     commands.SubmitJob: submissions.submit_job,
     commands.AddTasks: submissions.add_tasks,
+    commands.AddFileTasks: submissions.add_file_tasks,
     commands.CloseJob: submissions.close_job,
     commands.CancelJobs: submissions.cancel_jobs,
     commands.RemoveJobs: job_removal.remove_jobs,

@@ -71,6 +71,7 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("blocked", "held"): "HoldJobs",
     ("blocked", "queued"): "what it waited for ended as it asked for; PassTime: its time has come",
     ("blocked", "cancelled"): _CANCELLED_WAITING,
+    ("blocked", "failed"): "AddFileTasks: no file was found for the job",
     ("queued", "held"): "HoldJobs",
     ("queued", "blocked"): "FinishTasks: a task with the same sources has missed a result",
     ("queued", "assigned"): "AssignTasks",

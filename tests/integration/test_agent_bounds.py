@@ -6,6 +6,8 @@ import os
 import sys
 from pathlib import Path
 
+import pytest
+
 from depalma.agent.blobs.blob_cache import MOST_CACHED, BlobCache
 from depalma.agent.code.log_replay import CACHED_CODE_TREES
 from depalma.files.archive import pack
@@ -42,7 +44,9 @@ async def test_old_code_goes_unless_it_is_used_and_comes_back_when_needed(
     assert (await leader.report((1, 1, 1))).exit_code == 101
 
 
-async def test_small_blobs_are_limited_by_number(tmp_path: Path) -> None:
+async def test_small_blobs_are_limited_by_number(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They go a few at a time, so that the event loop never stands still for long."""
+    monkeypatch.setattr("depalma.agent.blobs.blob_cache._EVICT_FOR_S", -1)
     digests = [f"{number:064}" for number in range(MOST_CACHED + 2)]
     evicted: list[str] = []
     cache = BlobCache(tmp_path, 1 << 30, digests[0].__eq__, evicted.append)
@@ -51,6 +55,9 @@ async def test_small_blobs_are_limited_by_number(tmp_path: Path) -> None:
         os.utime(cache.directory / digest, (number, number))
         cache.note_file(digest)
 
+    cache.evict()
+    assert evicted == digests[1:2]
+    cache.evict()
     cache.evict()
 
     assert evicted == digests[1:3]

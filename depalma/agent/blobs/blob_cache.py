@@ -32,6 +32,8 @@ from depalma.model.manifests import Manifest
 
 #: Plain blobs are limited by their number, because they are too small to ever reach the budget.
 MOST_CACHED = 1_000
+#: A task may have fetched 10,000 of them. Deleting all at once would stop the event loop for longer than a lease.
+_EVICT_FOR_S = 0.05
 #: A fresh result, which may be the only copy, can exceed the budget for this long, so that it can be fetched.
 _FRESH_S = 60.0
 #: The disk space that is left free for the machine's owner unless running tasks need it; at most 5% of the disk.
@@ -142,7 +144,10 @@ class BlobCache:
         try:
             yield
         finally:
-            self._pinned -= Counter([digest])
+            # `Counter`'s own subtraction looks at all entries, and a task may pin the outputs of 10,000 others.
+            self._pinned[digest] -= 1
+            if not self._pinned[digest]:
+                del self._pinned[digest]
 
     def changes(self, *, everything: bool = False) -> dict[str, Holding | None]:
         """Returns the blobs whose state has changed since the last call, for a report to the leader.
@@ -289,11 +294,14 @@ class BlobCache:
         if len(self._entries) - len(self.chunked.sizes) > MOST_CACHED:
             counted = self._entries.keys() - self.chunked.sizes - self.notes.newest()
             counted -= self.needed_checkpoints()
-            excess = len(counted) - MOST_CACHED
+            excess, until_s = len(counted) - MOST_CACHED, time.monotonic() + _EVICT_FOR_S
             for digest in sorted(counted, key=lambda d: self._entries[d].used_at):
                 if excess <= 0:
                     return
-                excess -= self._remove(digest)
+                if self._remove(digest):
+                    excess -= 1
+                    if time.monotonic() > until_s:
+                        return  # The next call goes on.
 
     def _remove(self, digest: str, *, keeps_notes: bool = False) -> bool:
         """Deletes a blob unless it is in use, and returns whether it did. `keeps_notes`: its commit notes stay."""

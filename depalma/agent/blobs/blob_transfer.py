@@ -10,9 +10,10 @@ import logging
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import aiohttp
 import msgspec
@@ -24,22 +25,26 @@ from depalma.agent.blobs.plain_blobs import NOT_ADMITTED, BlobUnavailable, Plain
 from depalma.back_off import pauses
 from depalma.blob_files.chunked_files import Reuse, read_manifest
 from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
-from depalma.blob_files.pulling import REQUESTS_AT_ONCE, HttpBlobs
+from depalma.blob_files.pulling import REQUESTS_AT_ONCE, Holder, HttpBlobs
 from depalma.blob_files.shared_tasks import SharedTasks
 from depalma.files.chunking import manifest_of
 from depalma.model import Payload
-from depalma.model.blob_protocol import Holders, UploadState
+from depalma.model.blob_protocol import Holders, Introduction, UploadState
 from depalma.model.digests import is_chunked, is_digest
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest, chunk_hash
+from depalma.security.pinned import context_trusting
 from depalma.security.trust import Trust, verifying
 
 __all__ = ["BlobLost", "BlobTransfer", "BlobUnavailable", "NoRoomYet"]
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 1.0
 #: A host that could not be reached is not tried again for this long; the masters relay instead.
 _AVOID_S = 300.0
+#: A part of a blob is asked for again for this long, which outlasts an election.
+_READ_FOR_S = 30.0
 #: Each transfer holds some batches in memory.
 _UPLOADS_AT_ONCE, _FETCHES_AT_ONCE = 4, 8
 
@@ -195,6 +200,36 @@ class BlobTransfer:
         if self._files.sizes.get(digest, 0) >= CHUNKED_FROM_BYTES:
             log.info("blob %s was fetched from %s", digest[:12], ", ".join(sorted(fetch.senders)) or "this disk")
         return "; ".join(map(str, fetch.errors.values()))
+
+    async def read_part(self, digest: str, read: Callable[[Holder], Awaitable[T]], size_bytes: int = 0) -> T:
+        """Calls `read` with a holder of a chunked blob, to get about `size_bytes` of it without the rest.
+
+        Much comes straight from a host or a follower, as for clients. Otherwise, or if that fails, the leader sends or
+        relays it. Errors: BlobLost; BlobUnavailable if the leader fails for `_READ_FOR_S`.
+        """
+        with contextlib.suppress(UnknownBlob, BadBlob), self.cache.pinned(digest):
+            if digest in self._files.sizes:
+                return await read(self._files)
+            if size_bytes >= CHUNKED_FROM_BYTES:
+                answer = await self._blobs_at(f"{self._leader()}/v1/blobs").request("GET", f"{digest}/holder")
+                other = msgspec.json.decode(answer, type=Introduction)
+                if other.certificate:
+                    # The agent's own session has its token, which no other host may see.
+                    headers = {"Authorization": f"Bearer {other.ticket}"}
+                    async with aiohttp.ClientSession(headers=headers, auto_decompress=False) as http:
+                        return await read(HttpBlobs(http, other.url, context_trusting(other.certificate)))
+                if other.url in self._masters():
+                    return await read(self._blobs_at(f"{other.url}/v1/blobs"))
+        deadline_s, waits = time.monotonic() + _READ_FOR_S, pauses(_FIRST_PAUSE_S, _LONGEST_PAUSE_S, growth=1.5)
+        while True:
+            try:
+                return await read(self._blobs_at(f"{self._leader()}/v1/blobs"))
+            except UnknownBlob as error:
+                raise BlobLost(str(error)) from None
+            except BadBlob as error:
+                if time.monotonic() > deadline_s:
+                    raise BlobUnavailable(f"blob {digest[:12]} cannot be read: {error}") from error
+            await asyncio.sleep(next(waits))
 
     async def ask_leader(self, path: str, question: object) -> Bytes:
         """Posts JSON to a route below /v1/agent, and returns the answer. Errors: BadBlob, UnknownBlob."""

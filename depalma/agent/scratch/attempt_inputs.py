@@ -18,14 +18,17 @@ from depalma.agent.host.host_facts import printable
 from depalma.agent.hub.cache import HubVerifier
 from depalma.agent.hub.prepared_data import confusion_problem
 from depalma.agent.projects.needs import ProjectSnapshotNeed
+from depalma.agent.scratch.feature import read_argument
 from depalma.agent.scratch.fetch_faults import fault_of
 from depalma.agent.scratch.left_file_fetcher import LeftFileFetcher
 from depalma.agent.scratch.needs import StagedFilesNeed
+from depalma.agent.scratch.own_files import OwnFiles
 from depalma.agent.scratch.scratch_layout import InputFiles
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.errors import ArchiveError, DepalmaError
 from depalma.model import AttemptRef
 from depalma.model.checkpoints import INHERITED, RankFiles
+from depalma.model.each_file import own_paths
 from depalma.model.jobs import JobSpec, checkpoint_dependency, trees_of
 from depalma.model.path_claims import below, data_paths, is_within, start_of
 
@@ -56,6 +59,7 @@ class AttemptInputs:
         self._staging = staging
         self._deliver = deliver
         self._left_files = LeftFileFetcher(blobs)
+        self._own_files = OwnFiles(blobs)
         self._hub_verifier = HubVerifier()
         self.trees = HostTrees(root, blobs, self._attempts_with_tree, self._on_tree_removed)
 
@@ -106,7 +110,8 @@ class AttemptInputs:
             seeding_jobs=_seeding_jobs(spec),
         )
         await self._add_data(files, attempt)
-        with contextlib.ExitStack() as pins:
+        async with contextlib.AsyncExitStack() as stack:
+            pins = stack.enter_context(contextlib.ExitStack())
 
             async def fetched(digest: str) -> Path:
                 pins.enter_context(self._blobs.cache.pinned(digest))
@@ -119,6 +124,13 @@ class AttemptInputs:
                     with contextlib.suppress(DepalmaError) if output.is_optional else contextlib.nullcontext():
                         packed = await self._left_files.fetch(output, pins) if output.left_on else output
                         files.job_outputs.append((output, await fetched(packed.digest)))
+            if spec.each_file is not None and (tree := spec.each_file.tree) is not None:
+                with _errors_about("the task's own files", tree.digest):
+                    if attempt.argument.argument_blob:
+                        await fetched(attempt.argument.argument_blob)
+                    paths = own_paths(spec, read_argument(attempt.argument, self._blobs.cache.directory) or b"")
+                    files.own = await stack.enter_async_context(self._staging.workplace())
+                    await self._own_files.fetch(tree.digest, paths, files.own)
             with _errors_about("the input files", spec.inputs.digest if spec.inputs else ""):
                 files.inputs = await fetched(spec.inputs.digest) if spec.inputs else None
                 await asyncio.to_thread(self._staging.place_files, files, attempt.ref)

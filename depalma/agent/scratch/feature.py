@@ -31,14 +31,15 @@ class FilesFeature(Feature):
         if process.role is not Role.COMMAND or process.attempt is None:
             return process
         spec, task = with_typed_words(process.attempt.job.spec, process.argv), process.attempt.ref[1]
-        argument = self._argument_of(process.attempt.argument)
+        argument = read_argument(process.attempt.argument, self._blobs)
         text = None if argument is None else argument.decode("utf-8", "surrogateescape")
         index = spec.indices[task] if spec.indices else task
         return process._replace(argv=argv_of(spec, text, index, process.variables.get(JOB_SLOT, ""), bash_of(spec)))
 
-    def _argument_of(self, assignment: Assignment) -> bytes | None:
-        """Returns a task's argument, from its assignment or the cached blob that this names; None if it has none."""
-        if not assignment.argument_blob:
-            return assignment.argument
-        path, item = self._blobs / assignment.argument_blob, assignment.argument_item
-        return read_item(str(path), item) if item >= 0 else path.read_bytes()
+
+def read_argument(assignment: Assignment, cache: Path) -> bytes | None:
+    """Returns a task's argument, from its assignment or the cached blob that this names; None if it has none."""
+    if not assignment.argument_blob:
+        return assignment.argument
+    path, item = cache / assignment.argument_blob, assignment.argument_item
+    return read_item(str(path), item) if item >= 0 else path.read_bytes()

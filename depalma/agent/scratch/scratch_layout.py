@@ -42,6 +42,7 @@ class InputFiles(Struct, kw_only=True):
     source: Path | None = None  #: a project's snapshot, which is copied
     start_in: str = "."  #: the directory of the snapshot in which the task starts
     inputs: Path | None = None  #: an archive
+    own: Path | None = None  #: a directory with the files that the task's argument names, which is moved
     job_outputs: list[tuple[JobOutput, Path]] = []  #: each with its archive
     data_sets: dict[str, tuple[str, Path]] = {}  #: the name and the directory, by path
     from_hub: list[hub_cache.HubFiles] = []
@@ -67,6 +68,10 @@ class ScratchLayout:
         if files.source is not None:
             copy_project(str(files.source), walker.walk(str(files.source)), str(self._top))
         self._add_inputs()
+        if files.own is not None:
+            (self._spare / files.start_in).parent.mkdir(parents=True, exist_ok=True)
+            files.own.rename(self._spare / files.start_in)
+            self._merge(_Source("the task's own input", "--input PATH=NAME"))
         for output, archive in files.job_outputs:
             task_files.unpack(archive, self._spare / below("." if output.at_top else files.start_in, output.directory))
             self._remove_outdated(output)

@@ -11,12 +11,14 @@ staged/JOB.TASK.ATTEMPT.outputs the archive of its output files, until the store
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import os
 import re
 import tempfile
 import threading
-from collections.abc import Callable, Container, Iterable
+from collections.abc import AsyncIterator, Callable, Container, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -84,6 +86,15 @@ class StagingDirectory:
             self.sweep(())
             remove_recursively(self._root)
         self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
+
+    @contextlib.asynccontextmanager
+    async def workplace(self) -> AsyncIterator[Path]:
+        """Provides a temporary directory from which files can be moved into a scratch directory. Errors: OSError."""
+        place = Path(await asyncio.to_thread(tempfile.mkdtemp, prefix=".", dir=self._root))
+        try:
+            yield place
+        finally:
+            await asyncio.to_thread(remove_recursively, place)
 
     def place_files(self, files: InputFiles, ref: AttemptRef) -> None:
         """Makes the scratch directory of an attempt. Errors: ArchiveError, OSError."""

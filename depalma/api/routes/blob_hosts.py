@@ -9,7 +9,6 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from depalma.api.context import Api
-from depalma.api.job_packing import pack_left_files
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
@@ -19,7 +18,8 @@ from depalma.api.routes.task_streams import require_upgrade
 from depalma.blob_files.errors import Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.http_server import abort
-from depalma.leader.job_outputs import files_of, has_too_many_tasks
+from depalma.leader.job_outputs import has_too_many_tasks, named_files_of
+from depalma.leader.job_packing import pack_left_files
 from depalma.model.blob_protocol import (
     MAX_MESSAGE_BYTES,
     Call,
@@ -113,7 +113,7 @@ async def left_files(api: Api, request: web.Request) -> web.StreamResponse:
     reader, blobs, job = _host_of(api, request), api.services.blobs, api.state.jobs.get(wanted.job)
     if job is None or has_too_many_tasks(job, wanted.task) or job.id not in blobs.readers.jobs_read_on(reader):
         raise Problem("not_authorised", f"no task of host {reader.name} needs the files of job {wanted.job}")
-    left = files_of(job, wanted.task).left.get(wanted.host)
+    left = (await named_files_of(blobs, job, wanted.task)).left.get(wanted.host)
     if not left:
         raise Problem("output_gone", f"job {job.id} has no files on host {shown(wanted.host)}")
     return api.reply(request, await pack_left_files(blobs.hosts, wanted.host, left, reader.name))

@@ -17,7 +17,7 @@ from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_payload
 from depalma.blob_files.errors import BadBlob
-from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, files_of, has_too_many_tasks
+from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, has_too_many_tasks, named_files_of
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.amounts import counted, size_text
 from depalma.model.data_sets import DataSet, DataSetView
@@ -94,7 +94,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     wanted: JobToAdd = await api.parsed(request, _ADD_JOB)
     name = request.match_info["name"]
     await _check_can_add(api, name)
-    files = _files_to_add(api, wanted.job, wanted.task)
+    files = await _files_to_add(api, wanted.job, wanted.task)
     try:
         tree = await store_data_set(api.services.blobs, files, api.caller)
     except BadBlob as error:
@@ -107,7 +107,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     return api.reply(request, added, status=201, version=applied.version)
 
 
-def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
+async def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
     """Returns the named outputs of a job or task, or else all its files. Errors: Problem."""
     job = api.state.jobs.get(job_id)
     if job is None:
@@ -123,7 +123,7 @@ def _files_to_add(api: Api, job_id: int, task: int | None) -> JobFiles:
         raise Problem("rejected", why + advice_on_parts(job)) if end else Problem("not_finished", why)
     if has_too_many_tasks(job, task):
         raise Problem("rejected", f"a data set can have the files of at most {MAX_SOURCE_TASKS:,} tasks")
-    files = files_of(job, task, everything=False)
+    files = await named_files_of(api.services.blobs, job, task, everything=False)
     if not files:
         raise Problem("rejected", f"{source} {NO_FILES}")
     return files

@@ -167,7 +167,8 @@ async def try_spec(
     reuse = None
     if spec.reuse:
         (reuse,) = await forecasts(api, (await prepare_spec(await with_pinned_image(api, spec), services.blobs),))
-        spec = replace(spec, reuse=False, count=spec.count - reuse.reused)  # Only the others need a host.
+        # Only the others need a host. Tasks that have yet to be found keep the one that stands for them.
+        spec = replace(spec, reuse=False, count=spec.count - reuse.reused * (reuse.tasks == spec.count > 1))
     await services.barrier()
     spec = spec_as_stored(await spec_with_data_versions(api, spec), api.state)
     if wrong := jobs_after_problem(api.state, spec) or readers_problem(api.state, spec.readers):
@@ -178,7 +179,7 @@ async def try_spec(
     )
     trial = await services.compute(work)
     if reuse is not None:
-        trial = replace(trial, tasks=trial.tasks + reuse.reused, reuse=reuse)
+        trial = replace(trial, tasks=reuse.tasks or trial.tasks, reuse=reuse)
     lines = [*trial.lines, warning] if warning else [*trial.lines]
     if spec.submit_directory is not None and (statement := statement_of(spec)):
         lines.append(f"It {statement}.")
@@ -270,7 +271,8 @@ async def why(api: Api, request: web.Request) -> web.StreamResponse:
         lines.insert(1, paused)
     lines[1:1] = ending_lines(api.state, job, None, services.sessions.why_ending)
     deadlock = deadlock_of(api.state, job)
-    return api.reply(request, Explanation([*await reuse_lines(api, job), *lines], deadlock))
+    reuse = await reuse_lines(api, job)
+    return api.reply(request, Explanation([*reuse, *lines], deadlock, reuse))
 
 
 async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamResponse:

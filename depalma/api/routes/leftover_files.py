@@ -37,8 +37,11 @@ async def folders(api: Api, request: web.Request) -> web.StreamResponse:
     """Shows where the tasks of a job run, and what they have left."""
     job = find_job(api, request.match_info["job"])
     directories = await in_slices(directories_of(job))
-    if job.spec.inputs and api.caller.is_owner(job.spec.user, job.submitted_by):
-        directories = replace(directories, inputs_digest=job.spec.inputs.digest)
+    if api.caller.is_owner(job.spec.user, job.submitted_by):
+        inputs, tree = job.spec.inputs, job.spec.each_file.tree if job.spec.each_file else None
+        directories = replace(
+            directories, inputs_digest=inputs.digest if inputs else "", own_files_digest=tree.digest if tree else ""
+        )
     return api.reply(request, directories)
 
 

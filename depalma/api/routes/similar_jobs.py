@@ -41,6 +41,7 @@ from depalma.blob_files.errors import UnknownBlob
 from depalma.blobs.attached import payloads_of_spec
 from depalma.model import JobSpec
 from depalma.model.arrays import indices_of
+from depalma.model.each_file import giver_of, lacks_tasks
 from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
@@ -278,6 +279,8 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
         spec = replace(spec, private_workers=os.urandom(8).hex())
     if "count" in changes:
         spec = replace(spec, first_index=0, indices=(), is_array=False)
+    if "each_file" in changes:
+        spec = replace(spec, count=1, first_index=0, indices=(), is_array=False, arguments=None, columns=None)
     changes = changes | {"after": _dependencies(earlier, changes)}
     if "image" in changes:
         changes = image_copies.completed_changes(earlier, changes)
@@ -300,6 +303,9 @@ def _dependencies(earlier: JobSpec, changes: dict[str, Any]) -> tuple[Dependency
     inputs = [replace(one, checkpoint=False, checkpoint_task=None) for one in earlier.after if one.files]
     if any(one.files for one in new):
         inputs = []
+    inputs = [replace(one, gives_tasks=False) for one in inputs]
+    if lacks_tasks(earlier) and "each_file" not in changes and (giver := giver_of(earlier)):
+        inputs.append(replace(giver, files=""))  # The copy has to find its tasks too.
     return merged_dependencies([*inputs, *new, *([replace(origin, files="")] if origin else [])])
 
 

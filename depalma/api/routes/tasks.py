@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import heapq
 from itertools import islice
 from typing import cast
@@ -20,6 +21,7 @@ from depalma.api.routes.job_listing import MAX_PAGE, STATES
 from depalma.api.routes.jobs import find_job
 from depalma.api.schemas import Lines, TaskList
 from depalma.blobs.service import UnknownBlob
+from depalma.leader.job_outputs import Names, names_of
 from depalma.leader.task_failures import with_failures
 from depalma.model import TaskState, TaskView
 from depalma.scheduler.preemption import ending_lines
@@ -65,7 +67,16 @@ async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamRes
     found = await api.services.compute(listed(_with_outage(api, job, view) for view in views))
     version = api.state.version
     tasks = await with_failures(api.state, api.services.blobs, found[:limit])
+    if names := await _names_of(api, job, [view.index for view in tasks]):
+        tasks = [replace(view, files_name=names[view.index]) for view in tasks]
     return api.reply(request, TaskList(await api.rows(request, tasks), len(found) > limit), version=version)
+
+
+async def _names_of(api: Api, job: Job, tasks: list[int]) -> Names:
+    """Returns the directories that tasks have by their arguments. A job in the archive has no files any more."""
+    with contextlib.suppress(UnknownBlob):  # A job whose arguments are lost can still be listed.
+        return await names_of(api.services.blobs, job, tasks) if job.id in api.state.jobs else {}
+    return {}
 
 
 def _wanted_states(request: web.Request) -> set[TaskState | None]:

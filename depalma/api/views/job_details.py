@@ -22,6 +22,7 @@ from depalma.files import archive, task_files
 from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
 from depalma.model.digests import is_chunked
+from depalma.model.each_file import source_text
 from depalma.model.jobs import OPTIONS
 from depalma.model.task_parts import is_array
 from depalma.model.typed_commands import is_strict
@@ -81,8 +82,10 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     }
     used = (option for option in _LISTED_OPTIONS if option.is_used_by(spec))
     shown = replace(spec, entrypoint="none") if spec.entrypoint == "" else spec  # Clients leave out empty rows.
+    texts = {"each_file": source_text(spec)}
     fields["options"] = tuple(
-        AskedOption(one.field, one.label, str(one.kind), getattr(shown, one.field)) for one in used
+        AskedOption(one.field, one.label, str(one.kind), texts.get(one.field, getattr(shown, one.field)))
+        for one in used
     )
     return Asked(**fields, inputs_bytes=spec.inputs.size_bytes if spec.inputs else 0)
 

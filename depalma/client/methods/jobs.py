@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import logging
 import os
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, Unpack
@@ -252,16 +253,23 @@ class JobHandleMethods:
         everything: bool = False,
         attempt: int | None = None,
         force: bool = False,
+        merge: bool = False,
     ) -> ApiCall[Path]:
         """Returns a directory with the files of a task (default: the first), as `depalmactl result --output` does.
 
         A running task gives its files as they are now. That, and each file that is left out, causes a warning.
         `everything` adds the files that `outputs=` does not name, and `attempt` asks for those of an earlier attempt.
-        Only `force` replaces files in `directory`.
+        Only `force` replaces files in `directory`. `merge` puts the files of all succeeded tasks there, and refuses
+        different files of one name.
         Errors: Rejected (no_outputs, log_unavailable), ArchiveError, FileExistsError.
         """
         from depalma.client import result_files  # loads tarfile
 
+        if merge:
+            if index is not None or attempt is not None:
+                raise ValueError("merge: it takes all succeeded tasks, so give no index and no attempt")
+            merging = result_files.fetch_merged(self.id, directory, warnings.warn, everything=everything, force=force)
+            return (yield from merging)[0]
         if index is None:
             index, _ = yield from self._indices()
         return (
@@ -449,7 +457,7 @@ class JobHandleMethods:
         """
         if self._count is None:
             view = yield from self._latest_view()
-            if view.open and view.state not in FINAL_STATES:
+            if view.awaits_tasks or (view.open and view.state not in FINAL_STATES):
                 return 0, None
             first = yield from calls.tasks(self.id, limit=1)
             self._first = first[0].index if first else 0

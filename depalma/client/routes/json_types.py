@@ -158,6 +158,7 @@ class BulkOutcomeJson(TypedDict, total=False):
     matched: int
     changed: int
     not_allowed: int
+    not_done: list[str]
 
 
 class CheckpointViewJson(TypedDict, total=False):
@@ -211,6 +212,7 @@ class CodeRowJson(TypedDict, total=False):
     rollback_of: int
     hosts: int
     missing: int
+    absent: int
 
 
 class CodeStatusJson(TypedDict, total=False):
@@ -234,6 +236,7 @@ class CodeViewJson(TypedDict, total=False):
     timeout_s: float
     lagging: dict[str, str]
     failed: dict[str, int]
+    absent: dict[str, str]
 
 
 class ColumnsJson(TypedDict, total=False):
@@ -302,12 +305,21 @@ class DependencyJson(TypedDict, total=False):
     checkpoint_task: int | None
     task: int | None
     job_name: str
+    gives_tasks: bool
 
 
 class DirectoryChoiceJson(TypedDict, total=False):
     is_shared: bool
     hosts: list[str]
     hosts_left_out: int
+
+
+class EachFileJson(TypedDict, total=False):
+    paths: list[str]
+    tree: PayloadJson | None
+    pattern: str
+    data: DataVersionJson | None
+    packed_from: str
 
 
 class EmptyJson(TypedDict, total=False):
@@ -343,6 +355,7 @@ class ExecGrantedJson(TypedDict, total=False):
 class ExplanationJson(TypedDict, total=False):
     lines: list[str]
     deadlock: str
+    reuse: list[str]
 
 
 class FailedTaskJson(TypedDict, total=False):
@@ -485,6 +498,8 @@ class HistoryBinsJson(TypedDict, total=False):
     hosts_up: list[float | None]
     finished: list[float | None]
     failed: list[float | None]
+    peaks: dict[str, float]
+    exact_peaks: bool
     leaders: list[TermJson]
     marks: list[MarkJson]
     notes: list[str]
@@ -646,6 +661,7 @@ class HostViewJson(TypedDict, total=False):
     failed_check: str
     isolation: IsolationJson
     limit_methods: dict[str, str]
+    actions: list[str]
 
 
 class HostedBlobJson(TypedDict, total=False):
@@ -684,6 +700,7 @@ class IdentityJson(TypedDict, total=False):
     submits_for: list[str]
     hosts: list[str]
     has_people: bool
+    login: str
 
 
 class ImageAnswerJson(TypedDict, total=False):
@@ -760,6 +777,7 @@ class JobDirectoriesJson(TypedDict, total=False):
     has_checkpoint: bool
     script: str
     inputs_digest: str
+    own_files_digest: str
 
 
 class JobFilesJson(TypedDict, total=False):
@@ -881,6 +899,7 @@ class JobSpecJson(TypedDict, total=False):
     unreadable_stdin: bool
     is_array: bool
     readers: list[str]
+    each_file: EachFileJson | None
     reuse: bool
 
 
@@ -959,6 +978,8 @@ class JobViewJson(TypedDict, total=False):
     is_cancelled: bool
     starts_at: float | None
     readers: list[str]
+    awaits_tasks: bool
+    actions: list[str]
     asked: AskedJson | None
     advice: list[AdviceJson]
     command_line: str
@@ -975,12 +996,14 @@ class JobViewJson(TypedDict, total=False):
 
 class JobsCancelledJson(TypedDict, total=False):
     cancelled: list[int]
+    not_done: list[str]
 
 
 class JobsChangedJson(TypedDict, total=False):
     changed: list[int]
     warnings: list[str]
     function_jobs: list[FunctionJobJson]
+    not_done: list[str]
 
 
 class JobsFoundJson(TypedDict, total=False):
@@ -1249,6 +1272,8 @@ class OverviewJson(TypedDict, total=False):
     jobs: dict[str, int]
     rates: RatesViewJson
     events: list[EventViewJson]
+    slots: int
+    used_slots: float
 
 
 class OwnerPolicyJson(TypedDict, total=False):
@@ -1465,6 +1490,10 @@ class SignedInJson(TypedDict, total=False):
     expires_at: float
 
 
+class SignedOutJson(TypedDict, total=False):
+    ended: bool
+
+
 class SlurmScriptJson(TypedDict, total=False):
     path: str
     submit_dir: str
@@ -1500,6 +1529,7 @@ class StoredItemJson(TypedDict, total=False):
     size_bytes: int
     command: str
     is_active: bool
+    is_kept: bool
     shared_bytes: int
     shared_with: list[str]
 
@@ -1527,6 +1557,7 @@ class SummaryJson(TypedDict, total=False):
     submitted_per_s: float
     running: list[JobViewJson]
     waiting: list[JobViewJson]
+    waiting_jobs: int
     failed: list[JobViewJson]
     troubled: list[HostRowJson]
     code_index: int
@@ -1582,6 +1613,7 @@ class TaskFilesJson(TypedDict, total=False):
     files: list[ResultFileJson]
     more: bool
     warning: str
+    links: dict[str, str]
 
 
 class TaskListJson(TypedDict, total=False):
@@ -1654,6 +1686,7 @@ class TaskViewJson(TypedDict, total=False):
     warnings: list[str]
     may_have_resumed: bool
     cause: str
+    files_name: str
     reused_from: str
 
 
@@ -1769,6 +1802,7 @@ class UserViewJson(TypedDict, total=False):
     hosts: list[str]
     created_at: float
     tokens: list[TokenViewJson]
+    actions: list[str]
 
 
 class VersionAddedJson(TypedDict, total=False):
@@ -1799,6 +1833,7 @@ class WebhookSavedJson(TypedDict, total=False):
 
 class WebhookTestedJson(TypedDict, total=False):
     id: int
+    problem: str
 
 
 class WebhookViewJson(TypedDict, total=False):
@@ -1841,6 +1876,7 @@ class WhyWaitingJson(TypedDict, total=False):
     never_starts: bool
     in_the_way: list[JobViewJson]
     warnings: list[str]
+    refusal: str
     reuses: bool
 
 

@@ -28,7 +28,7 @@ from depalma.ctl.spec.job_options import checked_output
 from depalma.errors import Rejected
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import TaskViewJson
+    from depalma.client.routes.json_types import JobViewJson, TaskViewJson
 
 
 _SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
@@ -41,6 +41,7 @@ _SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
     "result",
     examples=(
         "depalmactl result 42 --output results/  # also while it runs, or if it failed",
+        "depalmactl result 42 --merge --output all/",
         "depalmactl result 42 --checkpoint",
         "depalmactl result 42 --code",
         "depalmactl result 42.7",
@@ -49,6 +50,7 @@ _SAVED_COLUMNS: Sequence[Column[Mapping[str, str]]] = (
     ),
 )
 @click.option("--output", "folder", metavar="DIR", help="Save the job's files in this directory.")
+@click.option("--merge", is_flag=True, help="With --output: put the files of all succeeded tasks into DIR itself.")
 @click.option("--all", "everything", is_flag=True, help="With --output: also the checkpoint and unnamed files.")
 @click.option("--attempt", type=Whole(1), metavar="N", help="With --output: the files that an earlier attempt left.")
 @click.option("--checkpoint", is_flag=True, help="Get the newest checkpoint, into --output DIR or checkpoint-JOB.")
@@ -63,6 +65,7 @@ def result(
     target: ids.Target,
     raw: bool,
     folder: str | None,
+    merge: bool,
     everything: bool,
     attempt: int | None,
     checkpoint: bool,
@@ -73,8 +76,8 @@ def result(
     """Fetch the files of a job, or print what its function returned.
 
     --output saves the files that the job was asked to keep, or else the checkpoint and the files that its tasks left:
-    those of one task in DIR, those of an array in DIR/INDEX. A running task gives its files as they are now. Only
-    --force replaces files.
+    those of one task in DIR, those of an array in DIR/INDEX, and those of a task for each file in DIR/FILE. A running
+    task gives its files as they are now. Only --force replaces files.
 
     Without it, the value of each task is printed on a line: its repr, or with -o json as JSON if it can be.
 
@@ -83,6 +86,8 @@ def result(
     """
     job, index = target
     number = ids.job_id(session, job)
+    if merge and (folder is None or index is not None or attempt or checkpoint or checkpoint_version or code or raw):
+        raise click.UsageError("--merge is for the files of a whole job: result JOB --merge --output DIR")
     if code:
         save_code(session, number, folder, force=force)
         return
@@ -94,6 +99,9 @@ def result(
             raise click.UsageError("--checkpoint does not go with --raw, --all or --attempt")
         name = f"checkpoint-{number}" if index is None else f"checkpoint-{number}.{index}"
         fetch_checkpoints(session, number, index, Path(checked_output(folder or name)), checkpoint_version, force=force)
+        return
+    if merge and folder is not None:
+        _merge_files(session, number, Path(checked_output(folder)), everything=everything, force=force)
         return
     if folder is not None:
         _get_files(
@@ -149,11 +157,7 @@ def _get_files(
         session.warn(clean(text))
 
     progress = False if session.quiet else None
-    view = session.run(job_routes.job(job))
-    if view["archived"]:
-        why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
-        why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
-        raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
+    view = _job_with_files(session, job)
     alone = index is not None or result_files.is_single(view)
     rows, is_complete = [], True
     placed = result_files.with_directories(view, ids.tasks(session, job, index), directory, is_alone=alone)
@@ -202,13 +206,46 @@ def _get_files(
         if view["state"] == "running":
             why = "it is running, and has written none into a scratch directory so far"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
+    _print_saved(session, rows, directory)
+    if not is_complete:
+        sys.exit(failures.FAILED)
+
+
+def _merge_files(session: CliSession, job: int, directory: Path, *, everything: bool, force: bool) -> None:
+    """Downloads the files of a job's succeeded tasks into `directory` itself. Errors: Failure, Rejected."""
+    from depalma.client.result_files import fetch_merged
+    from depalma.errors import ArchiveError
+
+    def warn(text: str) -> None:
+        session.warn(clean(text))
+
+    _job_with_files(session, job)
+    progress = False if session.quiet else None
+    try:
+        _, tasks = session.run(
+            fetch_merged(job, directory, warn, everything=everything, force=force, progress=progress)
+        )
+    except (ArchiveError, OSError) as error:
+        raise failures.Failure(str(error), code="not_unpacked") from error
+    _print_saved(session, [{"task": task, "folder": str(directory)} for task in tasks], directory)
+
+
+def _job_with_files(session: CliSession, job: int) -> JobViewJson:
+    """Returns the view of a job. Errors: Failure if the cluster has given up its files."""
+    view = session.run(job_routes.job(job))
+    if view["archived"]:
+        why = f"the job finished at {moment(view['finished_at'])} and is in the archive only"
+        why += "; if it had to make room, this says so: depalmactl events --kind job.expired"
+        raise failures.Failure(f"the output files of job {job} are no longer kept: {why}", code="output_gone")
+    return view
+
+
+def _print_saved(session: CliSession, rows: Sequence[Mapping[str, str]], directory: Path) -> None:
     if is_read_at_terminal(session):
         whose = f"task {rows[0]['task']}" if len(rows) == 1 else count(len(rows), "task")
         session.narrate(clean(f"saved the files of {whose} in {directory}"))
     else:
         show_rows(session, rows, _SAVED_COLUMNS, key="task")
-    if not is_complete:
-        sys.exit(failures.FAILED)
 
 
 def _only_task(session: CliSession, job: int, index: int | None) -> str:

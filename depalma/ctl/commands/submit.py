@@ -108,7 +108,8 @@ def _submit_new(ctx: click.Context, given: Command, *, dry_run: bool, waits: boo
         show_trial(session, session.run(submissions.trial(spec)))
         return None
     job = post_job(session, spec)
-    announce(session, job, spec.get("count", 1), waits=waits, indices=spec.get("indices", ()))
+    tasks = None if "each_file" in spec else spec.get("count", 1)
+    announce(session, job, tasks, waits=waits, indices=spec.get("indices", ()))
     return job
 
 
@@ -129,15 +130,21 @@ def _submit_like(ctx: click.Context, like: str, given: Command | None, *, dry_ru
     return job
 
 
-def announce(session: CliSession, job: int, tasks: int, *, waits: bool = False, indices: Sequence[int] = ()) -> None:
-    """Says that a job was submitted: in one line at a terminal, and with the bare id on stdout for a script."""
+def announce(
+    session: CliSession, job: int, tasks: int | None, *, waits: bool = False, indices: Sequence[int] = ()
+) -> None:
+    """Says that a job was submitted: in one line at a terminal, and with the bare id on stdout for a script.
+
+    `tasks` is None if files decide their number.
+    """
     if session.structured:
         if not waits:  # Otherwise the finished job is the one value that is printed.
             show_value(session, {"id": job, "tasks": tasks}, [], key="id")
         return
     show_ids(session, [job])
     if not waits:  # While it waits, the bar names the job, and so does the one line at its end.
-        session.narrate(f"submitted job {job} ({count(tasks, 'task')}); see: depalmactl show {job}")
+        what = "a task for each file" if tasks is None else count(tasks, "task")
+        session.narrate(f"submitted job {job} ({what}); see: depalmactl show {job}")
     if indices:
-        first, last = f"{job}.0 has index {indices[0]}", f"{job}.{tasks - 1} has index {indices[-1]}"
+        first, last = f"{job}.0 has index {indices[0]}", f"{job}.{len(indices) - 1} has index {indices[-1]}"
         session.narrate(f"its tasks are numbered without gaps: {first}, and {last}")

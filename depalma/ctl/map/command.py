@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 import click
 from msgspec.structs import replace
 
+from depalma.client.job_inputs import split_own_inputs
 from depalma.client.routes import hosts, jobs, submissions
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, CliCommand, command
@@ -31,6 +32,7 @@ from depalma.ctl.map.inputs import (
     sources_of,
     table_of,
 )
+from depalma.ctl.map.own_files import found_files, own_files_of, take_own_inputs
 from depalma.ctl.map.tables import Table, listed
 from depalma.ctl.map.tag_option import with_tag_told
 from depalma.ctl.option_values import Parsed
@@ -67,13 +69,13 @@ _OPTION_GROUPS = {
     "Common options": OPTION_GROUPS["Common options"],
     "Arguments": (
         "--csv", "--arg-file", "--null", "--colsep", "--header", "--link", "--no-run-if-empty", "--literal-braces",
-        "--open",
+        "--open", "--each-file",
     ),
     "Following the job": (
         "--print", "--keep-order", "--tag-lines", "--tagstring", "--ungroup", "--line-buffer", "--eta", "--joblog",
         "--resume", "--resume-failed", "--halt",
     ),
-    **OPTION_GROUPS,
+    **{title: [flag for flag in flags if flag != "--each-file"] for title, flags in OPTION_GROUPS.items()},
 }  # fmt: skip
 _SHELL_OPERATOR = re.compile(r"\|\|?|&&|2?>>?|<|2>&1|>.*\{.*\}.*|\S*\};")
 
@@ -109,6 +111,8 @@ class _Map(CliCommand):
         "depalmactl map 'gzip -k {}' ::: /data/*.log",
         "depalmactl map --project . 'python train.py --rate {}' ::: 0.1 0.01",
         "ls /data/*.png | depalmactl map --retries 2 'convert {} {.}.jpg'",
+        "depalmactl map --input {} --output '*.gz' 'gzip -c {} > {/}.gz' ::: logs/*",
+        "depalmactl map --each-file 'job:42/shards/*.txt' 'wc -w {}'",
         "depalmactl map --csv runs.csv './fit --rate {rate} --layers {layers}'",
         "depalmactl map --keep-order --tag './fit {1} {2}' ::: a b ::: 0.1 0.2",
         "depalmactl map -j 4 --joblog log --resume-failed ./fetch :::: urls.txt",
@@ -177,7 +181,8 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     """Run a command once for each argument, as one job.
 
     The arguments follow `:::`, or are the lines of the files after `::::`, or the lines of stdin.
-    With `--csv`, they are the rows of a table.
+    With `--csv`, they are the rows of a table, and with `--each-file`, files in the cluster.
+    `--input {}` sends each task the local file that its argument names.
 
     `{}` stands for the argument. Without it, the argument goes at the end. `{.}` is the argument without its extension,
     `{/}` without its directory, and `{/.}` without both. `{//}` is its directory, `{#}` its number, `{%}` the slot.
@@ -191,8 +196,14 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     follows = bool(options["prints"] or options["log"] or options["halt"])
     waits = session.passes_job_code = options["wait"] or options["eta"] or follows
     _check_options(session, options, follows=follows)
+    own_inputs = take_own_inputs(ctx)
     given = _command(ctx, words)
-    headings, rows = _rows(given.words, words[len(given.words) :], options)
+    if options["each_file"]:
+        _check_no_arguments(options, has_arguments=bool(own_inputs) or len(words) > len(given.words))
+        headings: Row = ()
+        rows: list[Row] = [("",)]  # This row only lets the command be checked.
+    else:
+        headings, rows = _rows(given.words, words[len(given.words) :], options)
     if not rows:
         session.narrate("there is no argument, so nothing was submitted")
         return
@@ -205,16 +216,18 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     options["tagstring"] = with_positions(options["tagstring"] or "", headings)
     given = given._replace(is_shell_line=not given.script and _is_shell_line(words))
     tasks = _tasks(given, headings, rows, options)
-    spec = job_spec(
-        ctx,
-        given,
-        fields=given.fields() | {"columns": tasks.columns},
-        upload=bool(tasks.numbers) and not options["dry_run"],
-    )
-    if not tasks.numbers:
+    upload = bool(tasks.numbers) and (options["reuse"] or not options["dry_run"])  # The leader compares the files.
+    fields = given.fields() | {"columns": tasks.columns}
+    if own_inputs:
+        entries = [with_positions(entry, headings) for entry in own_inputs]
+        to_run = [rows[number - 1] for number in tasks.numbers]
+        fields["each_file"] = own_files_of(session, entries, to_run, tasks.columns.count, upload=upload)
+    spec = job_spec(ctx, given, fields=fields, upload=upload)
+    if options["each_file"]:
+        tasks = tasks._replace(rows=[], numbers=())
+    if not (tasks.numbers or options["each_file"]):
         session.narrate(f"nothing is left to run by {options['log']}")
-    elif options["dry_run"] and spec.get("reuse"):
-        spec = job_spec(ctx, given, fields=given.fields() | {"columns": tasks.columns})  # The leader compares files.
+    elif options["dry_run"] and options["reuse"]:
         spec |= {"arguments": payload_of(session, _arguments(tasks)), "count": len(tasks.numbers)}
         show_trial(session, session.run(submissions.trial(spec)))
     elif options["dry_run"]:
@@ -225,7 +238,7 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
             sys.exit(_follow(session, spec, tasks, options, log))
     else:
         job = _submit(session, spec, _arguments(tasks), is_open=options["is_open"])
-        announce(session, job, len(tasks.numbers), waits=waits)
+        announce(session, job, None if options["each_file"] else len(tasks.numbers), waits=waits)
         if waits:
             wait_and_exit(session, [job], eta=options["eta"])
 
@@ -239,6 +252,7 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
     for wrong, message in (
         (resumes and options["log"] in (None, "-"), "--resume and --resume-failed need --joblog FILE"),
         (follows and options["is_open"], "--open cannot go with --joblog, --halt or printed output"),
+        (options["halt"] and split_own_inputs(options["inputs"])[0], "--halt cannot go with --input {}"),
         (options["header"] and options["is_open"], "--open cannot go with --header"),
         (options["csv"] and options["is_open"], "--open cannot go with --csv"),
         (options["csv"] and options["colsep"], "--csv finds commas, semicolons and tabs itself; leave out --colsep"),
@@ -255,6 +269,16 @@ def _check_options(session: CliSession, options: Options, *, follows: bool) -> N
             raise click.UsageError(message)
     if not options["literal_braces"]:
         _refuse_replacements_in_paths(options)
+
+
+def _check_no_arguments(options: Options, *, has_arguments: bool) -> None:
+    """Refuses beside `--each-file` other arguments, and the options that need them at once. Errors: UsageError."""
+    if has_arguments or any(options[name] for name in ("csv", "files", "colsep", "header", "null", "link")):
+        raise click.UsageError("with --each-file the files are the arguments, so give no others, and no --input {}")
+    if any(options[name] for name in ("dry_run", "log", "halt", "is_open")):
+        raise click.UsageError(
+            "--each-file finds its files later, so it cannot go with --dry-run, --joblog, --halt or --open"
+        )
 
 
 def _refuse_replacements_in_paths(options: Options, headings: Row = ()) -> None:
@@ -301,6 +325,8 @@ def _tasks(given: Command, headings: Row, rows: list[Row], options: Options) -> 
     except TemplateError as error:
         raise click.UsageError(str(error)) from error
     columns = replace(columns, in_rows=columns.count > 1 or template.is_numbered)
+    if options["each_file"]:  # A task's index tells its number.
+        columns = replace(columns, in_rows=False)
     if options["is_open"] and columns.in_rows:
         raise click.UsageError("with --open a task has one argument, and no {#}")
     numbers: Sequence[int] = range(1, len(rows) + 1)
@@ -384,9 +410,11 @@ def _print_commands(session: CliSession, tasks: _Tasks) -> None:
 def _submit(session: CliSession, spec: Options, arguments: Sequence[str], *, is_open: bool) -> int:
     """Adds the tasks' arguments to `spec`, submits the job, and returns its id.
 
-    An open job accepts more tasks later.
+    An open job accepts more tasks later, and one with `--each-file` has no arguments yet.
     """
-    spec |= {"count": len(arguments), "arguments": payload_of(session, arguments)} | ({"open": True} if is_open else {})
+    if arguments:
+        spec |= {"count": len(arguments), "arguments": payload_of(session, arguments)}
+    spec |= {"open": True} if is_open else {}
     return post_job(session, spec)
 
 
@@ -423,9 +451,12 @@ def _follow(session: CliSession, spec: Options, tasks: _Tasks, options: Options,
     arguments = _arguments(tasks)
     # With --halt, only as many tasks are submitted as can run at once. The follower adds the others one by one.
     first = arguments[: _at_once(session, options)] if options["halt"] else arguments
-    printer = _printer(session, tasks, options) if options["prints"] else None
     job = _submit(session, spec, first, is_open=len(first) < len(arguments))
     with attending(session, job, needs_us=bool(log or options["halt"])):
+        if options["each_file"]:
+            first = arguments = found_files(session, job)
+            tasks = tasks._replace(rows=[(path,) for path in arguments], numbers=range(1, len(arguments) + 1))
+        printer = _printer(session, tasks, options) if options["prints"] else None
         owns_stdout = not printer and options["log"] != "-"
         if owns_stdout:
             announce(session, job, len(arguments), waits=True)

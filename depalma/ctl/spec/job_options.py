@@ -54,7 +54,7 @@ def keywords_of(session: CliSession, options: Mapping[str, Any]) -> dict[str, An
 
 def spare_input_jobs(session: CliSession, options: Mapping[str, Any]) -> None:
     """Protects the old jobs whose files or checkpoint the options name from eviction by the uploads that follow."""
-    naming_jobs = {name: options[name] for name in ("inputs", "checkpoint") if options.get(name)}
+    naming_jobs = {name: options[name] for name in ("inputs", "checkpoint", "each_file") if options.get(name)}
     try:
         after = new_job_fields(naming_jobs).get("after")
     except ValueError:
@@ -86,7 +86,7 @@ def build_spec(
         spec |= new_job_fields(keywords)
     except OptionError as error:
         raise click.BadParameter(error.problem, param_hint=OPTIONS[error.keyword].flags) from error
-    if any(one.files or one.checkpoint for one in spec.get("after", ())):
+    if any(one.files or one.checkpoint or one.gives_tasks for one in spec.get("after", ())):
         from depalma.client.named_jobs import with_ids
 
         spec["after"] = session.run(with_ids(spec["after"]))

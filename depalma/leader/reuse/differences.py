@@ -7,7 +7,7 @@ from itertools import islice
 
 from depalma.event_loop import Slices
 from depalma.leader.reuse.comparison import Comparer
-from depalma.leader.reuse.contents import UNREADABLE, Stored
+from depalma.leader.reuse.contents import UNREADABLE, Listing, Stored
 from depalma.leader.reuse.given import PROJECT, Given, Part, Parts
 from depalma.model.amounts import counted
 from depalma.model.reuse import ReuseForecast
@@ -34,6 +34,10 @@ def _listed(names: Sequence[str], total: int = 0) -> str:
 def _differing(now: Parts, before: Parts) -> tuple[str, ...]:
     digests, earlier = ({name: part.digest for name, part in parts.items()} for parts in (now, before))
     return tuple(name for name in digests | earlier if digests.get(name) != earlier.get(name))
+
+
+def _differing_paths(now: Listing, before: Listing) -> list[str]:
+    return sorted(path for path in now | before if now.get(path) != before.get(path))
 
 
 class Explainer:
@@ -70,9 +74,12 @@ class Explainer:
             lines.append(f"What differs cannot be said now: {error}")
         if only is None and job.total > _MOST_TASKS:
             lines.append(f"Only the first {_MOST_TASKS:,} tasks were looked at.")
-        return ReuseForecast(name=job.spec.name, tasks=job.total, reused=keys.reused, running=len(running), lines=lines)
+        tasks = None if job.awaits_tasks else job.total
+        return ReuseForecast(name=job.spec.name, tasks=tasks, reused=keys.reused, running=len(running), lines=lines)
 
     def _subject(self, tasks: int) -> str:
+        if self._job.awaits_tasks:
+            return "Its tasks are"
         return "It is" if self._job.total == 1 else f"{counted(tasks, 'task')} {'is' if tasks == 1 else 'are'}"
 
     async def _line_of_waiting(self, tasks: int) -> str:
@@ -143,6 +150,8 @@ class Explainer:
 
     async def _paths(self, now: Part, before: Part) -> list[str]:
         """Returns the paths that differ. A lot that is new, gone or cannot be listed is named by its directory."""
+        if now.listing is not None and before.listing is not None:
+            return _differing_paths(now.listing, before.listing)
         new, old = ({(place, digest): lot for place, lot, digest in part.files} for part in (now, before))
         pairs: dict[str, list[Stored | None]] = {}
         for side, (lots, others) in enumerate(((new, old), (old, new))):
@@ -154,7 +163,7 @@ class Explainer:
             if one and other and len(paths) <= _NAMED:
                 first, second = [await self._comparer.contents.listing_of(lot) for lot in (one, other)]
                 if first is not None and second is not None:
-                    found = sorted(path for path in first | second if first.get(path) != second.get(path))
+                    found = _differing_paths(first, second)
             prefix = "" if place in ("", ".") else f"{place}/"
             paths += [prefix + path for path in found] if found else filter(None, [prefix])
         return paths

@@ -13,11 +13,15 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from depalma import items
+from depalma.files import names
+from depalma.files.tree_index import TreeIndex
 from depalma.leader.context import LeaderContext
+from depalma.leader.file_tasks import tree_index
 from depalma.leader.job_outputs import attempt_outputs_for, job_outputs_for
-from depalma.leader.reuse.contents import Contents, Stored
+from depalma.leader.reuse.contents import Contents, Listing, Stored, listing_of_members
 from depalma.model import JobSpec, Payload
 from depalma.model.attachments import attached_to
+from depalma.model.each_file import own_paths
 from depalma.model.jobs import OPTIONS, checkpoint_dependency
 from depalma.model.protocol import JobOutput
 from depalma.model.reuse import COMPARED_BY_CONTENTS, KEY_BYTES, NOT_COMPARED, hides_position
@@ -46,6 +50,7 @@ class Part(NamedTuple):
     digest: bytes
     #: If it consists of files: each stored lot with the digest of its contents, by the directory in which it appears.
     files: tuple[tuple[str, Stored, bytes], ...] = ()
+    listing: Listing | None = None  #: instead, if its files are known one by one
 
 
 #: By the words with which messages name them.
@@ -70,6 +75,7 @@ class Given:
         self.job = job
         self._shared: Parts | None = None
         self._shared_digest = b""
+        self._tree: TreeIndex | None = None
         self._repeats: Counter[bytes] = Counter()
 
     async def new_key(self, index: int, is_taken: Callable[[bytes], bool]) -> bytes:
@@ -134,9 +140,11 @@ class Given:
                 parts["the modules of the argument"] = _part(code)
         elif payload is not None and template_of(spec).is_numbered:
             parts["its number {#}"] = _part(index)
+        if spec.each_file and spec.each_file.tree and payload is not None:
+            parts["its own files"] = await self._own_files(spec.each_file.tree, index)
         if sources := job.sources.of_task(index - job.first) if job.sources else ():
             parts["the results of its futures"] = _part([(one.key, self._result(one.job, one.task)) for one in sources])
-        if outputs := attempt_outputs_for(self._jobs, spec, index) if spec.after else ():
+        if outputs := await attempt_outputs_for(self._context.blobs, self._jobs, spec, index) if spec.after else ():
             parts["its files of earlier jobs"] = await self._outputs(outputs)
         if digests := self._inherited_checkpoint(index):
             parts["the checkpoint that it starts from"] = await self._files([("", Stored(one)) for one in digests])
@@ -155,6 +163,16 @@ class Given:
         if payload.digest:
             return await self._context.blobs.item(payload.digest, place)
         return items.read(payload.inline, place)
+
+    async def _own_files(self, tree: Payload, index: int) -> Part:
+        """Returns the part of a tree that one task gets."""
+        self._tree = self._tree or await tree_index(self._context.blobs, tree)
+        try:
+            members = self._tree.members_at(own_paths(self.job.spec, await self.argument_of(index) or b""))
+        except KeyError:  # The task will fail.
+            members = {}
+        listing = listing_of_members((names.escaped(path), member) for path, member in members.items())
+        return _part(listing)._replace(listing=listing)
 
     def _result(self, job_id: int, index: int) -> Payload | str:
         outcome = job.outcome(index) if (job := self._jobs.get(job_id)) else None

@@ -7,10 +7,13 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from graphlib import TopologicalSorter
 
+from depalma.blobs.service import BlobService
 from depalma.event_loop import in_slices
+from depalma.leader.file_tasks import NoFiles, find_files
 from depalma.leader.reuse.comparison import Comparer, due_tasks
 from depalma.leader.reuse.differences import Explainer
 from depalma.model import JobSpec
+from depalma.model.each_file import giver_of
 from depalma.model.reuse import ReuseForecast, with_all_files_kept
 from depalma.state.cluster_state import ClusterState
 from depalma.state.handlers.graphs import with_ids
@@ -25,7 +28,7 @@ _FIRST_ID = 1 << 62
 
 
 async def forecasts_of(
-    state: ClusterState, comparer: Comparer, specs: Sequence[JobSpec], submitted_by: str
+    state: ClusterState, blobs: BlobService, comparer: Comparer, specs: Sequence[JobSpec], submitted_by: str
 ) -> list[ReuseForecast]:
     """Plays a valid graph through on jobs that are not in the state. Errors: contents.UNREADABLE, NoMajority."""
     tried: dict[int, Job] = {}
@@ -37,14 +40,15 @@ async def forecasts_of(
     forecasts: dict[int, ReuseForecast] = {}
     for job in map(tried.__getitem__, TopologicalSorter(before).static_order()):
         if not job.spec.reuse:
-            lines = ["It runs, since it does not ask for reuse."]
-            forecasts[job.id] = ReuseForecast(
-                name=job.spec.name, tasks=job.total, reused=0, running=job.total, lines=lines
-            )
+            forecasts[job.id] = _without_reuse(job, "It runs, since it does not ask for reuse.")
             continue
-        _meet_dependencies(jobs, job)
+        try:
+            await _meet_dependencies(blobs, jobs, job)
+        except NoFiles as error:
+            forecasts[job.id] = _without_reuse(job, f"It fails: {error}.")
+            continue
         given = comparer.given_to(jobs, job)
-        while not job.waits_for_jobs and (tasks := due_tasks(job)):
+        while not job.waits and (tasks := due_tasks(job)):
             await in_slices(apply_comparison(jobs, job, await comparer.compare(given, tasks)))
         if not (job.queued or job.open):
             job.end(0.0)
@@ -52,9 +56,20 @@ async def forecasts_of(
     return [forecasts[job_id] for job_id in tried]
 
 
-def _meet_dependencies(jobs: Mapping[int, Job], job: Job) -> None:
-    """Leaves a trial job waiting only for what has not ended, by now or by reuse. Time and holds play no part."""
+def _without_reuse(job: Job, line: str) -> ReuseForecast:
+    tasks = None if job.awaits_tasks else job.total
+    return ReuseForecast(name=job.spec.name, tasks=tasks, reused=0, running=tasks or 0, lines=[line])
+
+
+async def _meet_dependencies(blobs: BlobService, jobs: Mapping[int, Job], job: Job) -> None:
+    """Leaves a trial job waiting only for what has not ended, by now or by reuse. Time and holds play no part.
+
+    It gets its tasks for each file if these are known by then. Errors: NoFiles.
+    """
     job.wake()
+    giver = giver_of(job.spec) if job.awaits_tasks else None
+    if giver is not None and giver.each and (given := jobs[giver.job].spec).arguments is not None:
+        job.take_tasks(given.count, given.arguments)
     job.wait_for(job.spec.after)
     for bit, one in enumerate(one for one in job.spec.after if one.each):
         source = jobs[one.job]
@@ -67,3 +82,6 @@ def _meet_dependencies(jobs: Mapping[int, Job], job: Job) -> None:
                 if one.checkpoint:
                     inherit(job, one, jobs[one.job], marks_origin=True)
                 job.met(one)
+    if job.awaits_tasks and job.spec.each_file and job.spec.each_file.pattern and not job.waits_for_jobs:
+        found = await find_files(blobs, jobs, job.spec)
+        job.take_tasks(found.count, found.arguments, found.each_file)

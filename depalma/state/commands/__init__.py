@@ -39,6 +39,7 @@ from depalma.state.commands.hosts import (
     UndrainHost,
 )
 from depalma.state.commands.jobs import (
+    AddFileTasks,
     AddTasks,
     CancelJobs,
     CancelTasks,
@@ -104,6 +105,7 @@ __all__ = [
     "AckCode",
     "AddCode",
     "AddDataSet",
+    "AddFileTasks",
     "AddHost",
     "AddSchedule",
     "AddSignIn",
@@ -202,6 +204,7 @@ AnyLogCommand = (
     SubmitJob
     | SubmitGraph
     | AddTasks
+    | AddFileTasks
     | CloseJob
     | HoldJobs
     | ReleaseJobs

@@ -36,6 +36,21 @@ class AddTasks(LogCommand, frozen=True, tag="job.add_tasks"):
     sources: tuple[SourceGroup, ...] = ()
 
 
+class AddFileTasks(LogCommand, frozen=True, tag="job.add_file_tasks"):
+    """Gives a job that waits for them its `count` tasks, whose packed `arguments` are paths in `tree`.
+
+    With a `problem`, it fails the job instead. A repeat is refused, since the job then waits no longer.
+    """
+
+    job: int
+    tree: Payload
+    arguments: Payload
+    count: int
+    at: float
+    packed_from: str = ""
+    problem: str = ""
+
+
 class CloseJob(LogCommand, frozen=True, tag="job.close"):
     """No more tasks will be added; the job ends when its tasks have."""
 

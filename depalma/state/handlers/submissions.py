@@ -5,16 +5,36 @@ Each function checks everything first and then changes the state; a refusal chan
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from depalma.model import MAX_TASKS, JobSpec
+from depalma.model.each_file import MAX_FILES
 from depalma.model.reuse import with_all_files_kept
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AddTasks, Applied, CancelJobs, CloseJob, ForgetJobs, LogCommandRejected, SubmitJob
+from depalma.state.commands import (
+    AddFileTasks,
+    AddTasks,
+    Applied,
+    CancelJobs,
+    CloseJob,
+    ForgetJobs,
+    LogCommandRejected,
+    SubmitJob,
+)
 from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.readers import readers_problem
-from depalma.state.handlers.validation import arguments_problem, bad_field, range_problem, spec_problem
+from depalma.state.handlers.validation import (
+    arguments_problem,
+    bad_digest,
+    bad_field,
+    payload_problem,
+    range_problem,
+    spec_problem,
+    text_problem,
+)
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import exempt_jobs
-from depalma.state.queue.dependencies import begin, jobs_after_problem
+from depalma.state.queue.dependencies import begin, jobs_after_problem, pass_on_tasks
 from depalma.state.queue.sources import add_sources, forget_waiters, sources_problem
 from depalma.state.steps import Steps
 
@@ -86,6 +106,34 @@ def _addition_problem(job: Job, command: AddTasks) -> LogCommandRejected | None:
     if not job.open:
         return LogCommandRejected("job_closed", f"job {job.id} is closed: no task can be added")
     wrong = range_problem("count", command.count, 1, MAX_TASKS - job.total)
+    return wrong or arguments_problem("arguments", command.arguments, command.count)
+
+
+def add_file_tasks(state: ClusterState, command: AddFileTasks) -> Steps[Applied | LogCommandRejected]:
+    """Gives a job a task for each file that the leader has found, or fails it."""
+    job = state.jobs.get(command.job)
+    if job is None:
+        return _unknown(command.job)
+    own = job.spec.each_file
+    if own is None or not job.seeks_files:
+        return LogCommandRejected("job_closed", f"job {job.id} does not wait for its files to be found")
+    if wrong := _found_files_problem(command):
+        return wrong
+    if command.problem:
+        job.fail_queued([0], command.at, command.problem)
+    else:
+        found = replace(own, tree=command.tree, packed_from=command.packed_from)
+        job.take_tasks(command.count, command.arguments, found)
+        yield from pass_on_tasks(state, job, command.at)
+    yield from state.settle_in_steps(job, command.at)
+    return Applied(None, state.version)
+
+
+def _found_files_problem(command: AddFileTasks) -> LogCommandRejected | None:
+    if command.problem:
+        return text_problem("problem", command.problem)
+    wrong = range_problem("count", command.count, 1, MAX_FILES) or text_problem("packed_from", command.packed_from)
+    wrong = wrong or bad_digest("tree.digest", command.tree.digest) or payload_problem("tree", command.tree)
     return wrong or arguments_problem("arguments", command.arguments, command.count)
 
 

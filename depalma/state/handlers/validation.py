@@ -20,6 +20,7 @@ from depalma.model import MAX_TASKS, Dependency, JobSpec, Payload, cards
 from depalma.model.arrays import MAX_HOSTS, MAX_LISTED_INDICES
 from depalma.model.data_sets import MAX_DATA_SETS_OF_JOB
 from depalma.model.digests import is_digest
+from depalma.model.each_file import giver_of
 from depalma.model.gpu_fractions import parts_of
 from depalma.model.hub import ADDRESS_FORMS, is_hub_address, readings_of, repository_of
 from depalma.model.images import IMAGE_COMMAND, image_problem
@@ -152,13 +153,13 @@ def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
     options = replace(spec, function_pickle=None, attachments=None, arguments=None, sources=())
     # Calls in a row mostly have the same options, which need not be checked again.
     if options in _last_good:
-        return _work_problem(spec) or _tasks_problem(spec)
+        return _work_problem(spec) or _tasks_problem(spec) or _each_file_problem(spec)
     wrong = _work_problem(spec) or _texts_problem(spec) or _numbers_problem(spec) or _files_problem(spec)
     wrong = wrong or _placement_problem(spec) or _gang_problem(spec) or _tasks_problem(spec) or _after_problem(spec)
     wrong = wrong or _image_problem(spec) or _reuse_problem(spec)
     wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
     wrong = wrong or _terminal_problem(spec) or _alternatives_problem(spec) or _resumption_problem(spec)
-    if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES)) is None:
+    if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES) or _each_file_problem(spec)) is None:
         _last_good[:] = [options]
     return wrong
 
@@ -175,6 +176,35 @@ def _alternatives_problem(spec: JobSpec) -> LogCommandRejected | None:
         wrong = wrong or _gpus_problem(one) or resources_problem(one.resources or {})
         if wrong:
             return LogCommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
+    return None
+
+
+def _each_file_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses a job with a task for each file if it has no source of files, or has its tasks by another option too."""
+    own, givers = spec.each_file, [one for one in spec.after if one.gives_tasks]
+    if own is None:
+        return bad_field("after.gives_tasks", True, "only beside each_file") if givers else None
+    given = own.pattern or ", ".join(own.paths)
+    if spec.kind != "command" or spec.open or spec.gang or (own.paths and spec.cwd):
+        return bad_field("each_file", given, "only for a command in a scratch directory, without open, gang or hosts")
+    data = own.data or DataVersion("")
+    if len(own.paths) > MAX_GLOBS or _too_long([own.pattern, own.packed_from, data.name, data.user, *own.paths]):
+        return bad_field("each_file", given, f"at most {MAX_GLOBS} paths and {_MAX_TEXT_BYTES} characters, no NUL")
+    if own.tree is not None and (wrong := bad_digest("each_file.tree.digest", own.tree.digest)):
+        return wrong
+    if spec.arguments is not None:
+        return None
+    if spec.count != 1 or spec.first_index or spec.indices or any(one.checkpoint for one in spec.after):
+        return bad_field("each_file", given, "no array and no other job's checkpoint, since the files decide the tasks")
+    giver = giver_of(spec)
+    if len(givers) + (own.data is not None) != 1 or (
+        giver and (giver.task is not None or giver.each == bool(own.pattern))
+    ):
+        return bad_field("each_file", given, "one job or data set to find the files in, or arguments that name them")
+    if own.pattern and any(one.each for one in spec.after):
+        return bad_field("after.each", True, "not beside each_file, whose tasks have no partners")
+    if own.paths != (("{}",) if own.pattern else ()) or (own.data is not None and not own.pattern):
+        return bad_field("each_file.paths", list(own.paths), "only {} beside a pattern, and none without one")
     return None
 
 

@@ -95,7 +95,7 @@ def waiting_reason(state: ClusterState, job: Job, quotes: Quotes = NO_QUOTES) ->
         return storage_reason(job)
     if job.asleep:
         return f"starts at {moment(job.spec.start_at)}, not before"
-    if job.waits_for_jobs or (job.blocked and job.blocked == job.queued):
+    if job.waits or (job.blocked and job.blocked == job.queued):
         return waiting_for(job) or next_attempt(job) or ending_line(job, quotes)
     if job.queued == 0:
         return "open: waits for more tasks" if job.open and not job.running else ""

@@ -12,6 +12,7 @@ from itertools import groupby, islice
 from typing import TYPE_CHECKING, Final
 
 from depalma.model import Dependency, JobSpec
+from depalma.model.each_file import giver_of
 from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.commands import LogCommandRejected
 from depalma.state.completions import OWN_INDEX
@@ -154,6 +155,43 @@ def begin(state: ClusterState, job: Job, at: float) -> Steps[None]:
 
 def watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
     """Indexes a job's unmet dependencies, and applies those that have ended already. The caller settles the job."""
+    has_taken_tasks = _take_tasks(state, job)
+    yield from _watch(state, job, at)
+    if has_taken_tasks:
+        yield from pass_on_tasks(state, job, at)
+
+
+def _take_tasks(state: ClusterState, job: Job) -> bool:
+    """Gives a job the tasks of the one that it follows task by task, if it lacks its own. Returns whether it did."""
+    giver = giver_of(job.spec) if job.awaits_tasks else None
+    source = state.jobs[giver.job].spec if giver is not None and giver.each else None
+    if source is None or source.arguments is None:
+        return False
+    job.take_tasks(source.count, source.arguments)
+    # Other jobs that it follows may have ended while it had only its first task.
+    job.unmet = dict.fromkeys(one for one in job.spec.after if one.each or one in job.unmet)
+    return True
+
+
+def pass_on_tasks(state: ClusterState, job: Job, at: float) -> Steps[None]:
+    """Gives the tasks that a job has just got to those that follow it task by task, and in turn to their followers.
+
+    That cannot wait for another log command: a follower's first task stands for all, and would share the fate of the
+    first task here.
+    """
+    givers = [job]
+    for giver in givers:
+        for waiter in sorted(state.dependents.each.get(giver.id, ())):
+            follower = state.jobs[waiter]
+            if _take_tasks(state, follower):
+                yield from _watch(state, follower, at)
+                givers.append(follower)
+            yield
+    for follower in givers[1:]:
+        yield from state.settle_in_steps(follower, at)
+
+
+def _watch(state: ClusterState, job: Job, at: float) -> Steps[None]:
     after = tuple(job.unmet)
     state.dependents.add(job, {one.job: len(state.jobs[one.job].finished_order) for one in after})
     for one in after:
@@ -263,6 +301,10 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
 
 def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: float) -> Steps[None]:
     """Applies the end of the source, or of its awaited task, to a dependent job: meets the dependency, or cancels."""
+    if one.each and one.gives_tasks and job.awaits_tasks:
+        reason = f"was to have the tasks of job {source.id}, which has ended before its files were found"
+        yield from state.cancel_in_steps(job, at, reason=reason, need=UnmetNeed("job", source.id))
+        return
     if one.each:
         bit = _bit(job, one)
         cancelled = CancelledTasks(state, job, at, f"waited for tasks that job {source.id} does not have")
@@ -297,7 +339,11 @@ def _bit(job: Job, one: Dependency) -> int:
 def waiting_for(job: Job) -> str:
     """Returns in one line what a job that waits for others waits for; empty if for nothing."""
     if not job.unmet:
-        return awaited_results(job)
+        return (
+            "waits until its files are found, for which a host may have to gather them"
+            if job.awaits_tasks
+            else awaited_results(job)
+        )
     names = [
         f"{'each task of equal index of ' if one.each else ''}{one.source} to {_EXPECTED[one.when]}"
         for one in islice(job.unmet, _NAMED)
@@ -320,6 +366,7 @@ def check_dependencies(state: ClusterState, must: Callable[[bool, str], None]) -
         tied = 0 if job.request.gang or job.sources else blocked - len(job.delayed)
         must(not tied or any(one.each for one in job.unmet), f"{name}: {tied} tasks wait for nothing")
         must(not job.running or not job.waits_for_jobs, f"{name}: waits for jobs and runs")
+        must(not job.awaits_tasks or job.queued == job.total == 1, f"{name}: has tasks, and waits for them")
         must(not tied or len(job.masks) == job.total, f"{name}: {len(job.masks)} masks of {job.total} tasks")
         for position, mask in enumerate(job.masks):
             waits = job.states[position] == BLOCKED and position not in job.delayed

@@ -57,6 +57,7 @@ BY_KEYWORD = {
     "checkpoint_exit_code": Sample("85", 85, ("checkpoint",)),
     "code_index": Sample("0", 0),
     "cwd": Sample("~/x", "~/x"),
+    "each_file": Sample("job:1/a/../*.txt", "job:1/a/../*.txt"),
     "entrypoint": Sample("", ""),  # A program needs an image.
     "env": Sample("A=1", {"A": "1"}),
     "gang": Sample("all", "all"),
@@ -156,7 +157,9 @@ class Trip:
         assert self.option.is_used_by(self.expected)
         if self.has("submit"):
             assert self.lab.newest(self.lab.ctl("submit", *self.words, "--", "true")) == self.expected
-        if self.has("map"):
+        if self.option.keyword == "each_file":  # It takes the place of the arguments.
+            self.check(self.lab.ctl("map", *self.words, "true"))
+        elif self.has("map"):
             self.check(self.lab.ctl("map", *self.words, "true", ":::", "a"), but=("arguments", "columns"))
 
     def show(self) -> None:

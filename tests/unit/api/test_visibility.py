@@ -86,6 +86,7 @@ class Scene:
         here = replace(spec.submit_directory, path=plant("submit directory", READERS), hosts=())
         script = SlurmScript(plant("script", READERS), plant("directory of the script", READERS))
         spec = replace(spec, submit_directory=here, slurm_script=script, mail_type=("all",), mail_user=())
+        own, spec = spec.each_file, replace(spec, each_file=None)
         # Some fields exclude each other, so it takes three specifications to use them all.
         command = replace(spec, function="", function_pickle=None, project=replace(spec.project, environment=None))
         call = replace(spec, kind="function", argv=(), stdin=None, image=None, entrypoint=None)
@@ -99,6 +100,9 @@ class Scene:
         runnable = replace(command, after=(), **ANY_HOST)
         error = f"{plant('traceback', READERS)}\nError: {plant('error', READERS)}"
         self._submit("queued", runnable)
+        own = replace(own, data=replace(own.data, name=plant("data set of each file", READERS)))
+        self._submit("with found files", replace(runnable, cwd="", each_file=own, hold=True))
+        self._submit("with sent files", replace(runnable, cwd="", each_file=replace(own, pattern=""), hold=True))
         await self._lose_data(runnable)
         self.bench.assign(self._submit("fetching data", runnable), 0)
         numbers: Any = dict.fromkeys(("pid", "ppid", "cpu_percent", "rss_bytes", "threads", "elapsed_s"), 1)
@@ -275,9 +279,9 @@ async def test_each_route_shows_the_owner_as_much_as_an_administrator(scene: Sce
 async def test_watchers_of_one_view_get_only_what_is_meant_for_each(scene: Scene, audience: Audience) -> None:
     """The master computes a view once for several sockets, so the owner watches first."""
     audiences = {"owner": OWNER, "reader": READERS, "colleague": audience, "viewer": EVERYBODY}
-    dependent = scene.jobs["dependent"]
+    others = [f"/v1/jobs/{scene.jobs[name]}" for name in ("dependent", "with found files", "with sent files")]
     routes = [route for route in ROUTES if route.method == "GET" and route.returns is not None]
-    paths = [f"/v1/jobs/{dependent}", *(path for route in routes for path in scene.paths(route, "failed"))]
+    paths = [*others, f"{others[-1]}/folders", *(path for route in routes for path in scene.paths(route, "failed"))]
     views: dict[str, dict[str, bytes]] = defaultdict(dict)
     for start in range(0, len(paths), MAX_WATCHES):
         some = paths[start : start + MAX_WATCHES]

@@ -82,6 +82,7 @@ def every_command() -> list[commands.AnyLogCommand]:
     return [
         commands.SubmitJob("r", spec, 1.0),
         commands.AddTasks("r", 1, Payload(digest="d", size_bytes=3), 2, 1.0),
+        commands.AddFileTasks(1, Payload(digest="t"), Payload(digest="d", size_bytes=3), 2, 1.0, "p", "none"),
         commands.CloseJob("r", 1, 1.0),
         commands.CancelJobs("r", (1, 2), 1.0, "ann"),
         commands.CancelTasks("r", ((1, 2),), 1.0, "ann"),
@@ -190,7 +191,7 @@ def test_tags_of_commands_stay():
         "host.recovered", "host.remove", "host.revoke",
         "host.set", "host.set_owner", "host.set_person", "host.suspect",
         "host.undrain", "host.unpause", "host.up",
-        "job.add_tasks", "job.cancel", "job.close", "job.forget", "job.hold",
+        "job.add_file_tasks", "job.add_tasks", "job.cancel", "job.close", "job.forget", "job.hold",
         "job.release", "job.remove", "job.resume", "job.retry", "job.set", "job.submit",
         "job.submit_graph", "job.suspend", "mail.queue", "master.backup_failed", "master.change",
         "order.hold_for_storage", "order.limit", "order.quota", "order.set", "order.share", "schedule.add",

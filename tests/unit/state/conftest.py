@@ -25,6 +25,7 @@ from depalma.state.queries.events import events_after
 from depalma.state.task_states import TRANSITIONS
 from tests.support.random_policy import BAD_SPECS, order_command, some_cards, some_needs, some_resources
 from tests.unit.state.code_makers import CodeMakers
+from tests.unit.state.file_task_makers import file_tasks
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.job_makers import JobMakers
 from tests.unit.state.join_makers import JoinMakers
@@ -279,7 +280,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
             self.host_list, self.group, self.owner, self.owner, self.owner, self.webhook, self.person,
             self.append_code, self.fail_code, self.lag_code, self.steer, self.steer, self.retry, self.resumption,
             rng.choice([self.graph, self.finish]), rng.choice([self.assign, self.exec_session]), self.pass_time,
-            self.data_set, self.cards, lambda: recompute(self), lambda: kept_worker(self),
+            self.data_set, self.cards, lambda: recompute(self), lambda: kept_worker(self), lambda: file_tasks(self),
             self.schedule, self.join, self.stand, rng.choice([self.gang, self.assign_gang, self.finish]),
             lambda: reuse(self),
         ]  # fmt: skip

@@ -12,6 +12,7 @@ import depalma.state
 from depalma import items
 from depalma.model import Dependency, HostFacts, JobSpec, Payload, Report, TaskState, faults
 from depalma.model.faults import Fault
+from depalma.model.jobs import DataVersion, EachFile
 from depalma.model.sources import Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.task_states import TRANSITIONS, transitions_markdown
@@ -170,6 +171,14 @@ def moves_of_dependents(make_bench) -> set[tuple[str, str]]:
     return found
 
 
+def moves_without_files(make_bench) -> set[tuple[str, str]]:
+    """Returns the move of the task that stands for all in a job for which no file is found."""
+    bench = make_bench()
+    bench.submit(each_file=EachFile(pattern="*", data=DataVersion("corpus")))
+    bench.ok(c.AddFileTasks(1, Payload(), Payload(), 0, bench.tick(), problem="no file matches"))
+    return bench.seen
+
+
 def moves_after_lost_results(make_bench):
     """Job 3 misses the result of job 2, while that is suspended, or after its own source was forgotten."""
     found = set()
@@ -213,6 +222,7 @@ def test_moves(word, make_bench):
     legal = {pair for pair in TRANSITIONS if pair[0] == word}
     in_gangs = {pair for pair in moves_in_a_gang(make_bench) if pair[0] == word}
     found = moves_from(make_bench, word) | moves_of_dependents(make_bench) | moves_after_lost_results(make_bench)
+    found |= moves_without_files(make_bench)
     found |= moves_by_reuse(make_bench)
     if word in ("failed", "timed_out", "lost"):
         found |= moves_from(make_bench, word, suspended=True) | moves_of_a_cancelled_job(make_bench, word)
