@@ -1,6 +1,6 @@
 // The columns that tables of jobs choose from.
 
-import { capital, duration, NOTHING } from "../core/format.js";
+import { capital, duration, NOTHING, number } from "../core/format.js";
 import { html } from "../core/html.js";
 import { now, paused, status } from "../core/live.js";
 import { href } from "../core/router.js";
@@ -34,6 +34,8 @@ export const reasonOf = (job) => capital(job.reason.replace(/^(task \S+) timed_o
 function reasonLine(job) {
   const reason = reasonOf(job);
   if (FAILED.includes(job.state)) return html`<small class="reason" title=${reason}>${reason}</small>`;
+  const { reused, total } = job.tasks;
+  if (reused && job.finished_at) return html`<small class="reason note">${reused < total ? `${number(reused)} reused` : "Reused"}</small>`;
   if (!WAITING.includes(job.state)) return null;
   const why = href(`/jobs/${job.id}/why`);
   return html`<a class="reason note" href=${why} title=${reason}>${reason || "Waits for room on a host"}</a>`;

@@ -59,7 +59,7 @@ const taskName = (task) => [taskLink(task.id), task.array_index != null && ` (in
 export const TASK = {
   name: { title: "Task", cell: taskName },
   state: { title: "State", cell: (task) => html`<${State} state=${task.state} />` },
-  host: { title: "Host", cell: (task) => hostLink(task.host) },
+  host: { title: "Host", cell: (task) => (task.reused_from ? html`reused ${taskLink(task.reused_from)}` : hostLink(task.host)) },
   attempts: { title: "Attempts", class: "figure minor muted", cell: (task) => task.attempt },
   started: { title: "Started", class: "figure minor muted", cell: (task) => when(task.started_at) },
   ran: { title: "Run time", class: "figure muted", cell: (task) => elapsed(task.started_at, task.finished_at) },

@@ -17,6 +17,7 @@ import { FEW_TASKS, TaskList, TaskMap, TaskRows } from "../parts/job-tasks.js";
 import { Card, Command, hostLink, loaded, Notice, Page, taskLink, Warnings } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { JobFiles, JobLeftFiles } from "../parts/result-files.js";
+import { Reuse } from "../parts/reuse.js";
 import { doneTasks, FAILED, shownState, State, wordOf } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
 import { Sweep } from "../parts/sweep.js";
@@ -246,6 +247,7 @@ function Body({ job, query, me }) {
     ${job.removed && html`<${Notice} tone="idle" icon="record">Its files, results and checkpoints were removed.<//>`}
     ${me.submits && !me.mayRead(job) && !job.archived && html`<${NotReader} job=${job} me=${me} />`}
     <${Vitals} job=${job} />
+    <${Reuse} job=${job} />
     <${Ports} job=${job} />
     ${(job.after?.length > 0 || job.dependents?.length > 0) && html`<${JobGraph} job=${job} />`}
     ${job.tasks.total > (isSweep ? PAGED_TASKS : FEW_TASKS) && html`<${TaskMap} job=${job} query=${query} />`}

@@ -10,7 +10,7 @@ import { ActionButton } from "../parts/actions.js";
 import { checkpointFact } from "../parts/checkpoint.js";
 import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
-import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, Warnings, when } from "../parts/layout.js";
+import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, taskLink, Warnings, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
 import { Reported, State, WAITING } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
@@ -28,9 +28,10 @@ function Attempts({ task }) {
     { title: "Run time", class: "figure minor", cell: (one) => elapsed(one.started_at, one.finished_at) },
     { title: "Reason", class: "prose muted", cell: ({ reason }) => html`<span class="clamp">${reason}</span>` },
   ];
+  const empty = task.reused_from ? "It did not have to run." : "No attempt yet.";
   return html`
     <${Card} title="Attempts">
-      <${PagedTable} label="Attempts" stacked columns=${columns} rows=${task.attempts} empty="No attempt yet." />
+      <${PagedTable} label="Attempts" stacked columns=${columns} rows=${task.attempts} empty=${empty} />
     <//>
   `;
 }
@@ -41,6 +42,7 @@ function Details({ task, readable }) {
   const facts = {
     Argument: argument && html`<code>${argument}</code>`,
     Progress: task.progress?.fraction != null && html`<${Reported} ...${task} />`,
+    "Reused from": task.reused_from && taskLink(task.reused_from),
     Host: hostLink(task.host),
     Started: task.started_at && momentLink(task.started_at),
     Ended: task.finished_at && when(task.finished_at),
