@@ -74,6 +74,7 @@ nav:
       - Watch work:
           - jobs/watching.md
           - progress.md
+          - pruning.md
           - web.md
           - accounting.md
           - mail.md

@@ -65,6 +65,7 @@ if TYPE_CHECKING:
         NoLeader,
         Rejected,
         RemoteError,
+        TaskPruned,
     )
     from depalma.local import LocalCluster
     from depalma.model.requirements import BadRequirements
@@ -104,6 +105,7 @@ _HOME = {
     "JobLost": "depalma.errors",
     "JobCancelled": "depalma.errors",
     "JobTimeout": "depalma.errors",
+    "TaskPruned": "depalma.errors",
     "HostMismatch": "depalma.errors",
     "RemoteError": "depalma.errors",
     "StoredValue": "depalma.shipping.stored_value",
@@ -133,6 +135,7 @@ __all__ = [
     "Rejected",
     "RemoteError",
     "TaskFuture",
+    "TaskPruned",
     "progress",
 ]
 

@@ -53,6 +53,10 @@ class JobCancelled(DepalmaError):
     """The job was cancelled."""
 
 
+class TaskPruned(DepalmaError):
+    """The task was stopped as a trial that had fallen behind, so it has no result. That is no failure of its job."""
+
+
 class JobTimeout(JobFailed):
     """A task ran longer than its time limit."""
 

@@ -99,6 +99,7 @@ async def with_actions(api: Api, views: list[JobView]) -> list[JobView]:
                 "raise_priority": can["set"] and may_raise_priority(caller),
                 "again": can_copy and job.reruns().in_a_copy,
                 "again_task": can_copy,
+                "prune_task": can["cancel"] and not job.spec.gang and job.total > 1,
                 "readers": caller.owns(job),
                 "keep": caller.owns(job) and not job.removed,
                 "remove": job.id in removable,

@@ -16,7 +16,7 @@ _FRESH_S = 0.2
 _FRESH_FACTOR = 20.0
 #: Jobs counted before other work of the event loop gets a turn: 1 or 2 ms.
 _SLICE = 1_000
-_TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost")
+_TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost", "pruned")
 
 
 class JobTotals:

@@ -33,7 +33,7 @@ from depalma.state.queries.lasting_jobs import kept_with_sources
 from depalma.state.snapshot.new_cluster import blobs_of_job
 from depalma.state.steps import at_once
 
-_TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost")
+_TASK_FIELDS = ("queued", "running", "succeeded", "failed", "cancelled", "lost", "pruned")
 
 
 class Inspection(Struct, frozen=True, kw_only=True):

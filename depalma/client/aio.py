@@ -564,7 +564,7 @@ class AsyncJobHandle(JobHandleMethods, AsyncCaller):
             if result.state != "succeeded" and not return_errors:
                 result = await self._run(self._first_failure_in_gang(results, result))
             handle = AsyncTaskHandle(self._client, self.id, result)
-            failed = return_errors and result.state != "succeeded"
+            failed = result.state == "pruned" or (return_errors and result.state != "succeeded")
             yield await (handle.error() if failed else handle.result())
             index += 1
 

@@ -131,7 +131,9 @@ def ended(counts: TaskCounts) -> int:
 
 def counts_text(counts: TaskCounts) -> str:
     """Returns a text like `7 of 10 tasks, 1 failed`."""
-    bad = (f", {count:,} {word}" for word in ("failed", "lost", "cancelled") if (count := getattr(counts, word)))
+    bad = (
+        f", {count:,} {word}" for word in ("failed", "lost", "cancelled", "pruned") if (count := getattr(counts, word))
+    )
     return f"{ended(counts):,} of {counts.total:,} tasks{''.join(bad)}"
 
 

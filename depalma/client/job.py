@@ -38,7 +38,7 @@ class TaskOutcome:
 
     @property
     def state(self) -> str:
-        """`succeeded`, `failed`, `cancelled`, `timed_out` or `lost`."""
+        """`succeeded`, `failed`, `cancelled`, `pruned`, `timed_out` or `lost`."""
         return self._result.state
 
     @property
@@ -77,7 +77,7 @@ class TaskHandle(TaskOutcome):
     def result(self) -> Any:
         """Returns what the function returned (a command: its exit code).
 
-        Errors: JobFailed (the remote exception is its cause), JobTimeout, JobLost, JobCancelled.
+        Errors: JobFailed (the remote exception is its cause), JobTimeout, JobLost, JobCancelled, TaskPruned.
         """
         return value_of(self.job_id, *self._core.download(self.job_id, self._result))
 
@@ -120,8 +120,9 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
         """Yields the values of all tasks in order of index, each as soon as it is there.
 
         `timeout`: seconds from the call for all of it. With `return_errors` a failed task yields its error.
-        Errors: JobFailed and its kin at the first task that did not succeed, TimeoutError. In a gang, the error is that
-        of the member that failed first.
+        A pruned task always yields its `TaskPruned`.
+        Errors: JobFailed and its kin at the first other task that did not succeed, TimeoutError. In a gang, the error
+        is that of the member that failed first.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         results = self._watched()
@@ -138,7 +139,7 @@ class JobHandle(JobHandleMethods, Caller, Generic[R]):
             if result.state != "succeeded" and not return_errors:
                 result = self._run(self._first_failure_in_gang(results, result))
             handle = TaskHandle(self._client, self.id, result)
-            if return_errors and result.state != "succeeded":
+            if result.state == "pruned" or (return_errors and result.state != "succeeded"):
                 yield handle.error
             else:
                 yield handle.result()

@@ -192,6 +192,8 @@ class JobOptions(ChangeOptions, total=False):
     """A task that nobody uses, and that does no work, is cancelled after this long and a warning. Default: never."""
 
     # Long tasks
+    prune: str
+    """Stops the tasks whose reported value falls behind: `"loss"`, or `"-accuracy"`. Default: all run to their end."""
     survive_s: float
     """How long an attempt may go on without a leader. Default: a quarter of the time that it has run, up to 30
     minutes."""

@@ -6,7 +6,16 @@ from typing import Any, NamedTuple
 
 from depalma.client.combined_errors import CombinedFailure, combined
 from depalma.client.remote_errors import remote_exception
-from depalma.errors import DepalmaError, HostMismatch, JobCancelled, JobFailed, JobLost, JobTimeout, RemoteError
+from depalma.errors import (
+    DepalmaError,
+    HostMismatch,
+    JobCancelled,
+    JobFailed,
+    JobLost,
+    JobTimeout,
+    RemoteError,
+    TaskPruned,
+)
 from depalma.model.wire import TaskResult
 from depalma.shipping import results
 from depalma.shipping.exception_parts import add_note, message_of, name_of, set_field
@@ -65,6 +74,8 @@ def error_of(job: int, result: TaskResult, data: Data | None) -> DepalmaError:
     if result.state == "cancelled":
         why = f": it {message}" if result.has_lacked_result else ""
         return JobCancelled(f"{where} was cancelled{why}")
+    if result.state == "pruned":
+        return TaskPruned(f"{where} was pruned, so it has no result ({message})")
     if result.state == "lost":
         return JobLost(f"{where} was lost: {message or 'its host was lost and it may not run twice'}")
     if result.state == "timed_out":

@@ -41,7 +41,7 @@ _SUBCOMMANDS = {
 _ADVICE = {
     "`cancel JOB` ends a job, and `suspend JOB` pauses it": ("stop", "qdel"),
     "`cancel JOB` ends a job, and `rm JOB` frees the files of one that has ended": ("delete", "remove"),
-    "`usage --users` shows what takes disk space, and `rm JOB` frees it": ("clean", "prune", "du", "df"),
+    "`usage --users` shows what takes disk space, and `rm JOB` frees it": ("clean", "du", "df"),
     "`suspend JOB` pauses a job, and `host pause` frees your workstation": ("pause",),
     "`resume JOB` continues a job, and `host unpause` lends your workstation again": ("unpause",),
     "`retry JOB` runs failed tasks again, and `submit --like JOB` makes a new job": ("restart", "requeue", "resubmit"),

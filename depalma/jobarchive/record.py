@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from depalma.jobarchive import detail as details
 from depalma.jobarchive.results import DAMAGE, JobResults, packed, results_in, results_of, with_results
-from depalma.jobarchive.usage import StoredHostUse, asked_for, host_uses, use_row
+from depalma.jobarchive.usage import StoredHostUse, asked_for, host_uses, tally_of, use_row
 from depalma.model import JobView, TaskCounts
 from depalma.model.accounting import JobUse
 from depalma.model.job_changes import requests_of
@@ -30,7 +30,7 @@ from depalma.state.jobs import NOTHING_DONE, Job
 from depalma.state.queries.task_results import task_results
 from depalma.state.queries.views import command_of, job_cause, job_reason
 from depalma.state.snapshot.records import JobRecord, job_of, job_record
-from depalma.state.task_states import CANCELLED, FAILED, FINAL_CODES, LOST, SUCCEEDED, TIMED_OUT, WORDS
+from depalma.state.task_states import FINAL_CODES, PRUNED, WORDS
 from depalma.upgrades.job_variables import archived_with_fields
 from depalma.upgrades.task_sentences import says_cancelled
 
@@ -48,7 +48,6 @@ _NOT_ARCHIVED: dict[str, Any] = {
     "mail_user": (), "parent": None, "log_levels": None, "keep_state": False, "private_workers": "", "host_cwd": None,
     "outside_image": None, "slurm_script": None, "attachments": None, "client": "",
 }  # fmt: skip
-_TALLIED = (SUCCEEDED, FAILED, TIMED_OUT, CANCELLED, LOST)
 
 
 class BadRecord(ValueError):
@@ -63,7 +62,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     tags: tuple[str, ...]
     group: str
     code_index: int
-    tally: tuple[int, ...]  #: tasks that succeeded, failed, timed out, were cancelled, were lost
+    tally: tuple[int, ...]  #: tasks that succeeded or were pruned, failed, timed out, were cancelled, were lost
     exit_code: int | None
     reason: str
     command: str
@@ -78,6 +77,7 @@ class Head(Struct, frozen=True, array_like=True, gc=False):
     removed: bool = False
     is_cancelled: bool | None = None  #: None in the records of releases before 0.7
     readers: tuple[str, ...] = ()
+    pruned: int = 0
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
@@ -150,10 +150,10 @@ def take(job: Job) -> Generator[None, None, RawRecord | None]:
     spec = job.spec
     first, *others = job.earlier_requests + requests_of(spec)
     head = Head(
-        spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tuple(job.tally[code] for code in _TALLIED),
+        spec.kind, spec.priority, spec.tags, spec.group, job.code_index, tally_of(job),
         job.exit_code, job_reason(job, ALL_QUOTES)[:ERROR_CHARACTERS], command_of(spec)[:ERROR_CHARACTERS],
         first.cpus, first.memory_bytes, fixed_gpus(first), hosts, tuple(others), job.submitted_by,
-        job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers,
+        job.paused_s, job_cause(job), job.removed, job.cancelled, spec.readers, job.tally[PRUNED],
     )  # fmt: skip
     stored = job_record(job, None, histories, [])
     stored.spec = replace(spec, **_NOT_ARCHIVED)
@@ -304,7 +304,7 @@ def view(record: Record) -> JobView:
         started_at=record.started_at,
         finished_at=record.finished_at,
         code_index=head.code_index,
-        tasks=TaskCounts(record.tasks, 0, 0, succeeded, failed + timed_out, cancelled, lost),
+        tasks=TaskCounts(record.tasks, 0, 0, succeeded - head.pruned, failed + timed_out, cancelled, lost, head.pruned),
         exit_code=head.exit_code,
         reason=head.reason,
         command=head.command,

@@ -14,7 +14,7 @@ from depalma.model.gpu_fractions import WHOLE
 from depalma.model.job_changes import requests_of
 from depalma.model.jobs import Alternative, fixed_gpus, further_requests
 from depalma.state.jobs import Job
-from depalma.state.task_states import CANCELLED, FAILED, LOST, SUCCEEDED, TIMED_OUT
+from depalma.state.task_states import CANCELLED, FAILED, LOST, PRUNED, SUCCEEDED, TIMED_OUT
 
 #: CPUs, memory and GPUs.
 Asked = tuple[float, int, float]
@@ -22,7 +22,7 @@ Asked = tuple[float, int, float]
 SLICE = 1_000
 _STATES = (SUCCEEDED, FAILED, TIMED_OUT, CANCELLED, LOST)
 #: Columns of a host's numbers: attempts, seconds, and then tasks by _STATES.
-_COLUMN = {state: column for column, state in enumerate(_STATES, 2)}
+_COLUMN = {state: column for column, state in enumerate(_STATES, 2)} | {PRUNED: 2}  # It was no failure.
 
 
 class StoredHostUse(HostUse, frozen=True):
@@ -32,6 +32,11 @@ class StoredHostUse(HostUse, frozen=True):
     """
 
     gpu_busy_s: float = 0.0
+
+
+def tally_of(job: Job) -> tuple[int, ...]:
+    """Returns how many tasks succeeded or were pruned, failed, timed out, were cancelled and were lost."""
+    return tuple(job.tally[state] + (job.tally[PRUNED] if state == SUCCEEDED else 0) for state in _STATES)
 
 
 def host_uses(job: Job, now: float) -> Generator[None, None, tuple[StoredHostUse, ...]]:
@@ -87,7 +92,7 @@ def host_uses(job: Job, now: float) -> Generator[None, None, tuple[StoredHostUse
             use[1] += max(0.0, now - attempt.started_at)
             gpu = GpuUse(parts=attempt.gpu_parts)
             add_time(attempt.host, attempt.alternative, max(0.0, now - attempt.started_at), gpu)
-    queued = [job.tally[state] - sum(use[_COLUMN[state]] for use in found.values()) for state in _STATES]
+    queued = [ended - sum(use[column] for use in found.values()) for column, ended in enumerate(tally_of(job), 2)]
     if any(queued):
         found[""] = [0.0, 0.0, *queued]
     rows: dict[str, StoredHostUse] = {}
@@ -111,11 +116,11 @@ def asked_for(cpus: float, memory_bytes: int, gpus: float, alternatives: Sequenc
 
 def job_use(job: Job, hosts: tuple[StoredHostUse, ...], now: float) -> JobUse:
     """Returns the accounting row of a live job."""
-    spec, tally = job.spec, job.tally
+    spec = job.spec
     first, *others = job.earlier_requests + requests_of(spec)
     return use_row(
         job.id, spec.name, spec.user, spec.tags, spec.group, job.state(),
-        (job.submitted_at, job.started_at, job.finished_at), (job.total, *(tally[state] for state in _STATES)),
+        (job.submitted_at, job.started_at, job.finished_at), (job.total, *tally_of(job)),
         asked_for(first.cpus, first.memory_bytes, fixed_gpus(first), others), hosts, now, job.paused_until(now),
     )  # fmt: skip
 

@@ -33,7 +33,7 @@ from depalma.leader.kept_workers import end_retired
 from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases
 from depalma.leader.report_batches import in_parts
-from depalma.leader.samples import newly_awaiting_room, replace_samples
+from depalma.leader.samples import new_rungs, newly_awaiting_room, replace_samples
 from depalma.leader.suspensions import Suspensions
 from depalma.leader.task_messages import TaskMessages, frames_of
 from depalma.model import AttemptRef, Load, Report, protocol
@@ -76,6 +76,7 @@ from depalma.state.commands import (
     LoseAttempts,
     NoteCards,
     NoteOwner,
+    ReachRungs,
     ReleaseWorkers,
     StartTasks,
 )
@@ -320,6 +321,7 @@ class AgentSessions:
             self.orders.send_changes(state.jobs[job], {session.host: session})
             self.orders.kill_cancelled_tasks(state.jobs[job], {session.host: session})
             self.orders.kill_requeued_tasks(state.jobs[job], {session.host: session})
+            self.orders.kill_pruned_tasks(state.jobs[job], {session.host: session})
             self.orders.kill_rest_of_gangs(state.jobs[job], {session.host: session})
         # Entries that the agent has applied without a recorded acknowledgement are sent again, to be acknowledged
         # again.
@@ -423,9 +425,11 @@ class AgentSessions:
         """Stores an agent's measurements of its running attempts, and acts on them.
 
         Idle members of a gang are told for how long the whole gang has been idle. Attempts that have ended, but wait
-        for room in the blob store, are recorded as such in the state.
+        for room in the blob store, are recorded as such in the state, and so are new rungs of trials.
         """
         state = self._context.state
+        if reached := new_rungs(session, frame.tasks):
+            self._spawn(self._propose(session, ReachRungs(session.host, reached, self._context.wall())))
         replace_samples(state, session, frame.tasks)
         for answer in idle_answers(state, frame.tasks):
             session.send(answer)

@@ -231,7 +231,7 @@ class FailureReview:
         state = self._context.state
         host = state.hosts.get(session.host)
         job = state.jobs[ref[0]] if host is not None and ref in host.attempts else None
-        return None if job is None or job.is_cancelled(ref[1]) else job
+        return None if job is None or job.is_cancelled(ref[1]) or ref[1] in job.pruning else job
 
     async def _causes(self, reports: Sequence[Report]) -> list[Cause | None]:
         """Returns the cause of each report. Stderr is read only once for each job and exit code."""

@@ -63,7 +63,8 @@ def files_of(job: Job, task: int | None = None, *, everything: bool = True, name
     else:
         directory_of = _directories_of(job, names)
         for index in range(job.first, job.first + job.total):
-            _add_task(files, job, index, directory_of(index), everything=everything)
+            if job.state_of(index) != "pruned":  # Whoever reads all trials would fail on one that is half done.
+                _add_task(files, job, index, directory_of(index), everything=everything)
     outputs = [stored for stored in files.stored if stored.part is Part.OUTPUTS]
     if outputs and not everything:  # If any task has named outputs, only outputs count, for all tasks.
         return replace(files, stored=outputs, left={}, needed_hosts=set())

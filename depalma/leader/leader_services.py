@@ -75,6 +75,7 @@ class LeaderServices:
         self._tasks: list[asyncio.Task[None]] = []
         self._killed_tasks: dict[int, object] = {}  #: of each job, the `cancelling` that agents were told
         self._requeued_tasks: dict[int, object] = {}  #: likewise its `requeuing`
+        self._pruned_tasks: dict[int, object] = {}  #: and its `pruning`
         self._killed: set[int] = set()  #: cancelled jobs whose kills were sent
 
     def begin(self) -> None:
@@ -154,6 +155,7 @@ class LeaderServices:
                 self._killed.discard(job_id)
                 self._killed_tasks.pop(job_id, None)
                 self._requeued_tasks.pop(job_id, None)
+                self._pruned_tasks.pop(job_id, None)
                 if job is not None:
                     self._job_retention.note_ended()
             elif job.cancelled and job.running:
@@ -174,6 +176,7 @@ class LeaderServices:
                 self._file_tasks.changed(job)
             if job is not None and job.running:
                 self._kill_requeued(job)
+                self._kill_pruned(job)
                 self.sessions.orders.send_changes(job, self.sessions.by_host)
             if job is not None and job.ready and job.request.environment:
                 self.sessions.environments.wake()
@@ -204,6 +207,12 @@ class LeaderServices:
         if job.resumption is not None and self._requeued_tasks.get(job.id) is not job.resumption.requeuing:
             self._requeued_tasks[job.id] = job.resumption.requeuing
             self.sessions.orders.kill_requeued_tasks(job, self.sessions.by_host)
+
+    def _kill_pruned(self, job: Job) -> None:
+        """Tells the agents to warn and end a job's attempts that are being pruned, whenever there are new ones."""
+        if job.pruning and self._pruned_tasks.get(job.id) is not job.pruning:
+            self._pruned_tasks[job.id] = job.pruning
+            self.sessions.orders.kill_pruned_tasks(job, self.sessions.by_host)
 
     def _forget_warnings(self, job: Job, tasks: Iterable[int]) -> None:
         """Forgets the kills sent to these members of gangs, so that their cancellation is sent too.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from depalma.leader.agent_session import AgentSession
 from depalma.model import AttemptRef
+from depalma.model.halving import Rungs
 from depalma.model.progress import TaskSample
 from depalma.state.cluster_state import ClusterState
 
@@ -21,6 +22,13 @@ def replace_samples(state: ClusterState, session: AgentSession, samples: tuple[T
     for sample in samples:
         if host is not None and (sample.job, sample.task, sample.attempt) in host.attempts:
             state.samples.setdefault(sample.job, {})[sample.task] = sample
+
+
+def new_rungs(session: AgentSession, samples: tuple[TaskSample, ...]) -> tuple[tuple[AttemptRef, Rungs], ...]:
+    """Returns the rungs of the attempts that have reached a further one since the connection's last samples."""
+    before = {(each.job, each.task, each.attempt): each.rungs for each in session.samples if each.rungs}
+    now = {(each.job, each.task, each.attempt): each.rungs for each in samples if each.rungs}
+    return tuple((ref, rungs) for ref, rungs in now.items() if rungs != before.get(ref))
 
 
 def newly_awaiting_room(state: ClusterState, session: AgentSession) -> dict[AttemptRef, str]:

@@ -161,6 +161,10 @@ class TaskMessages:
         """Tells the agents of these hosts to end the single tasks of a job that were cancelled."""
         self._kill_tasks(job, job.cancelling, "cancelled", sessions)
 
+    def kill_pruned_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
+        """Tells the agents of these hosts to warn and end the tasks of a job that are being pruned."""
+        self._kill_tasks(job, job.pruning, "pruned", sessions, warn=True)
+
     def kill_requeued_tasks(self, job: Job, sessions: Mapping[str, AgentSession]) -> None:
         """Tells the agents of these hosts to end the attempts of a job that are to be queued again."""
         reasons = job.resumption.requeuing if job.resumption is not None else {}
@@ -184,7 +188,13 @@ class TaskMessages:
                 self.kill(sessions[host], refs, outcome="cancelled", reason=reason)  # It skips the warned ones.
 
     def _kill_tasks(
-        self, job: Job, reasons: dict[int, str], outcome: str, sessions: Mapping[str, AgentSession]
+        self,
+        job: Job,
+        reasons: dict[int, str],
+        outcome: str,
+        sessions: Mapping[str, AgentSession],
+        *,
+        warn: bool = False,
     ) -> None:
         """Tells agents to end a job's running tasks, given by index with a reason; one frame a host and reason."""
         doomed: dict[tuple[str, str], list[AttemptRef]] = {}
@@ -193,7 +203,7 @@ class TaskMessages:
             if attempt.host in sessions:
                 doomed.setdefault((attempt.host, reason), []).append((job.id, index, attempt.number))
         for (host, reason), refs in doomed.items():
-            self.kill(sessions[host], refs, outcome=outcome, reason=reason)
+            self.kill(sessions[host], refs, outcome=outcome, reason=reason, warn=warn)
 
     def _send_live(self, session: AgentSession, templates: dict[int, JobTemplate], tasks: list[Assignment]) -> None:
         """Sends one frame with those of the assignments that are still live on the host."""

@@ -38,9 +38,9 @@ _ATTENDED = ("run", "notebook")
 JOB_SLOT = "DEPALMA_JOB_SLOT"
 TaskState = Literal[
     "held", "blocked", "queued", "assigned", "running", "suspended",
-    "succeeded", "failed", "cancelled", "timed_out", "lost",
+    "succeeded", "failed", "cancelled", "timed_out", "lost", "pruned",
 ]  # fmt: skip
-FINAL_STATES: frozenset[str] = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost"})
+FINAL_STATES: frozenset[str] = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost", "pruned"})
 #: (job, task index, attempt number): identifies one execution in every write about it.
 AttemptRef = tuple[int, int, int]
 
@@ -415,6 +415,9 @@ class JobSpec(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     readers: Annotated[tuple[str, ...], Option("--readers USER[,…]", "texts", "other", label="Readers",
         form="Nobody", changeable=True, copied=False, nested=False,
         help="Let these users, or `all`, read the job's command, output, results and files. '' means nobody.")] = ()
+    prune: Annotated[str, Option("--prune [-]NAME", "text", "long", label="Pruned by", not_in=_ATTENDED, nested=False,
+        help="Stop the tasks whose reported value NAME falls behind that of the others. The lowest is the best; "
+        "with a minus, as in -accuracy, the highest.")] = ""
     each_file: Annotated[EachFile | None, Option("--each-file SOURCE/GLOB", "text", "files", label="For each of",
         not_in=_ATTENDED, scheduled=False, nested=False, help="Run a task for each file that matches in the results "
         "of a job or in a data set: job:42/shards/*.txt, data:corpus/**/*.txt. It gets only that file, at {}.")] = None

@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model.cards import CardUse
+from depalma.model.halving import Rungs
 from depalma.model.reported_values import LastValues as LastValues
 
 #: The name under which a task reports how far it is, from 0 to 1.
@@ -61,6 +62,7 @@ class TaskSample(Struct, frozen=True, array_like=True, gc=False):
     idle_s: float | None = None  #: for how long a member of a gang has been idle; asks for a `GangIdle`
     awaits_room: bool = False  #: it has ended, and the store has no room for its results or its last checkpoint
     outcome: str = ""  #: how it has ended, if it has
+    rungs: Rungs = ()  #: in a job with `prune`
 
 
 class AttemptCurves(Struct, array_like=True, gc=False):

@@ -420,14 +420,15 @@ class Assign(Frame, frozen=True, tag="assign"):
 
 class Kill(Frame, frozen=True, tag="kill"):
     """End these attempts: SIGTERM, the job's grace time, SIGKILL to the tree; waiting ones never start.
-    `outcome` is what the agent is to report (`cancelled`, `moved`, or `returned` to take back what has not started)."""
+    `outcome` is what the agent is to report (`cancelled`, `pruned`, `moved`, or `returned` to take back what has not
+    started)."""
 
     order: int
     term: int
     tasks: tuple[AttemptRef, ...]
     outcome: str
     reason: str
-    warn: bool = False  #: they will run again, so those that want a warning get it first
+    warn: bool = False  #: what they save is of use, so those that want a warning get it first
 
 
 class CheckpointAnswer(Frame, frozen=True, tag="checkpoint_answer"):

@@ -20,7 +20,7 @@ BY_INDEX = "index"
 
 _BAD_ENDS = frozenset({"failed", "timed_out", "cancelled", "lost"})
 #: A task with a caveat of a higher tier comes later, whatever its value.
-_TIERS = {"": 0, "unfinished": 0, "failed": 1, "nan": 2, "missing": 3}
+_TIERS = {"": 0, "unfinished": 0, "pruned": 1, "failed": 2, "nan": 3, "missing": 4}
 
 
 class RankedTask(TaskProgress, frozen=True, kw_only=True):
@@ -30,7 +30,7 @@ class RankedTask(TaskProgress, frozen=True, kw_only=True):
     name: str  #: of the job
     archived: bool
     parameters: dict[str, str]
-    caveat: str  #: why the value that is sorted by is no result: `unfinished`, `failed`, `nan`, `missing`, or empty
+    caveat: str  #: why the value that is sorted by is no result: see `caveat_of`
 
 
 class RankedTasks(Struct, frozen=True):
@@ -46,7 +46,7 @@ class RankedTasks(Struct, frozen=True):
 def caveat_of(state: str, values: Mapping[str, float | None], name: str) -> str:
     """Returns why the value that a task has reported as `name` is no final result; empty if it is one.
 
-    The reasons are `missing`, `nan`, `failed` and `unfinished`.
+    The reasons are `missing`, `nan`, `failed`, `pruned` and `unfinished`.
     """
     if name == BY_INDEX:
         return ""
@@ -56,6 +56,8 @@ def caveat_of(state: str, values: Mapping[str, float | None], name: str) -> str:
         return "nan"
     if state == "succeeded":
         return ""
+    if state == "pruned":
+        return state
     return "failed" if state in _BAD_ENDS else "unfinished"
 
 
@@ -64,7 +66,7 @@ def standing(
 ) -> tuple[int, float]:
     """Returns the sort key of a task in a ranking by the reported value `name`; the best task has the lowest.
 
-    In either direction, failed tasks, NaN and missing values come last.
+    In either direction, pruned and failed tasks, NaN and missing values come last.
     """
     value = index if name == BY_INDEX else values.get(name) or 0.0
     return _TIERS[caveat_of(state, values, name)], -value if descending else value

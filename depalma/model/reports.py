@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from depalma.model.cards import GpuUse
 from depalma.model.faults import Fault
+from depalma.model.halving import Rungs
 from depalma.model.jobs import Payload
 from depalma.model.output_tail import OutputTail
 from depalma.model.progress import LastValues
@@ -18,8 +19,8 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     job: int
     task: int
     attempt: int
-    #: succeeded, failed, cancelled, timed_out, returned (never started; goes back to the queue), or moved (ended
-    #: because its host was to be free of work; runs elsewhere if it is restartable)
+    #: succeeded, failed, cancelled, pruned, timed_out, returned (never started; goes back to the queue), or moved
+    #: (ended because its host was to be free of work; runs elsewhere if it is restartable)
     outcome: str
     exit_code: int | None = None
     signal: int | None = None
@@ -45,6 +46,7 @@ class Report(Struct, frozen=True, array_like=True, gc=False):
     #: Of a command whose `error` is only its exit code or signal: the exception that it printed last, or an empty text.
     #: None if the error says anything else.
     exception: str | None = None
+    rungs: Rungs = ()  #: in a job with `prune`
 
 
 #: `error_code` of a task: which of its limits ended it, or what of its files or peers could not be had.

@@ -30,6 +30,7 @@ class TaskCounts(Struct, frozen=True, gc=False):
     failed: int = 0  #: timed out ones included
     cancelled: int = 0
     lost: int = 0
+    pruned: int = 0
     reused: int = 0  #: of those that have succeeded
 
 
@@ -143,7 +144,7 @@ class JobView(Struct, frozen=True, kw_only=True):
     readers: tuple[str, ...] = ()  #: the users, or `all`, whom its user lets read it
     awaits_tasks: bool = False  #: it is to have a task for each of some files, and one task stands for them all so far
     #: What the caller can do now; only of a job that is shown or found, not waited for: read, retry, hold, release,
-    #: suspend, resume, cancel, set, raise_priority, again, again_task, readers, keep, remove.
+    #: suspend, resume, cancel, set, raise_priority, again, again_task, prune_task, readers, keep, remove.
     actions: tuple[str, ...] = ()
     # The rest is not in lists of jobs, nor in the answer to a wait for a job that has not ended.
     asked: Asked | None = None

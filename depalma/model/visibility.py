@@ -81,7 +81,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
         "memory_max_bytes sources durable indices hosts terminal idle_s ports gpu_memory_bytes gpu_model idle_gpu_s "
         "keep share readers reuse",
         readers="argv line shell script columns function cwd stdout stderr outputs checkpoint project data image "
-        "entrypoint preload each_file",
+        "entrypoint preload each_file prune",
         owner="env function_pickle arguments inputs stdin",
         # Views show the paths of a submission to readers, in fields of their own.
         nobody="mail_type mail_user parent log_levels keep_state private_workers submit_directory host_cwd "
@@ -133,7 +133,7 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     AskedOption: _seen_by(readers="field label kind value"),
     WarnedTask: _seen_by(readers="task warnings"),
     Advice: _seen_by(readers="purpose command"),
-    TaskCounts: _seen_by(everybody="total queued running succeeded failed cancelled lost reused"),
+    TaskCounts: _seen_by(everybody="total queued running succeeded failed cancelled lost pruned reused"),
     Progress: _seen_by(everybody="fraction ends_at", readers="values"),
     CurrentUse: _seen_by(everybody="tasks cpus memory_bytes max_memory_bytes gpu"),
     CurrentGpuUse: _seen_by(everybody="busy_percent memory_bytes idle_s"),

@@ -39,6 +39,7 @@ from depalma.state.task_states import (
     FAILED,
     FINAL_CODES,
     LOST,
+    PRUNED,
     QUEUED,
     RUNNING,
     SUCCEEDED,
@@ -308,7 +309,7 @@ class Job:
             return Reruns(in_this_job=False, in_a_copy=False)
         spec = self.spec
         in_a_copy = self.total == spec.count  # the specification lacks the tasks that were added later
-        if self.is_final and self.tally[SUCCEEDED] == self.total:
+        if self.is_final and self.tally[SUCCEEDED] + self.tally[PRUNED] == self.total:
             return Reruns(not spec.durable and not self.cancelled, in_a_copy)
         # Even a task that has succeeded runs again with its gang, or when its result is lost.
         if positions is None or self.request.gang or not spec.durable:
@@ -340,6 +341,11 @@ class Job:
         """Returns whether a task on a host is to be killed, and never to run again."""
         return self.cancelled or index in self.cancelling
 
+    @property
+    def pruning(self) -> dict[int, str]:
+        """Returns, by index, why tasks on hosts are being pruned."""
+        return self.resumption.pruning if self.resumption is not None else NONE_CANCELLING
+
     def counts(self) -> TaskCounts:
         """Returns the numbers of the job's tasks by state. Those that timed out count as failed."""
         tally = self.tally
@@ -351,6 +357,7 @@ class Job:
             failed=tally[FAILED] + tally[TIMED_OUT],
             cancelled=tally[CANCELLED],
             lost=tally[LOST],
+            pruned=tally[PRUNED],
             reused=self.keys.reused if self.keys is not None else 0,
         )
 
@@ -768,6 +775,8 @@ class Job:
             self._by_request[attempt.alternative, attempt.gpu_parts] -= 1
         if self.cancelling:
             self.cancelling.pop(index, None)
+        if self.resumption is not None:
+            self.resumption.pruning.pop(index, None)
         self.tally[code] += 1
         self._has_ended()
         done = self.done
@@ -798,7 +807,7 @@ class Job:
             done.add_usage(*report.usage)
         if self.started_at is None:
             self.started_at = attempt.assigned_at if started is None else started
-        if code != SUCCEEDED:
+        if code not in (SUCCEEDED, PRUNED):
             self._note_bad(index, code, report)
         if self.histories:
             self._begin_pause_if_idle(at)
@@ -919,6 +928,10 @@ class Job:
     def cancel_waiting(self, positions: list[int], at: float, reason: str = "", need: UnmetNeed | None = None) -> None:
         """Cancels tasks that are queued or blocked."""
         self._end_waiting(positions, CANCELLED, at, reason, need)
+
+    def prune_blocked(self, positions: list[int], at: float, reason: str, need: UnmetNeed) -> None:
+        """Ends blocked tasks as pruned, because what they have waited for was."""
+        self._end_waiting(positions, PRUNED, at, reason, need)
 
     def fail_queued(self, positions: list[int], at: float, error: str) -> None:
         """Fails one or more queued tasks without an attempt."""

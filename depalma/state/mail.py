@@ -62,7 +62,7 @@ def _wants_end(types: frozenset[str], job: Job, word: str) -> bool:
     """Returns whether the mail types that a job has asked for call for a mail about an end in the state `word`."""
     return (
         "end" in types
-        or ("fail" in types and word != "succeeded")
+        or ("fail" in types and word not in ("succeeded", "pruned"))
         or ("time_limit" in types and word == "timed_out")
         or ("invalid_depend" in types and job.cancelled_for is not None)
     )

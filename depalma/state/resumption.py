@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from msgspec import Struct
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from depalma.model.checkpoints import (
@@ -18,6 +18,7 @@ from depalma.model.checkpoints import (
     RankFiles,
     VersionView,
 )
+from depalma.model.halving import Ladder
 from depalma.model.progress import LastValues
 
 #: The newest two, and the last commit. After a task has gone back, the one that the newest builds on may be a fourth.
@@ -214,7 +215,7 @@ def _view_of(version: Version) -> VersionView:
 
 
 class Resumption(Struct, array_like=True, gc=False):
-    """A job's checkpoints, memory steps and pending requeues, each by task index."""
+    """A job's checkpoints, memory steps, pending requeues and what pruning needs, each by task index."""
 
     checkpoints: dict[int, TaskCheckpoints] = {}
     #: Of tasks that were killed for memory and have not ended: the step of the job's range that each needs.
@@ -222,6 +223,8 @@ class Resumption(Struct, array_like=True, gc=False):
     memory_step: int = 0  #: what the job asks for now: the highest step among its queued tasks
     #: Why running tasks are to be ended and queued again. It is a new dict whenever some are added.
     requeuing: dict[int, str] = {}
+    pruning: dict[int, str] = {}  #: likewise, why running tasks are to be warned and ended for good
+    ladder: Ladder = field(default_factory=Ladder)
 
     def current_of(self, index: int) -> Version | None:
         """Returns the version that the next attempt of a task begins with."""

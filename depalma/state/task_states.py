@@ -19,6 +19,7 @@ CANCELLED: Final = 5
 TIMED_OUT: Final = 6
 LOST: Final = 7
 BLOCKED: Final = 8  #: waits for a task of another job; of a whole job that waits, tasks are QUEUED (see Job.unmet)
+PRUNED: Final = 9  #: stopped as a trial that is not worth its time: it has no result, and has not failed
 
 #: The word of each byte.
 WORDS: Final[tuple[TaskState, ...]] = (
@@ -31,17 +32,18 @@ WORDS: Final[tuple[TaskState, ...]] = (
     "timed_out",
     "lost",
     "blocked",
+    "pruned",
 )
 WAITING_WORDS: Final = ("held", "blocked", "queued")
 #: Turns the bytes of blocked tasks into those of queued ones.
 UNBLOCKED: Final = bytes(QUEUED if code == BLOCKED else code for code in range(256))
-FINAL_CODES: Final = range(SUCCEEDED, BLOCKED)  #: bytes of final states
+FINAL_CODES: Final = (SUCCEEDED, FAILED, CANCELLED, TIMED_OUT, LOST, PRUNED)  #: bytes of final states
 #: Final states of tasks that may be queued again by hand.
 FAILURES: Final = (FAILED, TIMED_OUT, LOST)
 #: Turns the bytes of everything that has not ended into those of queued tasks.
 UNENDED: Final = bytes(code if code in FINAL_CODES else QUEUED for code in range(256))
 #: Bytes that a final state may follow from an agent's report.
-OUTCOMES: Final = {"succeeded": SUCCEEDED, "failed": FAILED, "cancelled": CANCELLED, "timed_out": TIMED_OUT}
+OUTCOMES: Final[dict[str, int]] = {WORDS[code]: code for code in (SUCCEEDED, FAILED, CANCELLED, TIMED_OUT, PRUNED)}
 
 _AGAIN = "FinishTasks: returned, moved, or failed with retries left; HostLost or HostUp of a new incarnation"
 _LOST = "HostLost, HostUp of a new incarnation or FinishTasks: moved, and the task may not run again"
@@ -60,6 +62,8 @@ _RETRIED_SUSPENDED = "RetryJobs, in a job that is suspended"
 _BROUGHT_BACK = "RetryJobs of what it waited for"
 _RECOMPUTED = "its result was lost (RecomputeResult, FinishTasks)"
 _WAITS_AGAIN = "RetryJobs of a cancelled job that waits for another one"
+_PRUNED = "any end but a success, after ReachRungs or PruneTasks has marked it"
+_PRUNED_WAITING = "the task of equal index whose success it waited for was pruned"
 _SUSPENDED = "SuspendJobs"
 _RESUMED = "ResumeJobs"
 
@@ -131,6 +135,12 @@ TRANSITIONS: Final[dict[tuple[TaskState, TaskState], str]] = {
     ("failed", "suspended"): _RETRIED_SUSPENDED,
     ("timed_out", "suspended"): _RETRIED_SUSPENDED,
     ("lost", "suspended"): _RETRIED_SUSPENDED,
+    ("assigned", "pruned"): _PRUNED,
+    ("running", "pruned"): _PRUNED,
+    ("blocked", "pruned"): _PRUNED_WAITING,
+    ("held", "pruned"): _PRUNED_WAITING,
+    ("suspended", "pruned"): "as from what it is besides being suspended",
+    ("cancelled", "pruned"): f"{_BROUGHT_BACK}, if {_PRUNED_WAITING}",
 }
 
 

@@ -910,7 +910,7 @@ class AgentCore:
 
     def _report_or_upload(self, attempt: LocalAttempt, report: Report) -> None:
         """Reports an attempt that is over, once the masters have everything that the report names."""
-        outputs = attempt.job.spec.outputs if report.outcome == "succeeded" else ()
+        outputs = attempt.job.spec.outputs if report.outcome in ("succeeded", "pruned") else ()
         result = report.result if report.result is not None and report.result.digest else Payload()
         due = report.tail is not None and report.tail.is_due
         directory = report.directory if report.directory is not None and report.directory.is_due else None
@@ -925,7 +925,7 @@ class AgentCore:
         is_superseded = report.outcome == "moved" and attempt.job.spec.restartable and not self.stopping
         named = () if is_superseded else attempt.job.spec.outputs
         commits = bool(attempt.exit_version)
-        may_lack = bool(attempt.job.spec.gang)
+        may_lack = bool(attempt.job.spec.gang) or report.outcome == "pruned"
         self._actions.append(
             ev.Upload(
                 attempt.ref,

@@ -17,6 +17,7 @@ from depalma.model import AttemptRef, JobSpec, Payload, Report, faults, slots_of
 from depalma.model.cards import GpuUse
 from depalma.model.code_tree import CodeEntry
 from depalma.model.faults import Fault
+from depalma.model.halving import Rungs
 from depalma.model.job_changes import spec_of_attempt
 from depalma.model.output_tail import OutputTail
 from depalma.model.progress import LastValues
@@ -361,6 +362,7 @@ class LocalAttempt:
         "preparation",
         "reason",
         "ref",
+        "rungs",
         "state",
         "system_exit",
         "undisturbed_until_s",
@@ -399,6 +401,7 @@ class LocalAttempt:
         self.notice: Notice | None = None
         self.warnings: dict[str, str] = {}  #: for its user, by topic
         self.last_values: LastValues = argument.checkpoint_values  #: what it has reported, once it has ended
+        self.rungs: Rungs = ()  #: once it has ended
         self.gpu_use: GpuUse | None = None  #: once it has ended
         self.system_exit: int | None = None  #: the code with which its function has called `sys.exit`
         self.was_terminated = False  #: see `ProcessExit`

@@ -63,7 +63,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
         report = msgspec.structs.replace(
             report, outcome=attempt.forced_outcome, error=error, exception=None, error_code=code
         )
-        if report.outcome == "failed":  # the result of a failed call would be taken for its exception
+        if report.outcome in ("failed", "pruned"):  # The result of such a call would be taken for its exception.
             report = msgspec.structs.replace(report, result=None)
     elif report.error_code == STUCK:
         report = msgspec.structs.replace(report, error_code="")
@@ -134,7 +134,7 @@ def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> R
 def with_notes(attempt: LocalAttempt, report: Report) -> Report:
     """Returns a report with what features have noted on its attempt."""
     if attempt.last_values or attempt.gpu_use:
-        report = msgspec.structs.replace(report, values=attempt.last_values, gpu=attempt.gpu_use)
+        report = msgspec.structs.replace(report, values=attempt.last_values, gpu=attempt.gpu_use, rungs=attempt.rungs)
     if attempt.warnings:
         report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
     return report

@@ -8,6 +8,7 @@ from math import isfinite, nan
 from msgspec import Struct, field
 
 from depalma.agent.gpus.use import GpuRecord
+from depalma.agent.progress.rungs import RungRecord
 from depalma.agent.progress.words import words_in
 from depalma.model.in_task import MAX_NAME_BYTES
 from depalma.model.progress import AXES, MAX_POINTS, PROGRESS, STEP, AttemptCurves, Point, Reading
@@ -29,6 +30,7 @@ class AttemptRecord(Struct):
     first_progress: Point | None = None
     last_progress: Point | None = None
     gpu: GpuRecord | None = None
+    trial: RungRecord | None = None  #: in a job with `prune`
     extremes: dict[str, tuple[float, float]] = {}  #: the lowest and the highest value of each name
     problems: dict[str, str] = {}  #: for its user, by topic: the first thing of each kind that was not recorded
 
@@ -52,6 +54,9 @@ class AttemptRecord(Struct):
         columns = self._columns(split_lines)
         steps, fractions = columns.get(STEP, _Column()), columns.get(PROGRESS, _Column())
         last_step, last_fraction = self.values.get(STEP), self.values.get(PROGRESS)
+        if self.trial is not None and (judged := columns.get(self.trial.name)):
+            for line, number in zip(judged.lines, judged.numbers, strict=True):
+                self.trial.take(_finite(number), steps.at(line, last_step), fractions.at(line, last_fraction))
         for name, column in columns.items():
             self.values[name] = _finite(column.numbers[-1])
             gap_s = (at - since) / len(split_lines)  # Lines have no times, so they are spread evenly.

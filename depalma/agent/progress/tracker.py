@@ -26,6 +26,7 @@ from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.task_limits import cpu_time_of, resident_bytes_of
 from depalma.agent.progress import files
 from depalma.agent.progress.record import AttemptRecord
+from depalma.agent.progress.rungs import RungRecord
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import AttemptPids, Sampler
 from depalma.model import AttemptRef
@@ -72,8 +73,9 @@ class ProgressTracker(AttemptListener):
     # ------------------------------------------------------------ while attempts run
 
     def welcomed(self, welcome: Welcome) -> None:
-        """Forgets which warnings were sent, so that the next sample sends them to the new leader."""
+        """Has the next sample send the warnings and the rungs to the new leader."""
         self._warnings = {}
+        self._has_news |= bool(self._followed)
 
     async def sampled(self, running: list[Running]) -> None:
         """Reads new lines, tells the leader what has changed, and measures if that is due."""
@@ -114,6 +116,8 @@ class ProgressTracker(AttemptListener):
             lines_file = self._spool_of(attempt.job.template.proven_user) / report_file_name(attempt.ref)
             record = saved or AttemptRecord.beginning_with(attempt.argument.checkpoint_values, now - running_s)
             record.series.has_checkpoint |= bool(attempt.argument.checkpoint)
+            if attempt.job.spec.prune and record.trial is None:
+                record.trial = RungRecord(attempt.job.spec.prune.removeprefix("-"))
             self._followed[attempt.ref] = _Followed(record, lines_file, now)
         return self._followed[attempt.ref]
 
@@ -219,7 +223,7 @@ class ProgressTracker(AttemptListener):
                 extremes = {name: record.extremes[name] for name in names if name in record.extremes}
                 values = packed_values({name: record.values[name] for name in names}, extremes)
             sample = TaskSample(*ref, since, values, ends_at, warnings=self._warnings.get(ref, ()))
-            sample = replace(sample, idle_s=attempt.idle_in_gang_s)
+            sample = replace(sample, idle_s=attempt.idle_in_gang_s, rungs=record.trial.rungs if record.trial else ())
             if record.series.cpus:
                 sample = replace(
                     sample, cpus=record.series.cpus[-1][1], memory_bytes=int(record.series.memory_bytes[-1][1])
@@ -252,6 +256,7 @@ class ProgressTracker(AttemptListener):
                 attempt.warnings.update(self._problems_of(ref))
                 record = self._finish(ref)
                 attempt.last_values, attempt.gpu_use = record.last_values, record.gpu.total() if record.gpu else None
+                attempt.rungs = record.trial.rungs if record.trial else ()
 
     def _finish(self, ref: AttemptRef) -> AttemptRecord:
         """Stops tracking an attempt: saves its record if it has any data, and deletes its file of progress lines."""

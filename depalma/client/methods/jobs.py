@@ -134,8 +134,8 @@ class JobMethods:
 
         A row has `task`, `job`, `index`, `name`, `state`, `caveat`, each parameter, each last reported value,
         `host` and `run_s`. `sort="loss"` puts the lowest loss first, and `"-loss"` the highest.
-        `"min:loss"` and `"-max:acc"` rank by the best value instead of the last, and add its column. Failed tasks,
-        NaN and missing values come last, and `caveat` says so.
+        `"min:loss"` and `"-max:acc"` rank by the best value instead of the last, and add its column. Pruned and
+        failed tasks, NaN and missing values come last, and `caveat` says so.
         Errors: ValueError, Rejected (unknown_job, job_gone, not_authorised, bad_field if nobody reported `sort`).
         """
         if not jobs:
@@ -152,11 +152,13 @@ class JobMethods:
     def cancel_tasks(self, *tasks: str) -> ApiCall[list[str]]:
         """Cancels single tasks, named like `"42.7"`; the rest of their jobs goes on. Returns those that were not over.
         Errors: Rejected (unknown_job, unknown_task), nothing is cancelled."""
-        found = []
-        for task in several("tasks", tasks, str):
-            job, _, index = task.rpartition(".")
-            found.append(f"{(yield from find_job(job))}.{index}" if job == "last" or is_job_name(job) else task)
-        return (yield from job_control.cancel_tasks(found))
+        return (yield from job_control.cancel_tasks((yield from _with_job_ids(tasks))))
+
+    @api_method
+    def prune_tasks(self, *tasks: str) -> ApiCall[list[str]]:
+        """Warns and stops running trials, named like `"42.7"`, without failing their jobs. Returns those that ran.
+        Errors: Rejected (unknown_job, unknown_task, bad_field for a gang), nothing is pruned."""
+        return (yield from job_control.prune_tasks((yield from _with_job_ids(tasks))))
 
     @api_method
     def hold(self, *jobs: int | str | HasId) -> ApiCall[list[int]]:
@@ -463,3 +465,12 @@ class JobHandleMethods:
             self._first = first[0].index if first else 0
             self._count = view.tasks.total
         return self._first, self._count
+
+
+def _with_job_ids(tasks: tuple[str, ...]) -> ApiCall[list[str]]:
+    """Returns the names of tasks with the ids of their jobs in the place of `last` and of names."""
+    found = []
+    for task in several("tasks", tasks, str):
+        job, _, index = task.rpartition(".")
+        found.append(f"{(yield from find_job(job))}.{index}" if job == "last" or is_job_name(job) else task)
+    return found

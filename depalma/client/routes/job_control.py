@@ -16,6 +16,7 @@ if TYPE_CHECKING:
         JobsChangedJson,
         JobsRemovedJson,
         TasksCancelledJson,
+        TasksPrunedJson,
         TasksReachedJson,
     )
 
@@ -30,6 +31,12 @@ def cancel_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
     """Cancels tasks, named like `42.7`, and returns those that were not over."""
     answer: TasksCancelledJson = yield from send("POST", "/v1/tasks/cancel", {"tasks": tasks, "by": login_name()})
     return answer["cancelled"]
+
+
+def prune_tasks(tasks: Sequence[str]) -> ApiCall[list[str]]:
+    """Prunes tasks, named like `42.7`, and returns those that were running."""
+    answer: TasksPrunedJson = yield from send("POST", "/v1/tasks/prune", {"tasks": tasks, "by": login_name()})
+    return answer["pruned"]
 
 
 def change(action: str, jobs: Sequence[int], fields: Mapping[str, object] = {}) -> ApiCall[JobsChangedJson]:

@@ -899,6 +899,7 @@ class JobSpecJson(TypedDict, total=False):
     unreadable_stdin: bool
     is_array: bool
     readers: list[str]
+    prune: str
     each_file: EachFileJson | None
     reuse: bool
 
@@ -1583,6 +1584,7 @@ class TaskCountsJson(TypedDict, total=False):
     failed: int
     cancelled: int
     lost: int
+    pruned: int
     reused: int
 
 
@@ -1696,6 +1698,10 @@ class TasksAddedJson(TypedDict, total=False):
 
 class TasksCancelledJson(TypedDict, total=False):
     cancelled: list[str]
+
+
+class TasksPrunedJson(TypedDict, total=False):
+    pruned: list[str]
 
 
 class TasksReachedJson(TypedDict, total=False):

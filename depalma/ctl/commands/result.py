@@ -122,7 +122,7 @@ def result(
     bad = 0
     for task in ids.tasks(session, number, index):
         value = _entry(session, task)
-        bad += value["state"] != "succeeded"
+        bad += value["state"] != "succeeded" and (index is not None or value["state"] != "pruned")
         if session.output in ("json", "yaml"):
             values.append(value)
         else:

@@ -103,7 +103,7 @@ class Follower:
                 self.session.run(job_control.cancel([self.job]))
             return
         for result in results:
-            if result.state == "cancelled":
+            if result.state in ("cancelled", "pruned"):
                 continue
             code = 0 if result.state == "succeeded" else as_exit_code(result.exit_code, result.signal)
             self._failed += bool(code)

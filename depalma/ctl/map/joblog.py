@@ -105,7 +105,9 @@ def line(number: int, task: TaskViewJson, command: str, printed_bytes: int) -> b
     ended_at = task["finished_at"] or 0.0
     started_at = task["started_at"] or ended_at
     code, signal = task["exit_code"] or 0, task["signal"] or 0
-    if task["state"] == "timed_out" or (task["state"] != "succeeded" and not code and not signal):
+    if task["state"] == "pruned":  # `--resume-failed` must not run it again.
+        code, signal = 0, 0
+    elif task["state"] == "timed_out" or (task["state"] != "succeeded" and not code and not signal):
         code = -1
     times = f"{started_at:.3f}\t{ended_at - started_at:10.3f}"
     cells = (number, task["host"], times, 0, printed_bytes, code, signal, command.replace("\n", "\0"))

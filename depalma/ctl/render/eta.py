@@ -27,7 +27,7 @@ def is_job(view: JobOrTask | AttemptViewJson) -> TypeGuard[JobViewJson]:
 def tasks_over(view: JobViewJson) -> int:
     """Returns how many tasks of a job have ended."""
     tasks = view["tasks"]
-    return tasks["succeeded"] + tasks["failed"] + tasks["cancelled"] + tasks["lost"]
+    return tasks["succeeded"] + tasks["failed"] + tasks["cancelled"] + tasks["lost"] + tasks["pruned"]
 
 
 class Estimate(NamedTuple):

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
 
 
-FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost"})
+FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost", "pruned"})
 
 
 def exit_code(session: CliSession, view: JobViewJson) -> int:
@@ -52,7 +52,7 @@ def ending(view: JobViewJson, *, with_reason: bool = True) -> str:
     """Returns one line that says how a job ended."""
     tasks = view["tasks"]
     took = duration((view["finished_at"] or 0) - view["submitted_at"]) if view["finished_at"] else ""
-    parts = [f"{tasks[state]} {state}" for state in ("succeeded", "failed", "cancelled", "lost") if tasks[state]]
+    parts = [f"{tasks[end]} {end}" for end in ("succeeded", "pruned", "failed", "cancelled", "lost") if tasks[end]]
     reason = f": {cause(view)}" if with_reason and view["reason"] else ""
     counted = f" ({', '.join(parts)} of {tasks['total']})" if tasks["total"] > 1 else ""
     reused = f", {tasks['reused']} reused" if tasks["total"] > 1 else ", reused"

@@ -19,15 +19,15 @@ if TYPE_CHECKING:
 
 STATES = (
     "held", "blocked", "queued", "assigned", "running", "suspended",
-    "succeeded", "failed", "cancelled", "timed_out", "lost",
+    "succeeded", "failed", "cancelled", "timed_out", "lost", "pruned",
 )  # fmt: skip
 
 
 def progress(job: JobViewJson) -> str:
-    """Returns `12/100`, with what went wrong: `12/100 (3 failed)`."""
+    """Returns `12/100`, with what has failed or was pruned: `12/100 (3 failed)`."""
     tasks = job["tasks"]
     done = tasks["total"] - tasks["queued"] - tasks["running"]
-    bad = [f"{tasks[state]} {state}" for state in ("failed", "lost") if tasks[state]]
+    bad = [f"{tasks[state]} {state}" for state in ("failed", "lost", "pruned") if tasks[state]]
     return f"{done}/{tasks['total']}" + (f" ({', '.join(bad)})" if bad and tasks["total"] > 1 else "")
 
 

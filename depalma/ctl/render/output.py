@@ -31,7 +31,7 @@ STATE_STYLES = {
     "succeeded": "green", "up": "green", "leader": "green", "running": "cyan", "assigned": "cyan",
     "failed": "red", "timed_out": "red", "lost": "red", "kicked": "red", "unreachable": "red", "down": "red",
     "suspect": "yellow", "lagging": "yellow", "draining": "yellow", "drained": "yellow", "owner": "yellow",
-    "cancelled": "yellow", "candidate": "yellow",
+    "cancelled": "yellow", "pruned": "yellow", "candidate": "yellow",
     "free": "green", "shared": "cyan", "taken": "cyan",
     "queued": "blue", "held": "magenta", "blocked": "magenta", "suspended": "magenta",
 }  # fmt: skip

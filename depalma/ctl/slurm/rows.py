@@ -35,7 +35,7 @@ CODES = {
 ACTIVE = frozenset({"PENDING", "RUNNING", "SUSPENDED"})
 _STATES = {
     "running": "RUNNING", "suspended": "SUSPENDED", "succeeded": "COMPLETED", "failed": "FAILED",
-    "cancelled": "CANCELLED", "timed_out": "TIMEOUT", "lost": "NODE_FAIL",
+    "cancelled": "CANCELLED", "timed_out": "TIMEOUT", "lost": "NODE_FAIL", "pruned": "COMPLETED",
 }  # fmt: skip
 _REASONS = {
     "held": "JobHeldUser", "blocked": "Dependency", "queued": "Resources", "assigned": "Resources",

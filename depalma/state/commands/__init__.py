@@ -70,6 +70,8 @@ from depalma.state.commands.tasks import (
     CommitCheckpoint,
     ExecTask,
     FinishTasks,
+    PruneTasks,
+    ReachRungs,
     RecomputeResult,
     ReleaseWorkers,
     RequeueTasks,
@@ -156,7 +158,9 @@ __all__ = [
     "NoteTokenUses",
     "PassTime",
     "PauseHost",
+    "PruneTasks",
     "QueueMail",
+    "ReachRungs",
     "RecomputeResult",
     "ReleaseJobs",
     "ReleaseWorkers",
@@ -255,6 +259,8 @@ AnyLogCommand = (
     | NoteFailedBackup
     | RecomputeResult
     | RequeueTasks
+    | ReachRungs
+    | PruneTasks
     | CommitCheckpoint
     | AdoptCheckpoints
     | AddUser

@@ -6,6 +6,7 @@ import msgspec
 
 from depalma.model import AttemptRef, Report
 from depalma.model.checkpoints import Checkpoint, CommitWarning
+from depalma.model.halving import Rungs
 from depalma.model.restores import CommitNote
 from depalma.state.commands.base import LogCommand
 
@@ -109,6 +110,25 @@ class RequeueTasks(LogCommand, frozen=True, tag="task.requeue"):
     request: str
     job: int
     indices: tuple[int, ...] | None
+    at: float
+    by: str = ""
+
+
+class ReachRungs(LogCommand, frozen=True, tag="task.reach_rungs"):
+    """Records the values of a host's live attempts at the rungs of `--prune`, and marks those that have fallen behind.
+    Repeating it changes nothing."""
+
+    host: str
+    attempts: tuple[tuple[AttemptRef, Rungs], ...]
+    at: float
+
+
+class PruneTasks(LogCommand, frozen=True, tag="task.prune"):
+    """These tasks are to be warned and ended as pruned if they are on a host. Answers Applied(the places of the
+    others)."""
+
+    request: str
+    tasks: tuple[tuple[int, int], ...]  #: job and index
     at: float
     by: str = ""
 

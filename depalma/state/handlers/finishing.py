@@ -22,13 +22,13 @@ from depalma.model.checkpoints import with_checkpoint_problem
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, FinishOutcome, FinishTasks, LogCommandRejected
 from depalma.state.event_log import MOVED, RETURNED
-from depalma.state.handlers import checkpoints, gang_files, lost_results
+from depalma.state.handlers import checkpoints, gang_files, lost_results, pruning
 from depalma.state.hosts import Host
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue import memory_ranges
 from depalma.state.queue.gangs import GangRun, gang_of, members
 from depalma.state.steps import Steps
-from depalma.state.task_states import BLOCKED, CANCELLED, FAILED, LOST, OUTCOMES, SUCCEEDED, TIMED_OUT, WORDS
+from depalma.state.task_states import BLOCKED, CANCELLED, FAILED, LOST, OUTCOMES, PRUNED, SUCCEEDED, TIMED_OUT, WORDS
 from depalma.upgrades import checkpoint_failures
 from depalma.upgrades.task_sentences import upgrade_history
 
@@ -119,6 +119,8 @@ def finish_tasks(state: ClusterState, command: FinishTasks) -> Steps[Applied | L
             job = touched[job_id] = state.jobs[job_id]
         host.release(ref, attempt, job.request_of(attempt), at)
         recorded.append(ref)
+        if report.rungs:  # It is too late to stop it, but the others are compared with it.
+            pruning.enter(job, report.task, report.rungs, has_succeeded=report.outcome == "succeeded")
         if report.fault is not None and state.replays_before(5):  # Old rule: faults do not count.
             report = replace(report, fault=None)
         if job.resumption is not None and report.task in job.resumption.requeuing:
@@ -236,6 +238,8 @@ def _end_attempt(
     state: ClusterState, job: Job, attempt: Attempt, report: Report, decision: _Decision, at: float, endings: _Endings
 ) -> None:
     """Ends an attempt that has left its host: the task ends with it, or goes back to the queue."""
+    if report.task in job.pruning and decision.code != SUCCEEDED and not job.is_cancelled(report.task):
+        report, decision = _as_pruned(report, job.pruning[report.task]), _Decision(PRUNED, False, False, WORDS[PRUNED])
     quick_losses = _quick_losses(state, job, attempt, report, decision, at)
     if decision.again and quick_losses >= MOST_QUICK_LOSSES:
         why = f"given up, because its host was lost soon after its start {quick_losses} times in a row"
@@ -268,6 +272,12 @@ def _end_attempt(
     if again and decision.word != "returned":
         job.histories[index - job.first].quick_losses = quick_losses
     endings.note((job.id, index, attempt.number), decision, again=again)
+
+
+def _as_pruned(report: Report, reason: str) -> Report:
+    """Returns the report of a task that was to be pruned. Whatever else has ended it first stays in its error."""
+    error = report.error if report.error.startswith(reason) else f"{reason}\n{report.error}".strip()
+    return replace(report, error=error, exception=None, result=None)
 
 
 def _keep_old_problems(state: ClusterState, job: Job, position: int) -> None:

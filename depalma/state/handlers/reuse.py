@@ -73,6 +73,8 @@ def apply_comparison(jobs: Mapping[int, Job], job: Job, command: ReuseTasks) -> 
                 job.keys.put(task - job.first, key, earlier.origin_of(index) or (earlier.id, index))
                 job.take_result(task, earlier, index, command.at)
                 _take_checkpoint(job, task, earlier, index)
+                if job.spec.prune and job.spec.prune == earlier.spec.prune and earlier.resumption:
+                    job.ensure_resumption().ladder.enter_copy(task, earlier.resumption.ladder, index)
             else:
                 job.keys.put(task - job.first, key, None)
         yield

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CancelTasks, LogCommandRejected
+from depalma.state.commands import Applied, CancelTasks, LogCommandRejected, PruneTasks
 from depalma.state.commands.outcomes import no_such_job
 from depalma.state.handlers.validation import bad_field
 from depalma.state.jobs import Job
@@ -19,7 +19,7 @@ def cancel_tasks(state: ClusterState, command: CancelTasks) -> Steps[Applied | L
     """Cancels the named tasks that wait, and marks the running ones to be killed. One unknown task refuses all."""
     if known := state.dedup.find("cancel_tasks", command.request):
         return Applied(known.value, state.version)
-    if wrong := _tasks_problem(state, command):
+    if wrong := tasks_problem(state, command):
         return wrong
     live: dict[int, list[int]] = {}
     over = []
@@ -65,7 +65,8 @@ def _is_live(job: Job, index: int) -> bool:
     return job.states[index - job.first] not in FINAL_CODES
 
 
-def _tasks_problem(state: ClusterState, command: CancelTasks) -> LogCommandRejected | None:
+def tasks_problem(state: ClusterState, command: CancelTasks | PruneTasks) -> LogCommandRejected | None:
+    """Refuses a command that names an unknown task."""
     for job_id, index in command.tasks:
         job = state.jobs.get(job_id)
         if job is None:

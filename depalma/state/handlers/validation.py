@@ -24,9 +24,11 @@ from depalma.model.each_file import giver_of
 from depalma.model.gpu_fractions import parts_of
 from depalma.model.hub import ADDRESS_FORMS, is_hub_address, readings_of, repository_of
 from depalma.model.images import IMAGE_COMMAND, image_problem
+from depalma.model.in_task import MAX_NAME_BYTES
 from depalma.model.jobs import LATEST_AT, MAX_ALTERNATIVES, MAX_SURVIVE_S, OPTIONS, Alternative, DataVersion, wants_gpus
 from depalma.model.lost_variables import lost_variables_problem
 from depalma.model.ports import MAX_GUESTS, unmet_rule
+from depalma.model.progress import AXES
 from depalma.model.reuse import reuse_problem
 from depalma.model.signals import WARNING_SIGNALS, is_warning_signal
 from depalma.state.commands import LogCommandRejected
@@ -159,7 +161,8 @@ def spec_problem(spec: JobSpec) -> LogCommandRejected | None:
     wrong = wrong or _image_problem(spec) or _reuse_problem(spec)
     wrong = wrong or _indices_problem(spec) or _project_problem(spec) or _data_problem(spec) or _ports_problem(spec)
     wrong = wrong or _terminal_problem(spec) or _alternatives_problem(spec) or _resumption_problem(spec)
-    if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES) or _each_file_problem(spec)) is None:
+    wrong = wrong or _prune_problem(spec) or _each_file_problem(spec)
+    if (wrong := wrong or _ranges_problem(spec, _OTHER_RANGES)) is None:
         _last_good[:] = [options]
     return wrong
 
@@ -177,6 +180,16 @@ def _alternatives_problem(spec: JobSpec) -> LogCommandRejected | None:
         if wrong:
             return LogCommandRejected(wrong.code, f"alternatives.{place}.{wrong.message}")
     return None
+
+
+def _prune_problem(spec: JobSpec) -> LogCommandRejected | None:
+    """Refuses a `prune` that no task could report, and one in a gang."""
+    if not spec.prune:
+        return None
+    name = spec.prune.removeprefix("-")
+    if not is_plain(name) or not 0 < len(name.encode()) <= MAX_NAME_BYTES or "=" in name or name in AXES:
+        return bad_field("prune", spec.prune, "the name of a reported value, such as loss or -accuracy")
+    return bad_field("prune", spec.prune, "only for tasks that run alone, not in a gang") if spec.gang else None
 
 
 def _each_file_problem(spec: JobSpec) -> LogCommandRejected | None:

@@ -18,7 +18,7 @@ from depalma.model.cluster_views import PastTask
 from depalma.model.job_views import JobUsage, Measured, Timeline
 from depalma.state.completions import Columns
 from depalma.state.jobs import Job
-from depalma.state.task_states import CANCELLED, FAILURES, SUCCEEDED
+from depalma.state.task_states import CANCELLED, FAILURES, PRUNED, SUCCEEDED
 
 #: Rows of one slice: less than a millisecond.
 ROWS = 1_000
@@ -187,7 +187,7 @@ class JobFigures:
         if job.tally[SUCCEEDED] < job.done.ended - job.done.bulk_count:
             others = [row for row, index in enumerate(rows.tasks) if states[index - lowest] != SUCCEEDED]
         failed = [row for row in others if states[rows.tasks[row] - lowest] in FAILURES]
-        cancelled = {row for row in others if states[rows.tasks[row] - lowest] == CANCELLED}
+        cancelled = {row for row in others if states[rows.tasks[row] - lowest] in (CANCELLED, PRUNED)}
         never = {row for row in cancelled if not isfinite(started[row])}
         have_all_started = isfinite(sum(started))
         if not have_all_started:

@@ -82,6 +82,8 @@ def _task_lines(state: ClusterState, job: Job, index: int, quotes: Quotes) -> li
         lines.append(_cancel_line(job))
     elif index in job.cancelling:
         lines.append(f"{job.cancelling[index]}: it is being stopped")
+    elif index in job.pruning:
+        lines.append(f"being pruned: {job.pruning[index]}")
     return lines
 
 
@@ -152,7 +154,7 @@ def _job_lines(state: ClusterState, job: Job, quotes: Quotes) -> list[str]:
     if job.is_final:
         lines = [
             f"{job.state()}: {counts.succeeded} of {counts.total} tasks succeeded, {counts.failed} failed, "
-            f"{counts.cancelled} cancelled, {counts.lost} lost"
+            f"{counts.cancelled} cancelled, {counts.lost} lost" + (f", {counts.pruned} pruned" if counts.pruned else "")
         ]
         if job.cancelled:
             lines.append(_cancel_line(job))
@@ -304,7 +306,7 @@ def _final_lines(job: Job, index: int, quotes: Quotes) -> list[str]:
         ]
     if not record.host:
         why = _cancel_line(job) if job.cancelled else why_never_started(job, record, quotes)
-        return ["cancelled while it was queued", why]
+        return [f"{record.state} while it was queued", why]
     ending = f"attempt {record.attempt} on {record.host}: {record.state}"
     if record.exit_code is not None:
         ending += f", exit code {record.exit_code}"

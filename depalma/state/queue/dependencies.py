@@ -28,7 +28,7 @@ from depalma.state.queue.sources import (
     follow_results,
 )
 from depalma.state.steps import Steps, batches
-from depalma.state.task_states import BLOCKED, WORDS
+from depalma.state.task_states import BLOCKED, PRUNED, WORDS
 from depalma.state.unmet_needs import UnmetNeed
 
 if TYPE_CHECKING:
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from depalma.state.jobs import Job
 
 _MEETS: Final = {
-    "ok": frozenset({"succeeded"}),
+    "ok": frozenset({"succeeded", "pruned"}),
     "fail": frozenset({"failed", "timed_out", "lost"}),
-    "any": frozenset({"succeeded", "failed", "timed_out", "lost", "cancelled"}),
+    "any": frozenset({"succeeded", "failed", "timed_out", "lost", "cancelled", "pruned"}),
 }
 _EXPECTED: Final = {"ok": "succeed", "fail": "fail", "any": "end"}
 #: Jobs that are named one by one when all of them are waited for.
@@ -279,7 +279,7 @@ def _follow_end(state: ClusterState, source: Job, at: float) -> Steps[dict[int, 
 
 def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, seen: int, at: float) -> Steps[None]:
     """Applies the source's completions after the first `seen` to the job's tasks of equal index: each has its
-    dependency met, or is cancelled.
+    dependency met, or is cancelled. One that waits for the success of a pruned task is pruned with it.
     """
     if not job.blocked:
         return
@@ -289,7 +289,9 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
     for ended in source.finished_order.ended_since(seen, range(job.first, job.first + job.total)):
         waiting = [index - job.first for index in ended if job.masks[index - job.first] & bit]
         for code, positions in groupby(waiting, lambda position: source.states[position + shift]):
-            if WORDS[code] in _MEETS[one.when]:
+            if code == PRUNED and one.when == "ok":
+                _prune_with(state, job, list(positions), source, at)
+            elif WORDS[code] in _MEETS[one.when]:
                 for position in positions:
                     job.met_by_task(position, bit)
             else:
@@ -297,6 +299,13 @@ def _apply_tasks(state: ClusterState, job: Job, one: Dependency, source: Job, se
                 cancelled.cancel(list(positions), reason, UnmetNeed("same_task", source.id))
         yield
     cancelled.add_events()
+
+
+def _prune_with(state: ClusterState, job: Job, positions: list[int], source: Job, at: float) -> None:
+    """Ends blocked tasks as pruned: they might fail for want of what their trials never wrote."""
+    job.prune_blocked(positions, at, f"task {source.id}.{OWN_INDEX} was pruned", UnmetNeed("same_task", source.id))
+    refs = tuple((job.id, job.first + position, 0) for position in positions)
+    state.events.add("task.finished", at, refs=refs, words=bytes([PRUNED]) * len(refs))
 
 
 def _apply_end(state: ClusterState, job: Job, one: Dependency, source: Job, at: float) -> Steps[None]:

@@ -302,7 +302,7 @@ def depends_on(source: Source, what: str) -> Cancellation:
 
 def as_verb(word: str) -> str:
     """Returns a final state as what happened to a task or job, such as `was lost`."""
-    return {"timed_out": "timed out", "lost": "was lost", "cancelled": "was cancelled"}.get(word, word)
+    return f"was {word}" if word in ("lost", "cancelled", "pruned") else word.replace("_", " ")
 
 
 def _first_cause(source: Source, outcome: FinishedTask) -> Cancellation:

@@ -122,6 +122,7 @@ NAMING = {
     "/v1/results": {"cursors": {"1": 0}, "follow": False},
     "/v1/jobs/set": {"jobs": [1], "name": "x"},
     "/v1/tasks/cancel": {"tasks": ["1.0"]},
+    "/v1/tasks/prune": {"tasks": ["1.0"]},
 }
 QUERIES = {"/v1/ps": "?job=1", "/v1/ranking": "?jobs=1"}
 #: Routes that name no job, but give each caller what is theirs; they have tests of their own.

@@ -111,7 +111,7 @@ class Scene:
         agent.output, agent.ended = plant("output", READERS).encode(), True
         apply(FailQueuedTasks((self._submit("failed in the queue", runnable),), error, time.time()))
         self._fail("retried", replace(runnable, retries=1), error)
-        self._fail("gang", replace(runnable, count=2, gang=2, retries=1, arguments=None), error)
+        self._fail("gang", replace(runnable, count=2, gang=2, retries=1, arguments=None, prune=""), error)
         self._fail("failed", runnable, error)
         archived = self._fail("archived", runnable, error)
         await self.master.archive.keep([archived])

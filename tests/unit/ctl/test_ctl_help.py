@@ -69,7 +69,7 @@ def test_each_habit_leads_to_its_command() -> None:
     ("line", "advice"),
     [
         ("stop 3", "`cancel JOB`"),
-        *((word, "`rm JOB` frees") for word in ("clean", "prune", "delete 3")),
+        *((word, "`rm JOB` frees") for word in ("clean", "delete 3")),
         *((word, "`usage --users`") for word in ("du -h", "df")),
         ("data add images/", "the arguments are NAME DIR"),
         ("notebook 3 --preempt", "--preempt cannot be used with JOB"),

@@ -27,6 +27,7 @@ def host(number: int, state: str = "up", **changes: Any) -> dict[str, Any]:
 def job(number: int, state: str = "running", **changes: Any) -> dict[str, Any]:
     tasks = {
         "total": 1600, "queued": 600, "running": 10, "succeeded": 980, "failed": 7, "cancelled": 0, "lost": 3,
+        "pruned": 0,
     }  # fmt: skip
     return {
         "id": number, "state": state, "name": "words", "user": "ann",

@@ -33,14 +33,14 @@ def test_defaults_are_not_written():
 
 
 def test_states_are_those_of_the_contract():
-    """Final ones: the last five."""
+    """Final ones: the last six."""
     words = get_args(TaskState)
 
     assert words == (
         "held", "blocked", "queued", "assigned", "running", "suspended",
-        "succeeded", "failed", "cancelled", "timed_out", "lost",
+        "succeeded", "failed", "cancelled", "timed_out", "lost", "pruned",
     )  # fmt: skip
-    assert set(words[-5:]) == FINAL_STATES
+    assert set(words[-6:]) == FINAL_STATES
 
 
 def test_views_have_the_promised_fields():
@@ -135,6 +135,8 @@ def every_command() -> list[commands.AnyLogCommand]:
         commands.AdoptCheckpoints(1, 0, 0, (), 1.0),
         commands.RecomputeResult((1, 0, 1), 1.0),
         commands.RequeueTasks("r", 1, (0,), 1.0),
+        commands.ReachRungs("h", (((1, 0, 1), ((0, 0.5), (1, None))),), 1.0),
+        commands.PruneTasks("r", ((1, 2),), 1.0, "ann"),
         commands.RetryJobs("r", (1,), 1.0, "ann"),
         commands.SetJobs("r", (1,), 1.0, "ann", 3, "n", ("t",)),
         commands.SubmitGraph("r", (spec, msgspec.structs.replace(spec, after=(model.Dependency(-1),))), 1.0),
@@ -198,7 +200,7 @@ def test_tags_of_commands_stay():
         "schedule.remove", "schedule.tick", "task.adopt_checkpoints",
         "task.assign", "task.assign_gang", "task.await_room",
         "task.cancel", "task.checkpoint", "task.extend_leases", "task.fail_queued", "task.finish", "task.lose",
-        "task.recompute", "task.requeue", "task.reuse", "task.start",
+        "task.prune", "task.reach_rungs", "task.recompute", "task.requeue", "task.reuse", "task.start",
         "task.visit", "time.pass",
         "user.add", "user.note_uses", "user.remove", "user.revoke", "user.set", "user.sign_in", "user.sign_out",
         "user.token",

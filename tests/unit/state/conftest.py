@@ -325,7 +325,7 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         } | some_needs(rng)
         if values["restartable"] and not values.get("alternatives") and rng.random() < 0.3:
             values |= {"checkpoint": "ckpt", "memory_bytes": 1 << 30, "memory_max_bytes": 6 << 30}
-            values["ports"] = ("web",)
+            values |= {"ports": ("web",), "prune": "loss"}
         if rng.random() < 0.2:
             values |= rng.choice(
                 [*BAD_SPECS, {"arguments": self.packed(count + 1)}, {"arguments": Payload(inline=b"junk")}]
@@ -465,12 +465,16 @@ class Fuzzer(JobMakers, CodeMakers, JoinMakers, UsersMakers, WebhookMakers):
         return rng.choice([c.SetGroup, c.AddToGroup])(request, group, hosts, now)
 
     def resumption(self) -> c.AnyLogCommand:
-        """Commits or adopts a checkpoint of an attempt, queues it again, or kills it for memory."""
+        """Commits or adopts a checkpoint of an attempt, queues it again, prunes it, or kills it for memory."""
         rng, now = self.rng, self.bench.now
         live = [each for host in self.bench.state.hosts.values() for each in host.attempts.items()]
         if not live or rng.random() < 0.2:
             return c.RequeueTasks(self.request(), self.job_id(), rng.choice([None, (0, 5)]), now)
         ref, attempt = rng.choice(live)
+        if rng.random() < 0.15:
+            return c.PruneTasks(self.request(), (ref[:2],), now)
+        if rng.random() < 0.15:
+            return c.ReachRungs(attempt.host, ((ref, ((rng.randint(-3, 2), rng.choice([None, 1.0, 2.0])),)),), now)
         if rng.random() < 0.4:
             report = Report(*ref, "failed", error_code="memory_limit")
             return c.FinishTasks(attempt.host, attempt.incarnation, (report,), now)

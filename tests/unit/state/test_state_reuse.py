@@ -74,5 +74,18 @@ def test_a_task_that_took_files_of_a_job_that_was_retried_is_not_offered(bench):
     assert list(index.find(bench.state.jobs, key)) == []
 
 
+def test_a_reused_trial_sets_the_mark_for_those_that_run(bench):
+    bench.host("h1")
+    first = bench.submit(reuse=True, prune="-accuracy")
+    bench.ok(comparison(bench, first))
+    bench.finish(*(ref for _, ref in bench.dispatch()), rungs=((0, 0.8), (1, 0.9)))
+    second = bench.submit(2, reuse=True, prune="-accuracy")
+    bench.ok(comparison(bench, second))
+    ((_, ref),) = bench.dispatch()
+    bench.ok(c.ReachRungs("h1", ((ref, ((0, 0.5),)),), bench.tick()))
+
+    assert list(second.pruning) == [1]
+
+
 def test_the_fields_that_are_not_compared_as_they_are_exist():
     assert set(JobSpec.__struct_fields__) > NOT_COMPARED | COMPARED_BY_CONTENTS

@@ -33,6 +33,7 @@ REACHABLE = (
     "cancelled",
     "timed_out",
     "lost",
+    "pruned",
 )
 REF = (1, 0, 1)
 COMMAND = {"kind": "command", "argv": ("true",), "count": 2}
@@ -58,7 +59,7 @@ def bring(bench, word: str, cancelled: bool, **spec: object) -> None:
         bench.start(REF)
     if cancelled:
         bench.cancel(1)
-    if word in ("succeeded", "failed", "timed_out", "cancelled"):
+    if word in ("succeeded", "failed", "timed_out", "cancelled", "pruned"):
         bench.finish(REF, outcome=word)
     if word == "lost":
         bench.lose()
@@ -94,10 +95,10 @@ def battery() -> dict[str, c.AnyLogCommand]:
     }
     for number in (1, 2):
         made[f"assign {number}"] = c.AssignTasks(1, host, life, ((1, 0, number),), at)
-        for outcome in ("succeeded", "failed", "timed_out", "cancelled", "returned", "nonsense"):
+        for outcome in ("succeeded", "failed", "timed_out", "cancelled", "pruned", "returned", "nonsense"):
             report = Report(1, 0, number, outcome)
             made[f"{outcome} {number}"] = c.FinishTasks(host, life, (report,), at)
-    for outcome in ("succeeded", "failed"):
+    for outcome in ("succeeded", "failed", "pruned"):
         made[f"source {outcome}"] = c.FinishTasks(host, life, (Report(2, 0, 1, outcome),), at)
     return made
 
@@ -168,7 +169,15 @@ def moves_of_dependents(make_bench) -> set[tuple[str, str]]:
         bench.ok(steer("", (1,), bench.tick()))
         bench.ok(c.RetryJobs("", (2,), bench.tick()))
         found |= bench.seen
-    return found
+    bench = make_bench()  # This time, a second task that it has waited for was pruned meanwhile.
+    bench.host("h1")
+    sources = bench.submit(), bench.submit()
+    bench.submit(after=tuple(Dependency(source.id, each=True) for source in sources))
+    for source, outcome in zip(sources, ("failed", "pruned"), strict=True):
+        bench.assign((source.id, 0, 1))
+        bench.finish((source.id, 0, 1), outcome=outcome)
+    bench.ok(c.RetryJobs("", (1,), bench.tick()))
+    return found | bench.seen
 
 
 def moves_without_files(make_bench) -> set[tuple[str, str]]:

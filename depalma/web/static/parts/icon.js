@@ -20,6 +20,7 @@ const STROKES = {
   record: "M3.5 2h9v12h-9zM6 5.5h4M6 8h4M6 10.5h2",
   check: `${RING}M5.3 8.2l1.9 1.9 3.5-4`,
   cross: `${RING}M5.8 5.8l4.4 4.4M10.2 5.8l-4.4 4.4`,
+  cut: `${RING}M5.3 8h5.4`,
   play: `${RING}M6.7 5.7v4.6L10.4 8z`,
   pause: `${RING}M6.5 5.8v4.4M9.5 5.8v4.4`,
   clock: `${RING}M8 4.8V8l2 1.5`,

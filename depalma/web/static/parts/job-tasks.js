@@ -12,7 +12,7 @@ import { COUNTED, Counts, FAILED, RUNNING, State, toneOf, WAITING, wordOf } from
 import { Choice, Onward, Table } from "./table.js";
 
 // A square of several tasks looks like the first of these that it has: one failure in a million must be seen.
-const BY_WEIGHT = [...FAILED, ...RUNNING, ...WAITING, "cancelled", "succeeded"];
+const BY_WEIGHT = [...FAILED, ...RUNNING, ...WAITING, "cancelled", "succeeded", "pruned"];
 
 export function TaskMap({ job, query }) {
   const view = useView(`/v1/jobs/${job.id}/map`, { first: query.first, count: query.count });
@@ -78,7 +78,7 @@ export function TaskList({ job, query }) {
     <${Table} label="Task list" columns=${Object.values(TASK)} rows=${tasks} rowKey="id" empty="No such tasks." />
     <${Onward} name="after" next=${more ? tasks.at(-1)?.index : null} />
   `;
-  const states = html`<${Choice} name="state" label="State" options=${STATES} resets=${["after"]} />`;
+  const states = html`<${Choice} name="state" label="State" options=${job.tasks.pruned ? [...STATES, ["pruned", "Pruned"]] : STATES} resets=${["after"]} />`;
   const command = ctl("show", job.id, flags({ tasks: query.state?.split(",")[0] }));
   return html`<${Card} title="Task list" tools=${states} command=${command}>${loaded(view, show)}<//>`;
 }

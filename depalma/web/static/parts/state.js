@@ -19,6 +19,7 @@ const LOOKS = {
   timed_out: ["bad", "clock"],
   lost: ["bad", "alert"],
   cancelled: ["off", "stop"],
+  pruned: ["off", "cut"],
   up: ["good", "check"],
   working: ["busy", "play"],
   idle: ["good", "check"],
@@ -44,9 +45,9 @@ const LOOKS = {
 export const RUNNING = ["running", "assigned", "suspended"];
 export const WAITING = ["queued", "held", "blocked"];
 export const FAILED = ["failed", "timed_out", "lost"];
-export const FINAL = ["succeeded", "cancelled", ...FAILED];
+export const FINAL = ["succeeded", "pruned", "cancelled", ...FAILED];
 /** What the tasks of a job are counted by, in the order in which they are drawn. */
-export const COUNTED = ["succeeded", "failed", "lost", "cancelled", "running", "queued"];
+export const COUNTED = ["succeeded", "pruned", "failed", "lost", "cancelled", "running", "queued"];
 
 const look = (state) => LOOKS[state] ?? ["idle", "ring"];
 export const toneOf = (state) => look(state)[0];

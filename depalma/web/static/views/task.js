@@ -1,6 +1,6 @@
 // One task: its output, its attempts, its files.
 
-import { useFetched } from "../core/api.js";
+import { post, useFetched } from "../core/api.js";
 import { duration, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
@@ -12,7 +12,7 @@ import { gpuUseText } from "../parts/gpu-use.js";
 import { elapsed } from "../parts/job-columns.js";
 import { Card, Facts, hostLink, loaded, momentLink, Notice, Page, taskLink, Warnings, when } from "../parts/layout.js";
 import { outageNotice } from "../parts/outage.js";
-import { Reported, State, WAITING } from "../parts/state.js";
+import { Reported, RUNNING, State, WAITING } from "../parts/state.js";
 import { submitLike } from "../parts/submit.js";
 import { PagedTable } from "../parts/table.js";
 import { TaskWork } from "../parts/task-work.js";
@@ -62,13 +62,27 @@ function Details({ task, readable }) {
   return html`<${Card} title="Details"><${Facts} facts=${facts} /><//>`;
 }
 
+/** In these states, the `error` of a task is only a remark. */
+const ERROR_LOOKS = { succeeded: { tone: "idle" }, pruned: { tone: "idle", icon: "cut" } };
+
+const pruning = (id) => ({
+  title: `Prune task ${id}`,
+  verb: "Prune",
+  about: "It is warned so that it can save, and then stopped. It keeps its files and values, and its job does not fail.",
+  command: () => ctl("prune", id),
+  async run() {
+    const { pruned } = await post("/v1/tasks/prune", { tasks: [id] });
+    return { message: pruned.length ? `Task ${id} is being pruned.` : `Task ${id} has ended, or is being stopped.` };
+  },
+});
+
 export default function Task({ id, query, me }) {
   const [jobId] = id.split(".");
   const view = useView(`/v1/tasks/${id}`);
   const job = useView(`/v1/jobs/${jobId}`).data;
   const readable = job && me.mayRead(job);
   const show = (task) => html`
-    ${task.error && html`<${Notice} tone=${task.state === "succeeded" ? "idle" : "bad"}><pre>${task.error}</pre><//>`}
+    ${task.error && html`<${Notice} ...${ERROR_LOOKS[task.state] ?? { tone: "bad" }}><pre>${task.error}</pre><//>`}
     ${task.outage && outageNotice(task.outage)}
     <${Warnings} warnings=${task.warnings} />
     ${WAITING.includes(task.state) &&
@@ -86,6 +100,7 @@ export default function Task({ id, query, me }) {
   `;
   const isOneOfMany = job?.asked && job.tasks.total > 1 && !job.asked.gang && !job.asked.hosts;
   const canRunAlone = view.data && isOneOfMany && job.actions.includes("again_task");
+  const canPrune = RUNNING.includes(view.data?.state) && job?.actions.includes("prune_task");
   const above = [
     ["Jobs", "/jobs"],
     [`${jobId} ${job?.name ?? ""}`, `/jobs/${jobId}`],
@@ -96,7 +111,10 @@ export default function Task({ id, query, me }) {
       above=${above}
       badge=${view.data && html`<${State} state=${view.data.state} />`}
       command=${ctl("why", id)}
-      actions=${canRunAlone && html`<${ActionButton} action=${submitLike(job, view.data)}>Run again<//>`}
+      actions=${[
+        canPrune && html`<${ActionButton} action=${pruning(id)}>Prune<//>`,
+        canRunAlone && html`<${ActionButton} action=${submitLike(job, view.data)}>Run again<//>`,
+      ]}
     >
       ${loaded(view, show)}
     <//>
