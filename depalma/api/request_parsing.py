@@ -20,7 +20,7 @@ from depalma.api.caller import CALLER
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.model.graph_size import MAX_GRAPH, TOO_MANY_JOBS
 from depalma.model.names import with_normalised_names
-from depalma.model.quantities import Ambiguous, parse_duration
+from depalma.model.quantities import Ambiguous, parse_duration, parse_memory, parse_size, parse_size_range
 from depalma.model.times import is_compact_date, parse_past
 from depalma.model.users import HIDDEN
 from depalma.state.request_dedup import with_seen
@@ -36,8 +36,10 @@ LARGE_BODY_BYTES = 32 * 1024
 _MAX_LENGTH = 16_384
 _MAX_LENGTHS = {
     "argv": 131_072, "env": 131_072, "cursors": 131_072, "digests": 131_072, "without": 131_072,
-    "reports": 131_072, "line": 131_072, "command_line": 1 << 20,
+    "reports": 131_072, "line": 131_072, "command_line": 1 << 20, "script_text": 1 << 20,
 }  # fmt: skip
+#: How msgspec refuses a text in a field that holds a duration or a size. The group is the path of the field.
+_TEXT_FOR_QUANTITY = re.compile(r"Expected `(?:int|float)[^`]*`, got `str` - at `\$\.([\w.]+_(?:s|bytes))`")
 _NUMBER = re.compile(r"-?\d{1,16}")
 
 
@@ -104,10 +106,47 @@ class BodyDecoder:
             detail = f"{field or 'body'}: more than {MAX_ENTRIES} entries given; no field allows so many"
             raise Problem("bad_field", detail)
         with _refusing(data, packed, self._type, field):
-            value = (self._msgpack if packed else self._json).decode(data)
+            value = self._msgpack.decode(data) if packed else self._from_json(data)
         if len(data) > LARGE_BODY_BYTES:
             _check_lengths(value, "body")
         return with_normalised_names(value)
+
+    def _from_json(self, data: bytes) -> Any:
+        """Decodes JSON, in which a duration or a size may be a text. A body without such texts is decoded once."""
+        while True:
+            try:
+                return self._json.decode(data)
+            except msgspec.ValidationError as error:
+                if not (found := _TEXT_FOR_QUANTITY.fullmatch(str(error))):
+                    raise
+                data = _with_quantity(data, found[1].split("."), found[1])
+
+
+def _with_quantity(data: bytes, path: list[str], field: str) -> bytes:
+    """Returns a JSON object with the number that the text at `path` stands for. Errors: Problem bad_field."""
+    values: dict[str, Any] = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
+    name, *rest = path
+    value = bytes(values.get(name, b""))  # Of a key that is repeated only the last is left, which may hold anything.
+    if rest and value.startswith(b"{"):
+        values[name] = msgspec.Raw(_with_quantity(value, rest, field))
+    elif not rest and value.startswith(b'"'):
+        values |= quantity_fields(field, msgspec.json.decode(value))
+    return msgspec.json.encode(values)
+
+
+def quantity_fields(field: str, text: str) -> dict[str, float]:
+    """Reads the text of a field that ends in `_s` or `_bytes` as `depalmactl` does, and returns the fields it sets.
+
+    Errors: Problem bad_field.
+    """
+    name = field.rpartition(".")[2]
+    try:
+        if name == "memory_bytes" and ".." in text:
+            return dict(zip((name, "memory_max_bytes"), parse_size_range(text), strict=True))
+        read = parse_duration if name.endswith("_s") else parse_memory if "memory" in name else parse_size
+        return {name: read(text)}
+    except ValueError as error:
+        raise Problem("bad_field", f"{field}: {error}") from None
 
 
 class _EncodedGraph(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -197,6 +236,8 @@ def _explain(message: str, raw: Any, type_: type, within: str) -> str:
     if isinstance(allowed, msgspec.inspect.LiteralType) and raw is not None:
         choices = ", ".join(str(one) or '""' for one in allowed.values)
         return f"{name}: {shown(value)} given; allowed: {choices}"
+    if re.fullmatch(r"Expected `int( \| null)?`, got `float`", what) and raw is not None:
+        return f"{name}: {shown(value)} given; allowed: a whole number"
     given = "" if raw is None or "env" in path else f"; {shown(_without_env(value))} given"
     return f"{name}: {_lower(what)}{given}"
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from depalma.model import gpu_fractions
-from depalma.model.quantities import parse_duration, parse_size
+from depalma.model.quantities import parse_duration, parse_memory, parse_size
 
 _ENV_NAME = r"^[A-Za-z_][A-Za-z0-9_]*$"
 MAX_TASKS = 10_000_000
@@ -129,5 +129,6 @@ class Parsed(AnyType):
 
 
 SIZE = Parsed("size", parse_size)
+MEMORY = Parsed("size", parse_memory)
 DURATION = Parsed("duration", parse_duration)
 GPUS = Parsed("gpus", parse_gpus)

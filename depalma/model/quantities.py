@@ -44,6 +44,17 @@ def parse_size(text: str) -> int:
     return int(float(number) * factor)
 
 
+def parse_memory(text: str) -> int:
+    """Returns the bytes of a size of memory. Errors: ValueError.
+
+    No program runs in less than a mebibyte, so a smaller number without a unit was not meant as bytes.
+    """
+    size_bytes, number = parse_size(text), text.strip()
+    if number[-1].isdigit() and float(number) and size_bytes < 1 << 20:
+        raise Ambiguous(number, f"{number}M", f"{number}G")
+    return size_bytes
+
+
 class SizeRange(NamedTuple):
     """A size, or a range of sizes."""
 
@@ -52,15 +63,15 @@ class SizeRange(NamedTuple):
 
 
 def parse_size_range(text: str) -> SizeRange:
-    """Reads `4G` or `4G..32G`. Errors: ValueError."""
+    """Reads memory, as `4G` or `4G..32G`. Errors: ValueError."""
     low, is_range, high = text.partition("..")
-    if not is_range:
-        return SizeRange(parse_size(text))
+    if not is_range or len(text) > _LONGEST_TEXT:
+        return SizeRange(parse_memory(text))
     if not low.strip() or not high.strip() or high.startswith("."):
         raise ValueError(f"{text!r} is not a range of sizes (such as 4G..32G)")
     if low.strip()[-1].isdigit() and not high.strip()[-1].isdigit():
         raise ValueError(f"{text!r} needs a unit at both ends (such as 4G..32G)")
-    found = SizeRange(parse_size(low), parse_size(high))
+    found = SizeRange(parse_memory(low), parse_memory(high))
     if not 0 < found.least_bytes <= found.most_bytes:
         raise ValueError(f"{text!r} must go from a size above 0 to a larger one (such as 4G..32G)")
     return found
@@ -120,6 +131,7 @@ def _unit_seconds(text: str) -> float | None:
 
 def _refusal(text: str, what: str) -> ValueError:
     """Returns the error for a text that is not `what`, with a hint if the text has a comma within its number."""
+    text = text if len(text) <= _LONGEST_TEXT else f"{text[:_LONGEST_TEXT]}…"
     comma = re.fullmatch(r"[0-9]+,([0-9]+)\s*[A-Za-z]*", text)
     if comma and len(comma[1]) == 3:
         return Ambiguous(text, text.replace(",", ""), text.replace(",", "."))

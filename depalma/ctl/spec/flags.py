@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from depalma.ctl.option_values import ALL, DURATION, GPUS, SIZE, Number, Parsed, Whole, parse_counts, parse_gang
+from depalma.ctl.option_values import ALL, DURATION, GPUS, MEMORY, SIZE, Number, Parsed, Whole, parse_counts, parse_gang
 from depalma.ctl.time_options import MOMENT
 from depalma.model import mail
 from depalma.model.arrays import MAX_HOSTS, Array, parse_array
@@ -206,7 +206,13 @@ def _mail_types(text: str) -> str:
 
 AFTER, ALTERNATIVE = Parsed("after", _dependencies), Parsed("alternative", _alternative)
 _CPUS = Number(0, min_open=True)
-_ALTERNATIVE_TYPES: dict[str, Any] = {"cpus": _CPUS, "memory": SIZE, "gpus": GPUS, "gpu_memory": SIZE, "gpu_model": str}
+_ALTERNATIVE_TYPES: dict[str, Any] = {
+    "cpus": _CPUS,
+    "memory": MEMORY,
+    "gpus": GPUS,
+    "gpu_memory": MEMORY,
+    "gpu_model": str,
+}
 #: The options that are read otherwise than the rest of their kind.
 _TYPES_BY_KEYWORD = {
     "after": AFTER, "after_each": AFTER, "alternatives": ALTERNATIVE, "cpus": _CPUS, "gpus": GPUS, "priority": int,
@@ -214,6 +220,6 @@ _TYPES_BY_KEYWORD = {
     "array": Parsed("array", _array),
     "mail_type": Parsed("events", _mail_types),
     "mail_user": Parsed("addresses", lambda text: ",".join(mail.recipients_of(text))),
-    "memory": Parsed("size", parse_size_range),
+    "memory": Parsed("size", parse_size_range), "gpu_memory": MEMORY,
     "signal": Parsed("signal", parse_signal_option),
 }  # fmt: skip

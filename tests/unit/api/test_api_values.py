@@ -25,3 +25,23 @@ async def test_times_in_a_query(bench):
 async def test_a_week_that_ends_on_sunday_enters_the_log_as_every_release_reads_it(bench):
     made = await bench.post("/v1/schedules", {"name": "n", "cron": "0 3 * * fri-sun", "job": JOB}, 201)
     assert made["cron"] == "0 3 * * fri-7"
+
+
+async def test_durations_and_sizes_in_a_body_may_be_texts(bench):
+    job = (await bench.post("/v1/jobs", JOB | {"memory_bytes": "2 GB ", "timeout_s": "2 h"}, 201))["id"]
+    spec = bench.master.state.jobs[job].spec
+    assert (spec.memory_bytes, spec.timeout_s) == (2 << 30, 7200)
+    await bench.post("/v1/jobs/set", {"jobs": [job], "changes": {"memory_max_bytes": 0, "memory_bytes": "1G..4G"}}, 200)
+    spec = bench.master.state.jobs[job].spec
+    assert (spec.memory_bytes, spec.memory_max_bytes) == (1 << 30, 4 << 30)
+
+
+async def test_a_text_that_is_no_duration_or_size_is_refused_as_on_the_command_line(bench):
+    for fields, said in (
+        ({"memory_bytes": "4"}, "memory_bytes: '4' is ambiguous: write 4M or 4G"),
+        ({"gpu_memory_bytes": "4096"}, "gpu_memory_bytes: '4096' is ambiguous"),
+        ({"timeout_s": "1h30"}, "timeout_s: '1h30' is ambiguous"),
+        ({"timeout_s": "x" * 100_000}, "…' is not a duration"),
+        ({"retries": 1.5}, "retries: 1.5 given; allowed: a whole number"),
+    ):
+        assert said in (await bench.post("/v1/jobs", JOB | fields, 400))["detail"]

@@ -322,7 +322,7 @@ async def test_the_copy_of_a_script_runs_where_a_new_job_would(lab: Lab, option:
             {"outputs": ("sub/o",), "checkpoint": "sub/c"},
         ),
         ("--label= --tag=", {"labels": [], "tags": []}, {"labels": (), "tags": ()}),
-        ("--memory=2", {"memory": 2}, {"memory_bytes": 2, "memory_max_bytes": 0}),
+        ("--memory=2K", {"memory": 2048}, {"memory_bytes": 2048, "memory_max_bytes": 0}),
         ("--input=job:2", {"inputs": "job:2"}, {"after": (Dependency(2, files="."),)}),
     ],
 )
@@ -339,7 +339,7 @@ async def test_a_copy_differs_only_in_what_was_given(lab: Lab, words: str, keywo
             outputs="x",
             labels="a",
             tags="b",
-            memory="1..9",
+            memory="1K..9K",
         )
         expected = replace(lab.newest(), **changed)
         assert lab.newest(lab.client.submit_like(job, **keywords)) == expected

@@ -22,7 +22,7 @@ from depalma.errors import ConfigError
 BAD = [
     ("cpus", "x", "expected `float`, got `str`; 'x' given"),
     ("priority", "high", "'high' given"),
-    ("priority", "1.5", "expected `int`, got `float`; 1.5 given"),
+    ("priority", "1.5", "1.5 given"),
     ("memory", "lots", "allowed: bytes, or a number with K, M, G or T"),
     ("memory", "[1]", "allowed: bytes"),
     ("memory", "true", "allowed: bytes"),

@@ -55,6 +55,7 @@ def test_a_cluster_that_is_named_wrongly_is_wrong_usage(words: list[str], said: 
         (["submit", "--array", "0-99999999999", "--", "true"], "'0-99999999999' has 100,000,000,000 tasks, but "),
         (["order", "quota", "user", "ann", "slots=nan"], "'slots=nan' is not WHAT=NUMBER, such as"),
         (["order", "quota", "user", "ann", f"memory={'9' * 400}"], "' is not WHAT=NUMBER, such as"),
+        (["submit", "--memory", "4", "--", "true"], "'4' is ambiguous: write 4M or 4G"),
         (["submit", "--memory", "9" * 400, "--", "true"], "' is not a size (such as 500M or 1.5G)"),
         (["order", "quota", "user", "ann", "slots=1", "slots=2"], "'slots=2': slots is given twice"),
     ],

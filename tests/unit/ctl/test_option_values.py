@@ -110,7 +110,7 @@ def test_alternatives() -> None:
         ("memory=x", "memory: 'x' is not a size"),
         ("tape=1.5", "tape: '1.5' is not a number"),
         ("cpus=1,cpus=2", "'cpus=1,cpus=2' says cpus twice"),
-        ("memory=1,memory=2", "'memory=1,memory=2' says memory twice"),
+        ("memory=1G,memory=2G", "'memory=1G,memory=2G' says memory twice"),
     ],
 )
 def test_bad_alternatives(text: str, words: str) -> None:

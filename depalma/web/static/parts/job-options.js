@@ -1,6 +1,6 @@
 // What a job asks for, as the fields of a form, as the JSON of the API, and as options of `depalmactl`.
 
-import { exactDuration, exactSize, parseDuration, parseList, parseNumber, parseSize } from "../core/format.js";
+import { exactDuration, exactSize, parseList, parseNumber } from "../core/format.js";
 import { flags } from "../core/text.js";
 import TABLE from "../option-table.js"; // The master makes this module from its table of options.
 
@@ -10,8 +10,9 @@ const KINDS = {
   texts: { parse: parseList, show: (words) => words.join(", ") },
   whole: amount,
   number: amount,
-  size: { parse: parseSize, show: exactSize },
-  duration: { parse: parseDuration, show: exactDuration },
+  // The master reads these texts, as `depalmactl` does.
+  size: { parse: String, show: exactSize },
+  duration: { parse: String, show: exactDuration },
 };
 
 /** By the name of the option. `key` is its field in the API, and `unset` what an empty text means. */
@@ -30,7 +31,8 @@ export const REQUESTS = Object.keys(OPTIONS).filter((name) => OPTIONS[name].chan
 /** Returns the text of an option for these fields of a job. */
 export function textOf(name, fields) {
   const { key, show } = OPTIONS[name];
-  return fields[key] ? show(fields[key]) : "";
+  const most = name === "memory" && fields.memory_max_bytes ? `..${show(fields.memory_max_bytes)}` : "";
+  return fields[key] ? show(fields[key]) + most : "";
 }
 
 /** Returns the fields of the API for texts by the name of their option. */
@@ -43,7 +45,8 @@ export function parseOptions(texts) {
       throw new Error(`${label}: ${error.message}`);
     }
   };
-  return Object.fromEntries(Object.entries(texts).map(parsed));
+  // One size replaces a range, as with `--memory`.
+  return { ...("memory" in texts && { memory_max_bytes: 0 }), ...Object.fromEntries(Object.entries(texts).map(parsed)) };
 }
 
 /** Returns the words of `depalmactl` for the same texts. */
@@ -64,9 +67,10 @@ export function optionsForm(names, job = {}, suggested = {}) {
   const further = Object.fromEntries((job.asked?.options ?? []).map(({ field, value }) => [field, value]));
   const before = (name) => textOf(name, { ...job, ...job.asked, ...further });
   const field = (name) => {
-    const { label, placeholder } = OPTIONS[name];
-    return { name, label, placeholder, short: true, value: suggested[name] ?? before(name) };
+    const { key, label, placeholder } = OPTIONS[name];
+    return { name, key, label, placeholder, short: true, value: suggested[name] ?? before(name) };
   };
-  const edited = (values) => names.filter((name) => values[name] !== before(name)).map((name) => [name, values[name]]);
-  return { fields: names.map(field), edited: (values) => Object.fromEntries(edited(values)) };
+  const edited = (values) => names.filter((name) => values[name].trim() !== before(name).trim());
+  const texts = (values) => Object.fromEntries(edited(values).map((name) => [name, values[name]]));
+  return { fields: names.map(field), edited: texts };
 }
