@@ -89,6 +89,7 @@ class FailureReader:
             state=record.state,
             cause=task_cause(record)[:_TEXT_BYTES] or record.state,
             error_code=record.error_code,
+            memory_bytes=job.spec_of(record.alternative).memory_bytes if record.host else 0,
             exit_code=record.exit_code,
             signal=record.signal,
             host=record.host,

@@ -28,20 +28,28 @@ def advice_for(job: Mapping[str, Any]) -> tuple[Advice, ...]:
 
 
 def retry_with_higher_limit(job: Mapping[str, Any]) -> Advice | None:
-    """Returns how to run a job again with twice the limit, if it ran out of memory or time."""
+    """Returns how to run a job again with twice the limit, if it ran out of memory or time.
+
+    A running task keeps its memory, so the job may ask for more than was tried. Then a plain retry tries that.
+    """
     failure, asked = job.get("failure"), job.get("asked")
     if not failure or not asked or job.get("removed"):
         return None
-    retry = f"depalmactl retry {job['id']}"
     minutes = ceil(2 * asked["timeout_s"] / 60)
     if failure["state"] == "timed_out" and minutes:
-        limit = f"{minutes}m" if minutes % 60 else f"{minutes // 60}h"
-        return Advice("to try again with more time", f"{retry} --timeout {limit}")
-    mebibytes = ceil(2 * max(asked["memory_bytes"], asked["memory_max_bytes"]) / 2**20)
-    if failure["error_code"] == "memory_limit" and mebibytes:
-        limit = f"{mebibytes}M" if mebibytes % 1024 else f"{mebibytes // 1024}G"
-        return Advice("to try again with more memory", f"{retry} --memory {limit}")
-    return None
+        return _retry(job, "time", timeout=f"{minutes}m" if minutes % 60 else f"{minutes // 60}h")
+    tried_bytes = failure.get("memory_bytes")
+    if failure["error_code"] != "memory_limit" or not tried_bytes:
+        return None
+    if not 0 < asked["memory_bytes"] <= tried_bytes:
+        return _retry(job, "memory, as the job asks by now")
+    mebibytes = ceil(2 * tried_bytes / 2**20)
+    return _retry(job, "memory", memory=f"{mebibytes}M" if mebibytes % 1024 else f"{mebibytes // 1024}G")
+
+
+def _retry(job: Mapping[str, Any], more: str, **options: str) -> Advice:
+    words = "".join(f" --{name} {text}" for name, text in options.items())
+    return Advice(f"to try again with more {more}", f"depalmactl retry {job['id']}{words}", options)
 
 
 def command_with_edits(

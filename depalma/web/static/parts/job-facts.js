@@ -43,17 +43,19 @@ function timeVital(job) {
 }
 
 function usageVitals({ asked, uses }) {
-  const cpus = asked.cpus * uses.tasks;
-  const limit = asked.memory_max_bytes || asked.memory_bytes;
+  const { given_cpus: cpus, memory_limit_bytes: limit } = uses;
+  // In a range or among alternatives, other limits are what the job has asked for.
+  const isChanged = limit !== asked.memory_bytes && !asked.memory_max_bytes && !asked.alternatives.length;
+  const later = asked.memory_bytes ? size(asked.memory_bytes) : "none";
   return html`
-    <${Vital} label="CPUs in use" value=${number(uses.cpus)} share=${uses.cpus / cpus}>It asked for ${figure(cpus)}<//>
+    <${Vital} label="CPUs in use" value=${number(uses.cpus)} share=${uses.cpus / cpus}>It was given ${figure(cpus)}<//>
     <${Vital}
       label=${uses.tasks > 1 ? "Memory of the largest task" : "Memory in use"}
       value=${size(uses.max_memory_bytes)}
       share=${limit ? uses.max_memory_bytes / limit : null}
       warns
     >
-      ${limit ? `The limit is ${size(limit)}` : "No limit"}
+      ${limit ? `The limit is ${size(limit)}` : "No limit"}${isChanged && `; ${later} from the next start`}
     <//>
     ${uses.gpu && gpuVital(uses.gpu, asked)}
   `;
