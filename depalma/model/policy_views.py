@@ -50,6 +50,4 @@ class TrialView(Struct, frozen=True, kw_only=True):
     forecast: str = ""  #: what the estimate is based on, or why there is none
     no_host: str = ""  #: why no host of the cluster could ever run it; empty if one could
     command_line: str = ""  #: of a copy: what its first task would run, with the task's values written out
-    #: of a copy: what to type after `submit --like JOB --` for the same command; empty if nothing gives that
-    like_words: tuple[str, ...] = ()
     reuse: ReuseForecast | None = None  #: of a job with `reuse`; the other fields are about the tasks that run

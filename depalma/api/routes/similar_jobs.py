@@ -25,8 +25,10 @@ from depalma.api.command_copies import (
 )
 from depalma.api.context import Api
 from depalma.api.copied_software import check_software
+from depalma.api.form_scripts import FormScript, form_script
 from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
 from depalma.api.permissions import may_copy, refusal
+from depalma.api.previews import PREVIEW_QUERY, digest_of, previewed
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
@@ -40,6 +42,7 @@ from depalma.api.views.job_details import input_names
 from depalma.blob_files.errors import UnknownBlob
 from depalma.blobs.attached import payloads_of_spec
 from depalma.model import JobSpec
+from depalma.model.amounts import counted
 from depalma.model.arrays import indices_of
 from depalma.model.each_file import giver_of, lacks_tasks
 from depalma.model.images import IMAGE_COMMAND
@@ -48,8 +51,9 @@ from depalma.model.job_names import default_name
 from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies
 from depalma.model.names import with_normalised_names
 from depalma.model.policy_views import TrialView
+from depalma.model.previews import Preview
 from depalma.model.submit_directory import needs_other_directory
-from depalma.model.typed_commands import line_of_task
+from depalma.model.typed_commands import line_of_task, typed_words
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner
 from depalma.upgrades.commands import upgraded_changes, with_columns_in
@@ -71,6 +75,13 @@ class SimilarJob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     task: int | None = None  #: copy only this task, with the rest of its gang
     #: whether a task's values also replace braces within quotes in `command_line`; None = if they do in the job
     fills_quotes: bool | None = None
+    script_text: str | None = None  #: the job's own, edited; only for a script that the web UI has sent
+
+
+class CopyPreview(Preview, frozen=True, kw_only=True):
+    #: what to type after `submit --like JOB --` for the same command; empty if nothing gives that
+    like_words: tuple[str, ...]
+    script_text: str | None  #: that of the job, if it may be edited
 
 
 class _Copy(msgspec.Struct):
@@ -78,7 +89,7 @@ class _Copy(msgspec.Struct):
     spec: JobSpec
     note: str
     warning: str
-    has_new_arguments: bool
+    wanted: SimilarJob
 
 
 _NAMED_INPUTS = 5
@@ -89,19 +100,58 @@ _NOT_COPIED = {option.field: option.default for option in OPTIONS.values() if no
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job like another one."""
     copy = await _copy(api, request)
-    return await submit_spec(api, request, copy.spec, copy.note, copy.warning, is_copy=True)
+    spec, edited = copy.spec, await _edited_script(api, copy)
+    if (answer := await previewed(api, request, partial(_preview, api, copy), "submit")) is not None:
+        return answer
+    if edited is not None:
+        spec = replace(spec, inputs=await api.in_thread(edited.inputs))
+    return await submit_spec(api, request, spec, copy.note, copy.warning, is_copy=True)
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job like another one would start, and what its first task would run."""
     copy = await _copy(api, request)
-    spec, line = await prepare_command(copy.spec), ""
+    return await try_spec(api, request, copy.spec, copy.warning, await _first_line(api, copy))
+
+
+async def _preview(api: Api, copy: _Copy) -> CopyPreview:
+    """Says what the copy will run. Its digest covers that and the number of tasks."""
+    spec, line = copy.spec, await _first_line(api, copy)
+    script = await form_script(api.services.blobs, copy.earlier) if spec.script else None
+    if script is not None and len(spec.argv) == 1:
+        line = ""  # It would only name the script.
+    runs = "" if not line else " It runs:" if spec.count == 1 else " The first one runs:"
+    return CopyPreview(
+        will=[f"This submits a new job of {counted(spec.count, 'task')}.{runs}"],
+        line=line,
+        will_not=[f"{text[0].upper()}{text[1:]}." for text in (copy.note, copy.warning) if text],
+        digest=digest_of(line, typed_words(spec), spec.count),
+        like_words=await api.in_thread(partial(like_words, copy.earlier, spec)),
+        script_text=script and script.text,
+    )
+
+
+async def _first_line(api: Api, copy: _Copy) -> str:
+    """Returns what the first task of a copy runs, with its values written out. Errors: Problem."""
+    spec = await prepare_command(copy.spec)
     # Nobody has checked yet that the caller may read a blob which it names.
-    if spec.kind == "command" and spec.count and not copy.has_new_arguments:
-        argument = await first_argument(api.services.blobs, spec)
-        line = await api.in_thread(partial(line_of_task, spec, argument, indices_of(spec)[0]))
-    words = await api.in_thread(partial(like_words, copy.earlier, spec))
-    return await try_spec(api, request, spec, copy.warning, line, words)
+    if spec.kind != "command" or not spec.count or copy.wanted.changes.arguments is not msgspec.UNSET:
+        return ""
+    argument = await first_argument(api.services.blobs, spec)
+    return await api.in_thread(partial(line_of_task, spec, argument, indices_of(spec)[0]))
+
+
+async def _edited_script(api: Api, copy: _Copy) -> FormScript | None:
+    """Returns the job's script with the text that was asked for, if any. Errors: Problem bad_field."""
+    if copy.wanted.script_text is None:
+        return None
+    script = await form_script(api.services.blobs, copy.earlier)
+    try:
+        if script is None or not copy.spec.script or copy.spec.inputs != copy.earlier.inputs:
+            raise ValueError("it can be edited only if the web UI has sent it, and the copy's command still runs it")
+        return script.edited(copy.wanted.script_text)
+    except ValueError as error:
+        raise Problem("bad_field", f"script_text: {error}") from None
 
 
 async def _copy(api: Api, request: web.Request) -> _Copy:
@@ -159,7 +209,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
         spec,
         "; ".join(filter(None, notes)),
         warning_of_newer_inputs(api, spec),
-        "arguments" in changes,
+        wanted,
     )
 
 
@@ -311,7 +361,7 @@ def _dependencies(earlier: JobSpec, changes: dict[str, Any]) -> tuple[Dependency
 
 ROUTES = (
     Route("POST", "/v1/jobs/{job}/like", Permission.SUBMIT, submit, Mode.WRITE, "Submit a job again, with changes",
-          body=_SIMILAR, returns=JobCreated, status=201),
+          body=_SIMILAR, query=PREVIEW_QUERY, returns=JobCreated, status=201),
     Route("POST", "/v1/jobs/{job}/like/trial", Permission.SUBMIT, dry_run, Mode.WRITE,
           "Predict where and when such a job would start", body=_SIMILAR, returns=TrialView),
 )  # fmt: skip

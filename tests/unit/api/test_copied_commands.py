@@ -360,7 +360,7 @@ async def test_the_command_line_that_the_page_shows_makes_the_same_copy(lab: Lab
     await ctl(typed.replace("map", "map --literal-braces"))
     await edit(lab, text)
     of_the_page = what_runs(lab)
-    await ctl(f"submit --like 2 -- {shlex.join((await edit(lab, text, path='like/trial'))['like_words'])}")
+    await ctl(f"submit --like 2 -- {shlex.join((await edit(lab, text, path='like?dry_run=1'))['like_words'])}")
     assert what_runs(lab) == of_the_page
 
 
@@ -374,6 +374,23 @@ async def test_the_dry_run_of_a_copy_says_what_its_first_task_runs(lab: Lab, ctl
     await ctl("map --header : -- fit {lr} ::: lr 'a b' c")
     assert (await edit(lab, "fit {lr} {#} | wc", path="like/trial"))["command_line"] == "fit 'a b' 1 | wc"
     assert "fit c" in await ctl("submit --like 2.1 --dry-run")
+
+
+async def test_a_copy_runs_the_line_of_its_preview_or_is_refused(lab: Lab, ctl: Ctl) -> None:
+    await ctl("map -- fit {} ::: a b")
+    preview = await edit(lab, "fit 1 {}", path="like?dry_run=1")
+    assert preview["line"] == "fit 1 a"
+    with pytest.raises(Rejected, match="has changed"):
+        await edit(lab, "fit 2 {}", path=f"like?shown={preview['digest']}")
+    assert (await edit(lab, "fit 1 {}", path=f"like?shown={preview['digest']}"))["id"] == 3
+
+
+async def test_a_script_of_the_command_line_is_not_edited_by_a_copy(lab: Lab, ctl: Ctl) -> None:
+    await write_script()
+    await ctl("submit t.sh")
+    assert (await edit(lab, "t.sh", path="like?dry_run=1"))["script_text"] is None
+    with pytest.raises(Rejected, match="only if the web UI has sent it"):
+        await edit(lab, "t.sh", script_text="#!/bin/sh\ntrue")
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,11 @@ async function archiveOf(files) {
   return { inline: (await dataUrl(packed)).split(",")[1] };
 }
 
-export const isScript = (text, file) => Boolean(file) || text.trim().includes("\n");
+// No program has this name, so an edited command that misses the script fails. `script` would be one.
+export const PASTED = "pasted-script";
+
+/** A file is a script, and so is a text that begins with `#`. Any other is a command, of however many lines. */
+export const isScript = (text, file) => Boolean(file) || text.trim().startsWith("#");
 
 /** Returns the name for a job that runs a script. Everybody sees names, so no other argument may become one. */
 export const scriptName = (text, file) => file || /^\s*(?:[\w.-]+ +)*?(?:\S*\/)?([\w.-]+\.(?:py|sh|R|jl))(?!\S)/.exec(text)?.[1];
@@ -44,10 +48,10 @@ export const hasDirectives = (text) => /^#(SBATCH|DEPALMA| \/\/\/ script)\b/m.te
 export async function programOf(text, file, packages) {
   const install = packages.length ? `pip install -q ${packages.map(quote).join(" ")} || exit; ` : "";
   if (!isScript(text, file)) return { line: install + text.trim() };
-  // No program has this name, so an edited command that misses the script fails. `script` would be one.
-  const name = (file || "pasted-script").replace(/[^\w.-]/g, "_").slice(-80);
+  const name = (file || PASTED).replace(/[^\w.-]/g, "_").slice(-80);
   const suffix = Object.keys(BY_SUFFIX).find((ending) => name.toLowerCase().endsWith(`.${ending}`));
   const interpreter = /^\s*#! *(\S.*)/.exec(text)?.[1] ?? BY_SUFFIX[suffix] ?? '"$(command -v bash || echo /bin/sh)"';
+  // By these two files the master knows a script that a copy may edit (api/form_scripts.py).
   const inputs = await archiveOf({
     ".depalma/start": `${install}exec ${interpreter} "$DEPALMA_SCRATCH/.depalma/script/${name}" "$@"\n`,
     [`.depalma/script/${name}`]: text,

@@ -19,7 +19,8 @@ export function quote(word) {
   if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(word)) return word;
   if (word.search(HIDDEN) < 0 && !/[\t\n]/.test(word)) return `'${word.replaceAll("'", "'\\''")}'`;
   const escaped = (character) => Array.from(new TextEncoder().encode(character), (byte) => `\\x${hex(byte, 2)}`);
-  return `$'${word.replace(/[^\w .,:/=-]/gu, (character) => escaped(character).join(""))}'`;
+  const spelled = (character) => (character === "\n" ? "\\n" : escaped(character).join(""));
+  return `$'${word.replace(/[^ -~]|['\\]/gu, spelled)}'`;
 }
 
 /** Returns the `depalmactl` command with these words, or lists of words, each of which a shell takes literally. */

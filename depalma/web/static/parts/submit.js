@@ -2,18 +2,16 @@
 
 import { post } from "../core/api.js";
 import { capital, parseList, size } from "../core/format.js";
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../core/html.js";
+import { html, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
-import { hasDirectives, isScript, programOf, scriptName } from "../core/script-job.js";
+import { hasDirectives, isScript, PASTED, programOf, scriptName } from "../core/script-job.js";
 import { ctl, flags, quote } from "../core/text.js";
 import { Field } from "./actions.js";
 import { OPTIONS, optionsForm, optionWords, parseOptions, REQUESTS } from "./job-options.js";
 import { Notice, Problem } from "./layout.js";
 
 const MAX_SCRIPT_BYTES = 1024 * 1024;
-/** The pause in typing after which the leader is asked what a copy would run. */
-const PREVIEW_AFTER_MS = 250;
 /** The options that most jobs need, in the order of the form. */
 const COMMON = ["cpus", "memory", "gpus", "timeout", "name", "output"];
 
@@ -40,7 +38,7 @@ function Program({ values: { text = "", file }, change }) {
     const [chosen] = target.files;
     target.value = ""; // or choosing the same file again, after an edit, would do nothing
     setError(null);
-    if (chosen) readScript(chosen).then((script) => change({ text: script, file: chosen.name }), setError);
+    if (chosen) readScript(chosen).then((script) => change({ text: script, file: chosen.name, saved: script }), setError);
   };
   return html`
     <${Field}
@@ -124,73 +122,61 @@ export function submitJob(me) {
   // Only the shared token has no name of its own.
   const others = Object.keys(OPTIONS).filter((name) => ![...REQUESTS, "tag", me.name && "user"].includes(name));
   const { fields, edited } = optionsForm([...REQUESTS, ...others]);
+  /** What both the request and the command are made of. */
+  const read = ({ text = "", file, array, hosts, packages, data = "", ...values }) => {
+    const name = scriptName(text, file);
+    const lists = { packages: parsePackages(packages), data: parseList(data) };
+    return { text, file, texts: { ...(name && { name }), ...edited(values) }, array: array.trim(), hosts: hosts.trim(), ...lists };
+  };
   return {
     title: "Submit a job",
     verb: "Submit",
     lead: (form) => html`<${Program} ...${form} /><${PackagesAndData} ...${form} />`,
+    leadFields: [{ key: "line", label: "Command or script" }, { key: "data", label: "Data sets" }],
     fields: commonFirst([
       ...fields,
-      { name: "array", label: "Array", placeholder: "Such as 0-9", short: true },
+      { name: "array", key: "count", label: "Array", placeholder: "Such as 0-9", short: true },
       { name: "hosts", label: "Hosts at once", placeholder: "1", short: true },
     ]),
-    command({ text = "", file, array, hosts, packages, data = "", ...values }) {
-      const program = isScript(text, file) ? [file || "SCRIPT"] : [text.trim() || "COMMAND"];
-      const others = flags({ with: parsePackages(packages), data: parseList(data), array, hosts });
-      return ctl("submit", optionWords(edited(values)), others, program);
+    command(values) {
+      const { text, file, texts, array, hosts, packages, data } = read(values);
+      const options = [optionWords(texts), flags({ with: packages, data, array, hosts })];
+      if (!isScript(text, file)) return ctl("submit", options, "--", text.trim() || "COMMAND");
+      const submit = ctl("submit", options, flags({ "in-scratch": !texts.cwd }), file || "-");
+      if (file) return text === values.saved ? submit : ""; // No command runs edits that the file lacks.
+      return `${submit} <<< ${quote(text.trim())}`;
     },
-    async run({ text, file, array, hosts, packages, data = "", ...values }) {
+    async run(values) {
+      const { text, file, texts, array, hosts, packages, data } = read(values);
       if (!text.trim()) throw new Error("Type a command, or open a script.");
-      const tasks = { ...parseArray(array.trim()), ...parseHosts(hosts.trim(), array.trim()) };
-      const options = { name: scriptName(text, file), ...parseOptions(edited(values)), ...tasks };
-      if (data) options.data = parseList(data).map(parseDataSet);
-      if (options.image) options.image.packages = parsePackages(packages); // The image may have no pip.
-      const program = await programOf(text, file, options.image ? [] : parsePackages(packages));
+      const options = { ...parseOptions(texts), ...parseArray(array), ...parseHosts(hosts, array) };
+      if (data.length) options.data = data.map(parseDataSet);
+      if (options.image) options.image.packages = packages; // The image may have no pip.
+      const program = await programOf(text, file, options.image ? [] : packages);
       return opened(await post("/v1/jobs", { kind: "command", ...program, ...options }));
     },
   };
 }
 
-/** Returns the leader's dry run of a copy, `{trial}` or `{error}`. It is empty while the answer is outstanding. */
-function useTrial(job, copy) {
-  const [answer, setAnswer] = useState({});
-  const asked = JSON.stringify(copy);
-  useEffect(() => {
-    let isCurrent = true;
-    const keep = (result) => isCurrent && setAnswer({ asked, ...result });
-    const ask = () => post(`/v1/jobs/${job.id}/like/trial`, copy).then((trial) => keep({ trial }), (error) => keep({ error }));
-    const timer = setTimeout(ask, PREVIEW_AFTER_MS);
-    return () => {
-      isCurrent = false;
-      clearTimeout(timer);
-    };
-  }, [asked]);
-  return answer.asked === asked ? answer : {};
-}
-
-/** The command of a copy, and below it what that would run. `copy` is the request for it. */
-function CopiedCommand({ job, copy, change }) {
-  const { trial, error } = useTrial(job, copy);
-  useLayoutEffect(() => change({ likeWords: trial?.like_words }), [trial]);
-  const text = copy.command_line ?? job.command_line;
-  const mayFillQuotes = job.asked.fills_quotes !== null && copy.command_line !== undefined && /['"].*\{|<</s.test(text);
+/** The command of a copy, and its script if the master lets it be edited. */
+function CopiedProgram({ job, values: { line, fillsQuotes, script }, change, preview }) {
+  const stored = useRef(); // It outlasts a refusal, which has no preview.
+  stored.current ??= preview?.script_text;
+  const edit = (name, before) => (text) => change({ [name]: text === before ? undefined : text });
+  const mayFillQuotes = job.asked.fills_quotes !== null && /['"].*\{|<</s.test(line ?? "");
   const toggle = ({ target }) => change({ fillsQuotes: target.checked });
+  const field = (name, label, rows, value, before) =>
+    html`<${Field} name=${name} label=${label} rows=${rows} required value=${value ?? before} onValue=${edit(name, before)} />`;
   return html`
-    <${Field} name="line" label="Command" rows="2" required value=${text} onValue=${(line) => change({ line })} />
+    ${job.command_line !== PASTED && field("line", "Command", 2, line, job.command_line)}
     ${mayFillQuotes &&
     html`
       <label class="below-field">
-        <input type="checkbox" checked=${copy.fills_quotes ?? job.asked.fills_quotes} onChange=${toggle} />
+        <input type="checkbox" checked=${fillsQuotes ?? job.asked.fills_quotes} onChange=${toggle} />
         ${" Replace {} and {1} within quotes too"}
       </label>
     `}
-    <p class="below-field will-run" aria-live="polite">
-      ${error
-        ? html`<small>${capital(error.message)}</small>`
-        : html`
-            <small>${trial?.tasks > 1 ? `The first of ${trial.tasks} tasks runs` : "It runs"}</small>${" "}
-            <code>${trial?.command_line ?? "…"}</code>
-          `}
-    </p>
+    ${stored.current && field("script", "Script", 8, script, stored.current)}
   `;
 }
 
@@ -204,26 +190,30 @@ const withoutReaders = (job) => ({
 /** Copies a job, or only its `task` if that is given. */
 export function submitLike(job, task) {
   const { fields, edited } = optionsForm([...REQUESTS, "name", "tag"], withoutReaders(job));
-  const commandOf = ({ line, fillsQuotes }) =>
-    line === undefined || line === job.command_line
-      ? { task: task?.index }
-      : { task: task?.index, command_line: line, fills_quotes: fillsQuotes };
-  const lead = ({ values, change }) => html`<${CopiedCommand} job=${job} copy=${commandOf(values)} change=${change} />`;
   return {
     title: task ? `Run task ${task.id} again` : `Run job ${job.id} again`,
     verb: "Submit",
-    about: "This submits a new job with the same code, files and variables. It does not wait for other jobs.",
-    lead: job.kind === "command" && lead,
+    about: "The copy has the same code, files and variables. It does not wait for other jobs.",
+    lead: job.kind === "command" && ((form) => html`<${CopiedProgram} job=${job} ...${form} />`),
+    leadFields: [{ key: "command_line", label: "Command" }, { key: "line", label: "Command" }, { key: "script_text", label: "Script" }],
     fields: commonFirst(fields),
-    command(values) {
-      const copy = ctl("submit", "--like", (task ?? job).id, optionWords(edited(values)));
-      if (commandOf(values).command_line === undefined) return copy;
+    command(values, preview) {
+      if (values.script !== undefined) return ""; // `depalmactl` takes a script only with all that it asks for.
+      const copy = ["submit", "--like", (task ?? job).id, optionWords(edited(values))];
+      if (values.line === undefined) return ctl(copy);
       // Only the leader reads an edited command, so there is none to show until it has.
-      return values.likeWords?.length ? `${copy} -- ${values.likeWords.map(quote).join(" ")}` : "";
+      return preview?.like_words.length ? ctl(copy, "--", preview.like_words) : "";
     },
-    async run(values) {
-      const copy = { changes: parseOptions(edited(values)), ...commandOf(values) };
-      return opened(await post(`/v1/jobs/${job.id}/like`, copy));
-    },
+    request: ({ line, fillsQuotes, script, ...values }) => ({
+      path: `/v1/jobs/${job.id}/like`,
+      body: {
+        changes: parseOptions(edited(values)),
+        task: task?.index,
+        command_line: line,
+        fills_quotes: fillsQuotes,
+        script_text: script,
+      },
+    }),
+    outcome: opened,
   };
 }

@@ -5,7 +5,7 @@ import { NOTHING, number } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { zone } from "../core/preferences.js";
-import { path } from "../core/router.js";
+import { href, path } from "../core/router.js";
 import { ctl } from "../core/text.js";
 import { ActionButton, removal } from "../parts/actions.js";
 import { Card, jobLink, loaded, Page, when } from "../parts/layout.js";
@@ -25,10 +25,10 @@ const add = () => ({
       hint: "Minute, hour, day, month and weekday; or a word such as @daily.",
     },
     { name: "zone", label: "Time zone", value: zone.value, required: true },
-    { name: "line", label: "Shell command", required: true },
+    { name: "line", label: "Command", required: true, hint: "Bash runs it." },
   ],
   command: ({ name, cron, zone, line }) =>
-    ctl("cron", "add", name || "NAME", cron, "--zone", zone, line || "COMMAND"),
+    ctl("cron", "add", name || "NAME", cron, "--zone", zone, "--", line || "COMMAND"),
   run: ({ line, ...schedule }) =>
     post("/v1/schedules", { ...schedule, job: { kind: "command", line } }),
 });
@@ -42,7 +42,7 @@ const remove = ({ name, spec, by }) => ({
 
 export default function Schedules({ me }) {
   const columns = [
-    { title: "Name", cell: (one) => html`<b>${one.name}</b>` },
+    { title: "Name", cell: ({ name, spec }) => html`<a href=${href("/jobs", { q: spec.name })}><b>${name}</b></a>` },
     {
       title: "When",
       cell: (one) => html`
