@@ -509,11 +509,6 @@ def effect(page: Page, lab: Bench, case: Case, way: str) -> object:
     return lab.wait_until(case.look, lambda now: now != before)
 
 
-def close_dialog(page: Page) -> None:
-    """Removes the dialog without its question about what was typed."""
-    page.evaluate("async () => (await import('/ui/static/parts/actions.js')).ask(null)")
-
-
 def commands_in_files() -> Counter[str]:
     """Counts the dialogs in each file of the page, by the function `command` that each has to have."""
     definition = re.compile(r"(?m)^(?! *(?://|/?\*))(?:.*[{,])? *command[:(]")
@@ -535,6 +530,7 @@ def test_the_command_of_each_dialog_has_the_effect_of_its_button(lab: Bench, sub
     with chromium() as browser:
         page = browser.new_page()
         page.set_default_timeout(PATIENCE_MS)
+        page.on("dialog", lambda question: question.accept())
         profiler = page.context.new_cdp_session(page)
         profiler.send("Profiler.enable")
         profiler.send("Profiler.startPreciseCoverage", {"callCount": True})
@@ -544,7 +540,7 @@ def test_the_command_of_each_dialog_has_the_effect_of_its_button(lab: Bench, sub
             with subtests.test(name):
                 effects = {}
                 for way in ("command", "button"):
-                    close_dialog(page)
+                    page.keyboard.press("Escape")
                     effects[way] = effect(page, lab, prepare(lab, f"{name.replace('_', '-')}-{way}"), way)
                 assert effects["command"] == effects["button"]
 

@@ -31,13 +31,14 @@ def shared_page(lab: Lab) -> Iterator[Page]:
     with chromium() as browser:
         page = browser.new_page()
         page.set_default_timeout(PATIENCE_MS)
+        page.on("dialog", lambda question: question.accept())
         sign_in(page, lab.url("m1"), lab.tokens["shared"])
         yield page
 
 
 @pytest.fixture
 def page(shared_page: Page) -> Page:
-    shared_page.evaluate("async () => (await import('/ui/static/parts/actions.js')).ask(null)")
+    shared_page.keyboard.press("Escape")
     return shared_page
 
 
