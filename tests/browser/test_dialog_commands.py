@@ -427,6 +427,13 @@ def drain(lab: Bench, word: str) -> Case:
 
 
 @case
+def change_a_drain(lab: Bench, word: str) -> Case:
+    name, look = host(lab, word, "state", "reason")
+    lab.call("POST", f"/v1/hosts/{name}/drain", {"reason": "a new disk"})
+    return Case(f"/hosts/{name}", "Change drain", look, {"Reason": ""})
+
+
+@case
 def undrain(lab: Bench, word: str) -> Case:
     name, look = host(lab, word, "state")
     lab.call("POST", f"/v1/hosts/{name}/drain", {})
@@ -439,6 +446,12 @@ def declare_lost(lab: Bench, word: str) -> Case:
     lab.cluster.pause(name)
     lab.wait_until(lambda: look() == [["suspect"]])
     return Case(f"/hosts/{name}", "Declare lost", look)
+
+
+@case
+def remove_a_host(lab: Bench, word: str) -> Case:
+    name, look = host(lab, word)
+    return Case(f"/hosts/{name}", "Remove", look, {"Force it, despite tasks or data there": "yes"})
 
 
 @case
