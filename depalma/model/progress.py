@@ -124,6 +124,9 @@ class CurrentUse(Struct, frozen=True):
     memory_bytes: int
     max_memory_bytes: int  #: of the largest task
     gpu: CurrentGpuUse | None = None
+    # Attempts keep what they were given when they started, whatever the job asks for by now.
+    given_cpus: float = 0.0
+    memory_limit_bytes: int = 0  #: of the largest task; 0 = none
 
 
 class TaskProgress(Struct, frozen=True):

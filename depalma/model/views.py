@@ -49,6 +49,7 @@ class TaskFailure(Struct, frozen=True, kw_only=True):
     stderr_file: str = ""  #: where the job sends stderr instead
     named_argument: str = ""  #: `lr=0.1 wd=0` where `argument` has `_1=0.1 _2=0`
     error_code: str = ""  #: as in `TaskView`
+    memory_bytes: int = 0  #: the limit that the attempt had; 0 = none
 
 
 class Advice(Struct, frozen=True):
@@ -56,6 +57,8 @@ class Advice(Struct, frozen=True):
 
     purpose: str  #: such as `to try again with more memory`
     command: str
+    #: if it is a retry with a higher limit: the options of that command, such as `{"memory": "2G"}`
+    retry_with: dict[str, str] | None = None
 
 
 class AskedOption(Struct, frozen=True):

@@ -132,10 +132,10 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     ),
     AskedOption: _seen_by(readers="field label kind value"),
     WarnedTask: _seen_by(readers="task warnings"),
-    Advice: _seen_by(readers="purpose command"),
     TaskCounts: _seen_by(everybody="total queued running succeeded failed cancelled lost pruned reused"),
+    Advice: _seen_by(readers="purpose command retry_with"),
     Progress: _seen_by(everybody="fraction ends_at", readers="values"),
-    CurrentUse: _seen_by(everybody="tasks cpus memory_bytes max_memory_bytes gpu"),
+    CurrentUse: _seen_by(everybody="tasks cpus memory_bytes max_memory_bytes gpu given_cpus memory_limit_bytes"),
     CurrentGpuUse: _seen_by(everybody="busy_percent memory_bytes idle_s"),
     HostedBlob: _seen_by(everybody="id size_bytes hosts missing_copies jobs data_sets problem awaits_masters"),
     Lifetime: _seen_by(everybody="things how_long"),
@@ -161,7 +161,8 @@ AUDIENCES: dict[type, dict[str, Audience]] = {
     ),
     AttemptView: _seen_by(everybody="number host state started_at finished_at", readers="reason"),
     TaskFailure: _seen_by(
-        readers="task state cause exit_code signal host command argument named_argument stderr stderr_file error_code"
+        readers="task state cause exit_code signal host command argument named_argument stderr stderr_file error_code "
+        "memory_bytes"
     ),
     CheckpointView: _seen_by(
         readers="version committed_at size_bytes digest resumes_from is_last_state warnings versions"

@@ -526,7 +526,7 @@ def test_a_script_is_submitted_from_a_file_and_run_again_with_changes(page: Page
     expect(page.locator("dialog")).to_contain_text("ignores the script's #SBATCH")
     page.get_by_label("Time limit").fill("soon")
     page.keyboard.press("Control+Enter")
-    expect(page.get_by_role("alert")).to_contain_text("Time limit: “soon” is not a time")
+    expect(page.get_by_role("alert")).to_contain_text("Time limit: 'soon' is not a duration")
     assert axe_findings(page) == []
     page.get_by_label("Time limit").fill("90m")
     page.keyboard.press("Control+Enter")
@@ -724,6 +724,7 @@ def test_a_failed_job_opens_with_its_exception_and_runs_again_with_an_edited_com
 
     line = page.get_by_label("Command", exact=True)
     line.fill(line.input_value().replace("// 0", "// 2"))
+    expect(page.get_by_label("The line that will run")).to_contain_text("// 2")
     line.press("Control+Enter")
 
     expect(page.locator("[data-output]")).to_have_text("3")
@@ -734,14 +735,14 @@ def test_run_again_shows_what_an_edited_sweep_runs_and_runs_that(page: Page, lab
     sweep = lab.submit("grid", "echo", "{1}", "{2}", count=2, arguments=rows, columns={"count": 2, "in_rows": True})
     visit(page, f"/jobs/{sweep}")
     button(page, "Run again").click()
-    line, runs = page.get_by_label("Command", exact=True), page.locator(".will-run code")
+    line, runs = page.get_by_label("Command", exact=True), page.get_by_label("The line that will run")
     expect(line).to_have_value("echo {1} {2}")
     expect(runs).to_have_text("echo 'a b' d")
 
     line.fill("""echo {2} '{"x": {}}'""")
-    expect(page.locator(".will-run")).to_contain_text("within quotes")
+    expect(page.locator("dialog").get_by_role("alert")).to_contain_text("within quotes")
     line.fill("""echo 5 '{"x": {}}'""")
-    expect(page.locator(".will-run")).to_contain_text("would run the same")
+    expect(page.locator("dialog").get_by_role("alert")).to_contain_text("would run the same")
     expect(page.locator("dialog .command")).to_have_count(0)  # The command line would replace these braces.
     page.get_by_role("checkbox", name="within quotes").check()
     expect(runs).to_contain_text("a b")
@@ -760,7 +761,7 @@ def test_the_form_gives_a_job_packages_and_a_data_set(page: Page, lab: Lab, tmp_
     button(page, "Submit a job").click()
     expect(page.get_by_label("Priority")).to_be_hidden()
     page.get_by_label("Python packages").fill("a[b,c] >= 1, <2, d e==3")
-    expect(page.locator("dialog .command")).to_contain_text("--with 'a[b,c]>=1,<2' --with d --with e==3 COMMAND")
+    expect(page.locator("dialog .command")).to_contain_text("--with 'a[b,c]>=1,<2' --with d --with e==3 -- COMMAND")
     page.keyboard.press("Escape")
     wheel, script = make_wheel(tmp_path, "shiny", "1.5"), tmp_path / "train.py"
     script.write_text("import os, shiny; print(shiny.VERSION, *os.listdir('textures'))")
@@ -819,7 +820,7 @@ def test_a_graph_shows_the_states_of_its_jobs_and_leads_to_them(page: Page) -> N
     page.locator(".node", has_text="evaluate").press("Enter")
 
     button(page, "Retry with more time").click()
-    expect(page.get_by_label("Time limit")).to_have_value("2s")
+    expect(page.get_by_label("Time limit")).to_have_value("1m")
 
 
 def test_in_any_graph_jobs_stand_apart_and_to_the_right_of_what_they_wait_for(page: Page) -> None:

@@ -150,12 +150,7 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def try_spec(
-    api: Api,
-    request: web.Request,
-    spec: JobSpec,
-    warning: str = "",
-    command_line: str = "",
-    like_words: tuple[str, ...] = (),
+    api: Api, request: web.Request, spec: JobSpec, warning: str = "", command_line: str = ""
 ) -> web.StreamResponse:
     """Checks a spec like a submission, and replies with where and when the job would start. Nothing is submitted."""
     spec = await prepare_command(permitted_spec(spec, api.caller, request))
@@ -185,7 +180,7 @@ async def try_spec(
         lines.append(f"It {statement}.")
     if spec.image is not None and not spec.image.platforms and may_get_gpus(spec):
         lines.append("The image has not been read, so this forecast does not know which GPU driver it needs.")
-    return api.reply(request, replace(trial, lines=tuple(lines), command_line=command_line, like_words=like_words))
+    return api.reply(request, replace(trial, lines=tuple(lines), command_line=command_line))
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:

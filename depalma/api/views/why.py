@@ -13,7 +13,7 @@ from aiohttp import web
 from depalma.api.context import Api, now
 from depalma.api.permissions import permitted
 from depalma.api.problems import Problem
-from depalma.api.request_parsing import MAX_INTEGER, integer
+from depalma.api.request_parsing import MAX_INTEGER, integer, quantity_fields
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.views.job_details import find_verdict
 from depalma.api.views.job_search import job_rows
@@ -44,6 +44,7 @@ from depalma.state.queue.resource_requests import request_of
 from depalma.state.task_states import QUEUED
 
 _WHAT_IF = (
+    "memory_max_bytes",  # It comes first, so that a range in `memory_bytes` replaces it.
     "memory_bytes",
     "cpus",
     "gpus",
@@ -74,11 +75,13 @@ def _changes(request: web.Request) -> dict[str, Any]:
     """Returns the what-if changes in the query, by the fields of a job."""
     query = request.query
     changes: dict[str, Any] = {}
-    for name in query.keys() & set(_WHAT_IF):
+    for name in filter(query.__contains__, _WHAT_IF):
         if name in ("group", "gpu_model"):
             changes[name] = text_of(query, name)
-        elif name in ("memory_bytes", "gpu_memory_bytes", "priority", "hosts"):
-            changes[name] = integer(query[name], name, least={"priority": -MAX_INTEGER, "hosts": 1}.get(name, 0))
+        elif name.endswith(("_bytes", "_s")):
+            changes |= quantity_fields(name, query[name])
+        elif name in ("priority", "hosts"):
+            changes[name] = integer(query[name], name, least=1 if name == "hosts" else -MAX_INTEGER)
         else:
             changes[name] = number_of(query, name, 0.0, "a number, 0 or more")
     return changes

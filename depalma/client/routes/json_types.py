@@ -19,6 +19,7 @@ class AccountingPageJson(TypedDict, total=False):
 class AdviceJson(TypedDict, total=False):
     purpose: str
     command: str
+    retry_with: dict[str, str] | None
 
 
 class AlertJson(TypedDict, total=False):
@@ -258,6 +259,8 @@ class CurrentUseJson(TypedDict, total=False):
     memory_bytes: int
     max_memory_bytes: int
     gpu: CurrentGpuUseJson | None
+    given_cpus: float
+    memory_limit_bytes: int
 
 
 class CurveLineJson(TypedDict, total=False):
@@ -1609,6 +1612,7 @@ class TaskFailureJson(TypedDict, total=False):
     stderr_file: str
     named_argument: str
     error_code: str
+    memory_bytes: int
 
 
 class TaskFilesJson(TypedDict, total=False):
@@ -1750,7 +1754,6 @@ class TrialViewJson(TypedDict, total=False):
     forecast: str
     no_host: str
     command_line: str
-    like_words: list[str]
     reuse: ReuseForecastJson | None
 
 

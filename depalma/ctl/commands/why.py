@@ -10,7 +10,7 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.search import show_queue
-from depalma.ctl.option_values import DURATION, GPUS, SIZE, Number, Whole
+from depalma.ctl.option_values import DURATION, GPUS, MEMORY, Number, Whole
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed, moment, outage_text
 from depalma.ctl.session import CliSession
@@ -31,10 +31,10 @@ _IN_THE_WAY_ROWS = 5
     examples=("depalmactl why 42", "depalmactl why 42.7", "depalmactl why 42 --memory 8G --group gpu    # what if"),
 )
 @click.option("-v", "--verbose", is_flag=True, help="Also print every host, and the events of the job.")
-@click.option("--memory", "memory_bytes", type=SIZE, help="Try with this much memory.")
+@click.option("--memory", "memory_bytes", type=MEMORY, help="Try with this much memory.")
 @click.option("--cpus", type=Number(min=0), metavar="N", help="Try with this many CPUs.")
 @click.option("--gpus", type=GPUS, metavar="N", help="Try with this many GPUs.")
-@click.option("--gpu-memory", "gpu_memory_bytes", type=SIZE, help="Try with this much GPU memory.")
+@click.option("--gpu-memory", "gpu_memory_bytes", type=MEMORY, help="Try with this much GPU memory.")
 @click.option("--gpu-model", metavar="MODEL", help="Try with this model of GPU ('': any).")
 @click.option("--group", metavar="GROUP", help="Try with this group of hosts ('': any host).")
 @click.option("--hosts", type=Whole(1), metavar="N", help="Try on this many hosts at once.")

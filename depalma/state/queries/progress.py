@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from depalma.model.progress import PROGRESS, CurrentGpuUse, CurrentUse, Progress, TaskSample
@@ -90,11 +91,16 @@ def _estimated_end(job: Job, samples: list[TaskSample]) -> float | None:
 def current_use(state: ClusterState, job: Job) -> CurrentUse | None:
     """Returns what the running tasks use; None while none has been measured."""
     samples = live_samples(state, job)
-    memory = [sample.memory_bytes for sample in samples if sample.memory_bytes is not None]
+    memory = {sample.task: sample.memory_bytes for sample in samples if sample.memory_bytes is not None}
     if not memory:
         return None
     cpus = round(sum(sample.cpus or 0.0 for sample in samples), 2)
-    return CurrentUse(len(memory), cpus, sum(memory), max(memory), _gpu_use(samples))
+    requests = Counter(job.running[task].alternative for task in memory)
+    given_cpus = round(sum(job.spec_of(number).cpus * tasks for number, tasks in requests.items()), 2)
+    largest = max(memory, key=memory.__getitem__)
+    limit_bytes = job.spec_of(job.running[largest].alternative).memory_bytes
+    total_bytes = sum(memory.values())
+    return CurrentUse(len(memory), cpus, total_bytes, memory[largest], _gpu_use(samples), given_cpus, limit_bytes)
 
 
 def task_gpu_use(state: ClusterState, job: Job, index: int) -> CurrentGpuUse | None:

@@ -144,7 +144,7 @@ async def test_parameters(stage: Bench, route: Route) -> None:
         for text in ("", "é", "nan", "1e999"):
             detail = await refusal(stage, route, body, **required | {name: text})
             assert detail.startswith(f"{name}: "), detail
-            assert "allowed: " in detail, detail
+            assert "allowed: " in detail or "(such as " in detail, detail
     detail = await refusal(stage, route, body, coulor="1")
     assert "coulor" in detail
     assert "allowed: " in detail

@@ -69,13 +69,13 @@ export const isoTime = (at) => new Date(at * 1000).toJSON()?.replace(/\.\d+/, ""
 /** Returns the time of what a `datetime-local` field holds. */
 export const parseDateTime = (text) => new Date(zone.value === "UTC" ? `${text}Z` : text) / 1000;
 
-/** Returns a text for which `parseDuration` gives exactly these seconds. */
+/** Returns a text that the master reads as exactly these seconds. */
 export function exactDuration(seconds) {
   const [unit, length] = Object.entries(SECONDS).find(([, each]) => seconds % each === 0) ?? ["s", 1];
   return `${seconds / length}${unit}`;
 }
 
-/** Returns a text for which `parseSize` gives exactly these bytes. */
+/** Returns a text that the master reads as exactly these bytes. */
 export function exactSize(bytes) {
   const power = [4, 3, 2, 1, 0].find((each) => bytes % 1024 ** each === 0);
   return `${bytes / 1024 ** power}${"BKMGT"[power]}`;
@@ -84,19 +84,6 @@ export function exactSize(bytes) {
 export function parseNumber(text) {
   if (!/^-?(\d{1,15}(\.\d+)?|\.\d+)$/.test(text)) throw new Error(`“${text.slice(0, 40)}” is not a number.`);
   return Number(text);
-}
-
-export function parseDuration(text) {
-  if (/^\d+(\.\d+)?$/.test(text)) return Number(text);
-  if (!/^(\d+(\.\d+)?[dhms])+$/.test(text))
-    throw new Error(`“${text.slice(0, 40)}” is not a time. Write it like 90s, 15m or 1h30m.`);
-  return sum(Array.from(text.matchAll(/([\d.]+)(\w)/g), ([, amount, unit]) => amount * SECONDS[unit]));
-}
-
-export function parseSize(text) {
-  const match = /^(\d+(?:\.\d+)?)(?:([KMGT])i?)?B?$/i.exec(text);
-  if (!match) throw new Error(`“${text.slice(0, 40)}” is not a size. Write it like 500M or 2G.`);
-  return Math.round(match[1] * 1024 ** (match[2] ? "KMGT".indexOf(match[2].toUpperCase()) + 1 : 0));
 }
 
 export const parseList = (text) =>

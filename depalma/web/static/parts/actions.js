@@ -10,11 +10,12 @@
 // that did not happen, and red if it has `failed`. {secret, message} is for something that is shown once.
 //
 // `lead` is a component above the fields. `short` fields stand side by side, and `rare` ones are folded away. A field's
-// `key` is what the API calls it, if that is not its name: refusals then use its label.
+// `key` is what the API calls it, if that is not its name: refusals then use its label. `leadFields` lists the
+// {key, label} of the fields in `lead`.
 
 import { call, keepKeys } from "../core/api.js";
 import { parseList } from "../core/format.js";
-import { html, useId, useLayoutEffect, useRef, useState } from "../core/html.js";
+import { html, useId, useLayoutEffect, useMemo, useRef, useState } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { withQuery } from "../core/router.js";
 import { Store, useStore } from "../core/store.js";
@@ -187,7 +188,10 @@ function labelled(error, fields) {
 function Form({ form, close, leave }) {
   const { action } = form;
   const { fields = [] } = action;
-  const values = useStore(form.values);
+  const typed = useStore(form.values);
+  // Blanks around a value mean nothing, and are easily pasted with it.
+  const trimmed = () => ({ ...typed, ...Object.fromEntries(fields.map(({ name }) => [name, typed[name].trim()])) });
+  const values = useMemo(trimmed, [typed]);
   const { busy, error, result } = useStore(form.progress);
   const setProgress = (progress) => form.progress.set(progress);
   const [{ preview, pending, error: refusal }, lookAgain] = usePreview(action, values);
@@ -220,7 +224,7 @@ function Form({ form, close, leave }) {
     event.currentTarget.requestSubmit();
   };
   const field = ({ rare, key, ...one }) => html`
-    <${Field} ...${one} value=${values[one.name]} onValue=${(text) => change({ [one.name]: text })} />
+    <${Field} ...${one} value=${typed[one.name]} onValue=${(text) => change({ [one.name]: text })} />
   `;
   const [common, folded] = [fields.filter(({ rare }) => !rare), fields.filter(({ rare }) => rare)];
   const command = action.command(values, preview);
@@ -235,7 +239,7 @@ function Form({ form, close, leave }) {
       html`<details><summary>More options</summary><div class="fields">${folded.map(field)}</div></details>`}
       <${Preview} preview=${preview} pending=${pending} />
       ${command && html`<${Command} text=${command} />`}
-      <${Problem} error=${labelled(refusal ?? error, fields)} />
+      <${Problem} error=${labelled(refusal ?? error, [...fields, ...(action.leadFields ?? [])])} />
       <div class="row end">
         <button type="button" onClick=${leave}>Close</button>
         <button class=${action.danger ? "primary danger" : "primary"} aria-disabled=${busy || pending}>

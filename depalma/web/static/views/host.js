@@ -1,7 +1,7 @@
 // One host: its load, its tasks, what happened to it, and taking it out of service.
 
 import { post } from "../core/api.js";
-import { capital, count, number, parseDuration, percent, size } from "../core/format.js";
+import { capital, count, number, percent, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href, navigate } from "../core/router.js";
@@ -27,7 +27,7 @@ function drain({ name, drain_reason: present }) {
     command: (values) => ctl("host", "drain", name, flags(values)),
     request: ({ reason, deadline }) => ({
       path: `/v1/hosts/${name}/drain`,
-      body: { reason, deadline_s: deadline ? parseDuration(deadline) : null },
+      body: { reason, deadline_s: deadline || null },
     }),
     outcome: ({ state, running, problems = [] }) => ({
       message: `${name} gets no new tasks. It is ${state}${running ? `, with ${count(running, "task")} left` : ""}.`,

@@ -1,6 +1,6 @@
 // One job: its tasks, what failed, its course, its files and what it used.
 
-import { capital, count, duration, exactDuration, exactSize, number, size } from "../core/format.js";
+import { capital, count, duration, number, size } from "../core/format.js";
 import { html } from "../core/html.js";
 import { useView } from "../core/live.js";
 import { href } from "../core/router.js";
@@ -132,17 +132,12 @@ function Usage({ job }) {
   `;
 }
 
-/** Offers to retry with twice as much of what a task has run out of. */
+/** Offers the retry with a higher limit that the master advises. */
 function Remedy({ job }) {
-  const codes = useView(`/v1/jobs/${job.id}/usage`).data?.error_codes ?? [];
-  const memory = job.asked.memory_max_bytes || job.asked.memory_bytes;
-  const offer = (text, suggested) =>
-    html`<${ActionButton} primary action=${retryJobs([job.id], { job, suggested })}>${text}<//>`;
-  if (memory && codes.includes("memory_limit"))
-    return offer("Retry with more memory", { memory: exactSize(2 * memory) });
-  if (job.failure?.state === "timed_out" && job.asked.timeout_s)
-    return offer("Retry with more time", { timeout: exactDuration(2 * job.asked.timeout_s) });
-  return null;
+  const suggested = job.advice?.[0]?.retry_with;
+  if (!suggested) return null;
+  const action = retryJobs([job.id], { job, suggested });
+  return html`<${ActionButton} primary action=${action}>Retry with more ${suggested.timeout ? "time" : "memory"}<//>`;
 }
 
 const Callout = ({ text, children, ...look }) => html`

@@ -1,7 +1,7 @@
 // Users, their roles and their tokens.
 
 import { call, post } from "../core/api.js";
-import { count, dateTime, parseDuration, time } from "../core/format.js";
+import { count, dateTime, time } from "../core/format.js";
 import { html } from "../core/html.js";
 import { now, useView } from "../core/live.js";
 import { href, path } from "../core/router.js";
@@ -28,7 +28,7 @@ const ADD = {
   verb: "Add",
   fields: [{ name: "name", label: "Name", required: true }, ROLE, VALID],
   command: ({ name, ...options }) => ctl("user", "add", name || "NAME", flags(options)),
-  run: ({ valid, ...user }) => post("/v1/users", { ...user, valid_s: parseDuration(valid) }).then(shownOnce),
+  run: ({ valid, ...user }) => post("/v1/users", { ...user, valid_s: valid }).then(shownOnce),
 };
 
 const setRole = ({ name, role }) => ({
@@ -44,7 +44,7 @@ const newToken = ({ name }) => ({
   verb: "New token",
   fields: [VALID],
   command: (values) => ctl("user", "token", name, flags(values)),
-  run: ({ valid }) => post(path`/v1/users/${name}/tokens`, { valid_s: parseDuration(valid) }).then(shownOnce),
+  run: ({ valid }) => post(path`/v1/users/${name}/tokens`, { valid_s: valid }).then(shownOnce),
 });
 
 const revoke = ({ name, tokens }) => ({
@@ -53,7 +53,7 @@ const revoke = ({ name, tokens }) => ({
   about: "Open pages, streams and shells end with their token.",
   danger: true,
   fields: [{ name: "id", label: "Token", value: ALL, options: [ALL, ...tokens.map(({ id }) => id)] }],
-  command: ({ id }) => ctl("user", "revoke", name, flags({ id: id !== ALL && id })),
+  command: ({ id }) => ctl("user", "revoke", name, id === ALL ? [] : id),
   run: ({ id }) => call("DELETE", path`/v1/users/${name}/tokens` + (id === ALL ? "" : `?id=${id}`)),
 });
 

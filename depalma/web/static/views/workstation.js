@@ -1,7 +1,7 @@
 // A host as its owner sees it: who computes here, what that takes, and "not now".
 
 import { call, post } from "../core/api.js";
-import { count, duration, parseDuration, percent, size, sum, time } from "../core/format.js";
+import { count, duration, percent, size, sum, time } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { now, useView } from "../core/live.js";
 import { path } from "../core/router.js";
@@ -25,7 +25,7 @@ function Switch({ host: { name, actions } }) {
   const [length, setLength] = useState("2h");
   const notNow = () =>
     perform(
-      () => post(`/v1/hosts/${name}/pause`, length ? { for_s: parseDuration(length) } : {}),
+      () => post(`/v1/hosts/${name}/pause`, length ? { for_s: length } : {}),
       `${name} is paused.`,
     );
   const goOn = () => perform(() => post(`/v1/hosts/${name}/unpause`), `${name} may compute again.`);
@@ -74,7 +74,7 @@ const editRules = ({ name, owner_policy: policy }) => ({
   command: (values) => ctl("host", "set", name, flags({ owner: Object.entries(values).map((pair) => pair.join("=")) })),
   run: ({ idle_s, cpu_percent, hours }) =>
     call("PATCH", `/v1/hosts/${name}/owner`, {
-      idle_s: parseDuration(idle_s),
+      idle_s,
       cpu_percent: Number(cpu_percent),
       hours,
     }),

@@ -1,0 +1,26 @@
+"""The page says which tasks were reused, and why the others have run."""
+
+from playwright.sync_api import expect
+
+from tests.browser.driver import visit
+from tests.browser.test_job_actions import browser, lab, page  # noqa: F401
+from tests.browser.test_page import axe_findings
+
+
+def test_a_reused_task_names_its_origin_and_shows_its_output(page, lab):  # noqa: F811
+    with lab.cluster.client() as client:
+        first, second = (
+            client.command(["echo", "hello", "{}"], arguments=names, reuse=True).wait(60).id
+            for names in (["ann"], ["bob", "ann"])
+        )
+
+    visit(page, f"/jobs/{second}")
+    expect(page.locator("main")).to_contain_text(f"1 task is reused from job {first}.")
+    expect(page.locator("main")).to_contain_text("1 task is not reused ('bob')")
+    expect(page.get_by_role("cell", name=f"reused {first}.0")).to_be_visible()
+    assert axe_findings(page) == []
+
+    visit(page, f"/tasks/{second}.1")
+    expect(page.locator("main")).to_contain_text("hello ann")
+    page.get_by_role("link", name=f"{first}.0").click()
+    expect(page.get_by_role("heading", level=1)).to_contain_text(f"Task {first}.0")
