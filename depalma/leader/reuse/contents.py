@@ -15,7 +15,7 @@ import msgspec
 from blake3 import blake3
 from msgspec.structs import replace
 
-from depalma.blob_files.errors import BadBlob, UnknownBlob
+from depalma.blob_files.errors import UnknownBlob
 from depalma.blob_files.tree_reading import read_index
 from depalma.blobs.service import BlobService
 from depalma.errors import ArchiveError
@@ -23,8 +23,8 @@ from depalma.files import archive, gzip_blocks, names, task_files
 from depalma.files.trees import Kind, Member
 from depalma.model.manifests import Manifest, is_chunked
 
-#: What reading a blob may raise.
-UNREADABLE = (UnknownBlob, BadBlob, ArchiveError, OSError)
+#: What reading a blob may raise, or a damaged argument in it. None of that may end this leader and every next one.
+UNREADABLE = (UnknownBlob, ArchiveError, OSError, ValueError, IndexError)
 #: The leader unpacks an archive only to name the files that differ, and only up to this size.
 MAX_LISTED_BYTES = 256 * 1024**2
 _REMEMBERED = 100_000
