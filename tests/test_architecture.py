@@ -46,7 +46,7 @@ HOMES = {
     "huggingface_hub": ("client/hub/program.py",),
     "pynvml": ("agent/gpus/nvml_probe.py",),
     "pathspec": ("model/ignore_rules.py",),
-    "blake3": ("model/manifests.py",),
+    "blake3": ("model/manifests.py", "files/task_files.py", "leader/reuse/"),
     "uv": ("files/package_files.py",),
     "packaging": ("files/package_files.py", "files/package_builds.py", "client/project/", "agent/images/"),
     "tomli": ("client/project/request.py", "files/package_builds.py", "agent/images/package_settings.py"),

@@ -12,6 +12,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from enum import Enum
+from fnmatch import fnmatchcase
 from typing import Any, TypeVar
 
 import msgspec
@@ -90,19 +91,31 @@ def fields_of(options: Mapping[str, Any]) -> dict[str, Any]:
     if array := values.pop("array", None):
         fields |= {"count": array.tasks, "first_index": array.first}
         fields |= {name: getattr(array, name) for name in ("max_running", "indices") if getattr(array, name)}
-    for stream in filter(values.get, ("stdout", "stderr")):
-        # The host would put a relative file into the scratch directory, which is deleted when the task ends.
-        values[stream] = _absolute(stream, posixpath.join(values.get("cwd", ""), os.path.expanduser(values[stream])))
     after = [*values.pop("after", ()), *values.pop("after_each", ()), *_input_jobs(options.get("inputs"))]
     if "checkpoint" in values:
         values["checkpoint"], origin = values["checkpoint"]
         after += filter(None, [origin])
+    for stream in filter(values.get, ("stdout", "stderr")):
+        # The host puts a relative file into the scratch directory, which is deleted when the task ends.
+        if not _is_collected(path := values[stream], values):
+            values[stream] = _absolute(stream, posixpath.join(values.get("cwd", ""), os.path.expanduser(path)))
     if "each_file" in values:
         values["each_file"], giver = values["each_file"]
         after += filter(None, [giver])
     if after:
         fields["after"] = tuple(after)
     return {OPTIONS[name].field: value for name, value in values.items()} | fields
+
+
+def _is_collected(path: str, values: Mapping[str, Any]) -> bool:
+    """Returns whether the path of `stdout` or `stderr` lies within the job's outputs or its checkpoint.
+
+    Such a path has to stay relative, so that the file is written into the scratch directory and collected from there.
+    """
+    if values.get("cwd") or path.startswith(("/", "~")):
+        return False
+    globs = [glob.replace("**/", "*") for glob in (*values.get("outputs", ()), values.get("checkpoint", ""))]
+    return any(fnmatchcase(f"{path.removeprefix('./')}/", f"{glob}/*") for glob in globs)
 
 
 def as_changes(fields: dict[str, Any]) -> dict[str, Any]:

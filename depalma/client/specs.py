@@ -5,7 +5,6 @@ from __future__ import annotations
 import numbers
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from fnmatch import fnmatchcase
 from functools import cache
 from typing import IO, TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -55,23 +54,9 @@ def fields(options: Mapping[str, Any], also: Iterable[str] = (), **further: Any)
     for name, value in (options.get("env") or {}).items():
         if isinstance(value, FutureArgument | Nested):
             raise TypeError(f"env: {name} is a future or a stored value: give the value, as in future.result()")
-    for stream in ("stdout", "stderr"):
-        if stream in values and _is_collected(os.fspath(options[stream]), values):
-            values[stream] = os.fspath(options[stream])
     for name, value in values.items():
         _sendable(name, value)
     return values
-
-
-def _is_collected(path: str, values: Mapping[str, Any]) -> bool:
-    """Returns whether the path of `stdout` or `stderr` lies within the job's outputs or its checkpoint.
-
-    Such a path has to stay relative, so that the file is written into the scratch directory and collected from there.
-    """
-    if values.get("cwd") or path.startswith(("/", "~")):
-        return False
-    globs = [glob.replace("**/", "*") for glob in (*values.get("outputs", ()), values.get("checkpoint", ""))]
-    return any(fnmatchcase(f"{path.removeprefix('./')}/", f"{glob}/*") for glob in globs)
 
 
 @cache

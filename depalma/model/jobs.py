@@ -162,6 +162,7 @@ class Project(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=Tru
     git_commit: str = ""
     git_dirty: bool = False  #: the directory had changes that were not committed
     has_build_settings: bool = False  #: the environment has `builds`
+    is_partial: bool = False  #: the snapshot has only the files that the option `uses` names
 
 
 class Columns(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, kw_only=True):

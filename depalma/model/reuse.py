@@ -57,7 +57,7 @@ def reuse_problem(spec: JobSpec) -> str:
     if is_shared or (spec.cwd and not is_in_image):
         return (
             "a job in a shared directory cannot be reused, since nobody knows which files it reads and writes; "
-            "send it its files with --project or --input, or give --in-scratch (in Python, in_scratch=True)"
+            "send it its files with --project or --input, or give --in-scratch (an executor has in_scratch)"
         )
     if spec.stdout.startswith("/") or spec.stderr.startswith("/"):
         return "a reused task would not write the file of --stdout or --stderr; name that file with --output too"

@@ -124,6 +124,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         3.1.3.
         """
         make, fields = self.dispatch_table[CodeType](code)
+        if repeatable.future_keys.get() is not None:
+            fields = tuple(repeatable.with_sorted_sets(one) if one is code.co_consts else one for one in fields)
         return make, tuple(code.co_filename if type(one) is str and one == "<dynamic-code>" else one for one in fields)
 
     def _reduce_function(self, function: FunctionType, reduced: Reduction) -> Reduction:
@@ -137,6 +139,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.modules |= import_scan.in_code(code, function.__globals__.get("__package__") or "")
         _, fields = state
         fields["__globals__"].update(self._hidden_globals(function))
+        if "__file__" in fields["__globals__"] and repeatable.future_keys.get() is not None:
+            raise repeatable.NamesItsFile(function)
         if type_parameters := getattr(function, "__type_params__", ()):
             fields["__type_params__"] = type_parameters
         self._allow_per_process(fields["__globals__"].values())

@@ -119,7 +119,17 @@ def _sharing(hashers: dict[Slot, _Hasher]) -> list[list[Slot]]:
 
 @lru_cache(maxsize=1024)
 def _digest_of_code(code: CodeType) -> int:
-    return int.from_bytes(hashlib.sha256(marshal.dumps(code.replace(co_filename=""), 2)).digest()[:_DIGEST_BYTES])
+    data = marshal.dumps(_without_slices(code.replace(co_filename="")), 2)
+    return int.from_bytes(hashlib.sha256(data).digest()[:_DIGEST_BYTES])
+
+
+def _without_slices(constant: Any) -> Any:
+    """Returns a constant with lists for its slices, as in `x[1:]`. Only the later formats of `marshal` have slices."""
+    if type(constant) is CodeType:
+        return constant.replace(co_consts=_without_slices(constant.co_consts))
+    if type(constant) is slice:
+        return [constant.start, constant.stop, constant.step]
+    return tuple(map(_without_slices, constant)) if type(constant) is tuple else constant
 
 
 class _HashingFile:

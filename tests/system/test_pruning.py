@@ -87,6 +87,14 @@ def test_a_call_that_needs_a_pruned_one_raises_the_same(client: Client, wait_unt
             future.result(60)
 
 
+def test_a_name_that_is_never_reported_is_warned_of(ctl: Ctl) -> None:
+    def said(name: str) -> str:
+        return ctl("map", "--wait", "--prune", name, "echo loss={} >&3", ":::", "1", "2").stderr
+
+    assert "no value 'los'" in said("los")
+    assert "no value" not in said("loss")
+
+
 def test_the_command_line_prunes_and_shows_it(ctl: Ctl, client: Client, wait_until: Any) -> None:
     line = "echo acc={} >&3; test {} = 1 || sleep 300"
     job = client.job(int(ctl("map", "--prune", "-acc", line, ":::", "1", "9").stdout))

@@ -111,7 +111,9 @@ def test_a_file_that_a_step_has_not_named_is_missing(ctl, tmp_path):
         (tmp_path / name).write_text(". ./helper.sh")
     options = ("--reuse", "--project", ".", "--python", sys.executable)
 
-    assert "helper.sh" in ctl("run", *options, "--uses", "step.sh", "sh step.sh", code=2).stderr
+    said = ctl("run", *options, "--uses", "step.sh", "sh step.sh", code=2).stderr
+    assert "helper.sh" in said
+    assert "only the files that --uses names" in said
     assert "'stop.sh' matches no file" in ctl("run", *options, "--uses", "stop.sh", "true", code=2).stderr
 
 
@@ -140,6 +142,35 @@ def test_an_item_of_a_map_keeps_its_result_at_another_position(ctl, witness):
     samples = printed("echo $RANDOM$RANDOM", "x", "x", "x")
     assert len(set(samples)) == 3
     assert printed("echo $RANDOM$RANDOM", "x", "x", "x", "x")[:3] == samples
+
+
+@pytest.mark.long
+def test_a_dry_run_of_a_map_says_which_files_are_new(ctl, tmp_path):
+    for name in "abcd":
+        (tmp_path / name).write_text(name)
+    words = ("map", "--reuse", "--input", "{}")
+    ctl(*words, "--wait", "wc {}", ":::", "a", "b")
+
+    assert "2 tasks are reused" in ctl(*words, "--dry-run", "wc {}", ":::", "a", "b").stdout
+    assert "2 tasks are not reused ('c', 'd')" in ctl(*words, "--dry-run", "wc {}", ":::", *"abcd").stdout
+
+
+@pytest.mark.long
+def test_a_file_of_stdout_is_reused_as_an_output(ctl, witness, tmp_path):
+    words = ("submit", "--wait", "--reuse", "--env", "WITNESS", "--stdout", "said", "--output", "said")
+    for _ in range(2):
+        ctl(*words, "echo it | tee -a $WITNESS")
+    ctl("result", "last", "--output", "out")
+
+    assert witness.take() == ["it"]
+    assert (tmp_path / "out" / "said").read_text() == "it\n"
+
+
+@pytest.mark.long
+def test_a_file_that_cannot_be_kept_is_left_out_with_output(ctl):
+    line = "ln -s /usr/bin/env tool; echo 1 > one"
+    assert "name the files that you need with --output" in ctl("run", "--reuse", line, code=None).stderr
+    ctl("run", "--reuse", "--output", "one", line)
 
 
 @pytest.mark.long
@@ -218,8 +249,11 @@ def grow(setting):
     return Setting(setting.size * SCALE)
 
 def sign(number):
-    ran("sign")
+    ran("signs"[:-1] if str(number) in {"1", "one", "eins", "un", "uno", "en"} else "other")
     return number * SCALE > 0
+
+def beside(name):
+    return open(os.path.join(os.path.dirname(__file__), name)).read()
 
 def negate(value):
     ran("negate")
@@ -230,6 +264,12 @@ if __name__ == "__main__":
     with depalma.Client() as client:
         results = list(client.map(grow, map(Setting, sizes), **options).results())
         assert results == [Setting(size * SCALE) for size in sizes], results
+        try:
+            client.map(beside, ["table.csv"], **options)
+        except ValueError as error:
+            assert "beside uses __file__" in str(error)
+        else:
+            sys.exit("a file that is not compared can be read")
         with client.executor(in_scratch=True, **options) as executor:
             positive = executor.submit(sign, 1)
             if len(sizes) > 2:

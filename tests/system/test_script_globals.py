@@ -278,3 +278,12 @@ def test_the_copy_of_a_shared_array_is_read_only_and_needs_no_warning(run: Run, 
             print(executor.submit(*call).exception())
     """)
     assert printed == "5.0 True\nNone\n" + "assignment destination is read-only\n" * 2
+
+
+def test_a_function_may_have_constant_slices(run: Run) -> None:
+    printed = run("""
+        def rest(text):
+            return [part[::-1] for part in (lambda: text[1:].split())()]
+        print(client.submit(rest, "xab cd").result())
+    """)
+    assert "['ba', 'dc']" in str(printed)

@@ -102,6 +102,8 @@ class TaskData:
             outputs, result = await self._store(action, pins, packed)
         except ArchiveError as error:
             problem, code = f"the output files cannot be kept: {error}", "bad_outputs"
+            if action.outputs == ("**",):  # as `reuse` sets it
+                problem += "; name the files that you need with --output"
         except (BlobUnavailable, OSError) as error:
             problem = f"the result was lost: {error}"
             if action.directory and not action.digest:

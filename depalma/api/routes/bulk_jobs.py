@@ -13,7 +13,7 @@ from depalma.api.job_actions import DONE, NOT_YOURS, sort_out
 from depalma.api.job_previews import preview_of, refusals
 from depalma.api.previews import PREVIEW_QUERY, previewed
 from depalma.api.problems import Problem, bad_field
-from depalma.api.request_parsing import BodyDecoder, idempotency_key, plain_key
+from depalma.api.request_parsing import BodyDecoder, idempotency_key, plain_key, query_flag
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.job_listing import STATES
 from depalma.api.views.job_search import FIELDS, search_of
@@ -39,6 +39,7 @@ _COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyLogCommand]
 
 async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
     """Acts on all jobs of a search that the caller may control."""
+    query_flag(request, "dry_run")  # A mistake in it is named before the search is made.
     wanted: BulkAction = await api.parsed(request, _BULK)
     if wrong := wanted.search.keys() - FIELDS:
         raise bad_field("search", min(wrong), ", ".join(sorted(FIELDS)))

@@ -10,7 +10,7 @@ from depalma.api.job_previews import groups_of, ids_named, refusals, subject
 from depalma.api.permissions import refusal
 from depalma.api.previews import PREVIEW_QUERY, digest_of, previewed
 from depalma.api.problems import Problem, bad_field
-from depalma.api.request_parsing import BodyDecoder, idempotency_key
+from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_flag
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.event_loop import in_slices
@@ -36,6 +36,7 @@ _WANTED = BodyDecoder(JobsToRemove)
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
     """Removes what the jobs have stored, or nothing if one of them is refused."""
+    query_flag(request, "dry_run")  # A mistake in it is named before any job is looked at.
     wanted: JobsToRemove = await api.parsed(request, _WANTED)
     blobs, jobs = api.services.blobs, await _own_jobs(api, (*wanted.jobs, *wanted.unless_kept))
     unless_kept = tuple(sorted(set(jobs).difference(wanted.jobs)))

@@ -162,8 +162,11 @@ async def try_spec(
     reuse = None
     if spec.reuse:
         (reuse,) = await forecasts(api, (await prepare_spec(await with_pinned_image(api, spec), services.blobs),))
-        # Only the others need a host. Tasks that have yet to be found keep the one that stands for them.
-        spec = replace(spec, reuse=False, count=spec.count - reuse.reused * (reuse.tasks == spec.count > 1))
+        spec = replace(spec, reuse=False)
+        if reuse.reused and reuse.tasks == spec.count > 1:
+            # Only the others need a host, and a forecast of their start asks only how many they are.
+            left = max(spec.count - reuse.reused, spec.gang, 1)
+            spec = replace(spec, count=left, indices=spec.indices[:left], arguments=None, columns=None, each_file=None)
     await services.barrier()
     spec = spec_as_stored(await spec_with_data_versions(api, spec), api.state)
     if wrong := jobs_after_problem(api.state, spec) or readers_problem(api.state, spec.readers):

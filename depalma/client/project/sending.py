@@ -118,6 +118,7 @@ class SentProject:
                 files = self._with_own_packages(files, resolution, entry)
             if request.uses is not None:
                 files = chosen_files(files, request.uses, self.project.directory)
+                self.project = replace(self.project, is_partial=True)
             if request.root or files:
                 source = self._upload("snapshot", root if request.root else entry.directory, files)
                 self.project = replace(self.project, source=source)

@@ -1388,6 +1388,7 @@ class ProjectJson(TypedDict, total=False):
     git_commit: str
     git_dirty: bool
     has_build_settings: bool
+    is_partial: bool
 
 
 class QueuePageJson(TypedDict, total=False):

@@ -70,6 +70,8 @@ def missing_module_notes(session: CliSession, job: JobViewJson) -> list[str]:
             return [f"{module} is missing: it is in {', '.join(members)}; send it with --project, and set PYTHONPATH"]
         return [f"{module} is missing on the host: {member_advice(members, in_python=job.get('kind') == 'function')}"]
     if any(os.path.exists(path) for path in (top, f"{top}.py", f"src/{top}")):
+        if project and project.get("is_partial"):
+            return [f"{module} is missing: the job gets only the files that --uses names"]
         if project and "source" in project:
             return [f"{module} is missing: {_why_not_imported(module)}"]
         return [f"{module} is missing on the host: submit with --project . to send this directory along"]

@@ -25,6 +25,7 @@ _NOT_IN_SNAPSHOT = (
     "a project is sent without secrets, node_modules, and the files that .gitignore or .depalmaignore list; "
     "--input FILE adds one"
 )
+_NOT_USED = "of its project, the job gets only the files that --uses names"
 _OF_OTHER_JOBS = "the files of an input job with several tasks lie in a directory for each, such as 0/ and 1/"
 _STRICT = "its line runs under -e -o pipefail; write `|| true` after a command or pipe that may fail"
 _MISSING_FILE = r"No such file|cannot open|no makefile|\S/\S*: (command )?not found"
@@ -104,6 +105,8 @@ def _failure_notes(session: CliSession, job: JobViewJson) -> list[str]:
 
 def _where_files_are(job: JobViewJson) -> str:
     """Returns the hint for a job that has missed a file in its scratch directory."""
+    if ((job["asked"] or {}).get("project") or {}).get("is_partial"):
+        return _NOT_USED
     if any(dependency.get("files") for dependency in job["after"]):
         return _OF_OTHER_JOBS
     return _NOT_IN_SNAPSHOT if _has_project_files(job) else _NOT_IN_SCRATCH

@@ -97,7 +97,7 @@ def _with_snapshot(packages: Project, earlier: Project) -> Project:
     if packages.source is not None:
         problem = "the script needs local packages, so the copy would lose the files of its project; give --project"
         raise Failure(problem, exit_code=USAGE, code="bad_project")
-    of_snapshot = ("source", "directory", "import_paths", "name", "git_commit", "git_dirty")
+    of_snapshot = ("source", "directory", "import_paths", "name", "git_commit", "git_dirty", "is_partial")
     return replace(packages, **{field: getattr(earlier, field) for field in of_snapshot})
 
 

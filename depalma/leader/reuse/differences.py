@@ -133,7 +133,7 @@ class Explainer:
             return f"{subject}, since the result of job {earlier} is gone, was cut short, or came too late."
         if not self._earlier:
             return f"{subject}: no earlier job {shown(job.spec.name)} with --reuse has a result."
-        return f"{subject}: no earlier job {shown(job.spec.name)} has a result for the same argument or index."
+        return f"{subject}: no earlier job {shown(job.spec.name)} has succeeded with the same argument or index."
 
     async def _name_of(self, index: int) -> str:
         argument = await self._given.argument_of(index) if self._job.spec.kind == "command" else None
@@ -145,7 +145,8 @@ class Explainer:
         for name in names:
             paths = await self._paths(now.get(name, Part(b"")), before.get(name, Part(b"")))
             changes.append(f"{name} ({_listed(paths)})" if paths else name)
-        hint = "; --uses names the files that a job needs" if names == (PROJECT,) else ""
+        is_whole = (project := self._job.spec.project) is not None and not project.is_partial
+        hint = "; --uses names the files that a job needs" if names == (PROJECT,) and is_whole else ""
         return f"there are changes in {'; in '.join(changes)}{hint}"
 
     async def _paths(self, now: Part, before: Part) -> list[str]:

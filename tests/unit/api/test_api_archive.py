@@ -49,7 +49,7 @@ async def test_a_forgotten_job_and_its_tasks_are_shown_as_they_were(bench: Bench
     before = await bench.get(f"/v1/jobs/{job}")
     tasks = await bench.get(f"/v1/jobs/{job}/tasks")
     await forget(bench, job)
-    assert await bench.get(f"/v1/jobs/{job}") == {**before, "archived": True, "lifetimes": []}
+    assert await bench.get(f"/v1/jobs/{job}") == {**before, "archived": True, "lifetimes": [], "actions": ["read"]}
     after = await bench.get(f"/v1/jobs/{job}/tasks")
     assert [task["host"] for task in after["tasks"]] == ["h1"] * 3
     for old, new in zip(tasks["tasks"], after["tasks"], strict=True):

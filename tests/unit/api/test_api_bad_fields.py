@@ -31,7 +31,7 @@ FREE_TEXT = frozenset({"tag", "name", "user", "by", "host", "group", "hosts", "p
 FREE_TEXT_AT = {
     "/v1/jobs/{job}/progress": {"sort"},
     "/v1/jobs/{job}/why": {"gpu_model"},
-    "/v1/ranking": {"sort"},
+    "/v1/ranking": {"sort", "also"},
     "/v1/gpus": {"model"},
     "/v1/ps": {"job"},
     "/v1/tasks/{task}/live-files": {"path"},
@@ -131,7 +131,7 @@ async def test_bodies(stage: Bench, route: Route) -> None:
     assert "coulor" in detail
     assert "allowed: " in detail
     for body in (b"", b"nul", b"[]", b"1", b"\xff", b"[" * 10_000, b'{"jobs": NaN}', b'{"a":1}x'):
-        if body or not route.path.endswith(("/drain", "/pause", "/tokens")):  # which need none
+        if body or not route.path.endswith(("/drain", "/pause", "/tokens", "/sign-ins")):  # which need none
             assert (await refusal(stage, route, body)).startswith("body: ")
 
 

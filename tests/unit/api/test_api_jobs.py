@@ -30,6 +30,7 @@ async def test_submit_answers_the_id_and_show_gives_the_job(bench: Bench) -> Non
     )  # fmt: skip
     assert job["tasks"] == {
         "total": 1, "queued": 1, "running": 0, "succeeded": 0, "failed": 0, "cancelled": 0, "lost": 0, "pruned": 0,
+        "reused": 0,
     }  # fmt: skip
     assert await bench.get("/v1/jobs/last") == job
 

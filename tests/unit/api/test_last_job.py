@@ -145,4 +145,4 @@ async def test_a_user_without_jobs_gets_nobody_elses(lab: Lab) -> None:
 def test_the_page_makes_every_removal_with_the_function_that_names_the_owner() -> None:
     scripts = (Path(depalma.__file__).parent / "web" / "static").rglob("*.js")
     with_own_title = {path.name for path in scripts if re.search(r"title: .(Remove|Delete)", path.read_text())}
-    assert with_own_title == {"actions.js", "users.js"}  # A user has no owner.
+    assert with_own_title == {"actions.js", "host.js", "users.js"}  # Hosts and users have no owner.

@@ -61,6 +61,7 @@ BY_KEYWORD = {
     "entrypoint": Sample("", ""),  # A program needs an image.
     "env": Sample("A=1", {"A": "1"}),
     "gang": Sample("all", "all"),
+    "uses": Sample("abc", ["abc"], ("project", "python")),
     "idle_gpu_s": Sample("1h", 3600, ("gpus",)),
     "mail_type": Sample("END,fail", ["end", "fail"]),
     "mail_user": Sample("ann@example.org,bob", ["ann@example.org", "bob"]),

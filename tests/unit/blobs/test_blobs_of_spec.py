@@ -33,6 +33,7 @@ def with_one_payload(kind: inspect.Type, path: str) -> Iterator[tuple[str, Any]]
 
 
 SPECS = dict(with_one_payload(inspect.type_info(JobSpec), "spec"))
+del SPECS["spec.each_file.data.tree"]  # The leader makes that `each_file.tree` too.
 
 
 def test_the_search_finds_nested_payloads() -> None:

@@ -98,7 +98,7 @@ def test_in_a_file_of_jobs(option: str, text: str, words: str) -> None:
 @pytest.mark.parametrize(
     ("document", "words"),
     [
-        (None, "NoneType given; allowed: one key, jobs"),
+        (None, "NoneType given; allowed: jobs, with a job under each name"),
         ([], "list given"),
         ({}, "nothing given"),
         ({"jobs": {}, "job": {}}, "'jobs', 'job' given"),

@@ -43,8 +43,8 @@ def test_names_become_places():
 @pytest.mark.parametrize(
     ("document", "said"),
     [
-        ({}, "allowed: one key, jobs"),
-        ({"jobs": []}, "allowed: one key, jobs"),
+        ({}, "allowed: jobs, with a job under each name"),
+        ({"jobs": []}, "allowed: jobs, with a job under each name"),
         ({"jobs": {"a": 3}}, "'a': allowed: a name, and under it a mapping with command"),
         ({"jobs": {"a": {}}}, "a: command: None given; allowed: a list of words, or a line for the shell"),
         ({"jobs": {"a": {"command": ["x", 3]}}}, "a: command: ['x', 3] given"),

@@ -35,6 +35,7 @@ NEEDS_CLUSTER = {
     **{name: (["1"], 4) for name in ("why", "host tasks", "code diff")},
     "cancel": (["1"], 4),
     "rm": (["1"], 4),
+    "prune": (["1.0"], 4),
     "hold": (["1"], 4),
     "add": (["1", ":::", "a"], 4),
     "close": (["1"], 4),

@@ -57,7 +57,7 @@ def test_clean_leaves_nothing_that_moves_a_cursor() -> None:
 
 
 def test_how_a_job_ended_is_said_once():
-    tasks = {"total": 1, **dict.fromkeys(("succeeded", "failed", "cancelled", "lost", "pruned"), 0)}
+    tasks = {"total": 1, **dict.fromkeys(("succeeded", "failed", "cancelled", "lost", "pruned", "reused"), 0)}
     view = {
         "id": 3, "state": "cancelled", "tasks": tasks, "submitted_at": 1.0, "finished_at": 3.0,
         "reason": "cancelled: it had not started 1 s after its submission",

@@ -24,6 +24,7 @@ def test_a_job_as_programs_see_it(bench):
     assert view.command == "wc -l {}"
     assert msgspec.to_builtins(view.tasks) == {
         "total": 3, "queued": 2, "running": 1, "succeeded": 0, "failed": 0, "cancelled": 0, "lost": 0, "pruned": 0,
+        "reused": 0,
     }  # fmt: skip
     assert (view.exit_code, view.reason, view.open) == (None, "", False)
 
