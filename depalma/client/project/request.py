@@ -23,7 +23,7 @@ from depalma.model.nesting import JOB_IMAGE, JOB_PROJECT
 #: Instead of a directory: the packages of the caller's own environment.
 INSTALLED = "installed"
 #: The keys of `[tool.depalma]` that Python programs use too. `with` and `packages` mean the same.
-PROJECT_KEYS = ("project", "with", "packages", "python", "image")
+PROJECT_KEYS = ("project", "with", "packages", "python", "image", "uses")
 #: A directory with one of these is the top of a project.
 _PROJECT_FILES = (
     "pyproject.toml",
@@ -66,7 +66,7 @@ class Settings(NamedTuple):
     table: dict[str, Any]
 
     def project_options(self) -> dict[str, Any]:
-        """Returns the table's `project`, `with`, `python` and `image`, as the options of `request_of`.
+        """Returns the table's `project`, `with`, `python`, `image` and `uses`, as the options of `request_of`.
 
         Errors: ProjectError.
         """
@@ -83,7 +83,8 @@ class Settings(NamedTuple):
             python = str(self.file.parent / python)
         image = self._value("image", str, 'a name or a path in quotes, such as "debian:12"')
         image = image and _image_name(image, self.file.parent)
-        options = {"project": project, "packages": packages, "python": python, "image": image}
+        uses = self._value("uses", list | str, 'a list of paths or patterns, such as ["src"]')
+        options = {"project": project, "packages": packages, "python": python, "image": image, "uses": uses}
         return {name: value for name, value in options.items() if value is not None}
 
     def entrypoint(self) -> str | None:

@@ -122,7 +122,7 @@ WRITES = {
     "group remove", "code retry", "code rollback", "code run", "webhook add", "webhook set", "webhook remove",
     "webhook replay", "webhook test", "user add", "user set", "user token", "user revoke", "user remove",
     "order limit", "order quota", "order share", "order set",
-    "exec", "hold", "release", "suspend", "resume", "retry", "set", "cron add", "cron rm", "add", "close",
+    "exec", "hold", "release", "suspend", "resume", "retry", "set", "cron add", "cron rm", "add", "close", "prune",
 }  # fmt: skip
 ALONE = {
     "dev",
