@@ -11,6 +11,7 @@ because tokens also expire by the clock. Writes are never cancelled, as that wou
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from aiohttp import web
@@ -59,6 +60,15 @@ def _own_names() -> tuple[str, ...]:
         return (caller.name,)
     login = caller.login or next(iter(logins_of(SERVED.get().request)), "")
     return spellings(login) if login else ()
+
+
+def own_jobs_test() -> Callable[[Job], bool]:
+    """Returns a test of whether a job has the caller as its user or submitter, whatever the caller's rights are."""
+    users = _own_names()
+    logins = users if CALLER.get().claims_names else ()  # Other tokens have no right to a job because of its login.
+    # A task's name is empty if its job has no user, and so is `submitted_by` in all jobs of the shared token.
+    submitters = set(users) - {""}
+    return lambda job: job.spec.user in users or job.submitted_by in submitters or job.login in logins
 
 
 class Access:
@@ -151,14 +161,10 @@ class Access:
 
     def last_job(self) -> Job | None:
         """Returns the newest job that the caller owns or has submitted; anybody's for a viewer or a nameless caller."""
-        caller, users, jobs = CALLER.get(), _own_names(), reversed(self._api.state.jobs.values())
-        if not users or caller.role == "viewer":
+        jobs = reversed(self._api.state.jobs.values())
+        if not _own_names() or CALLER.get().role == "viewer":
             return next(jobs, None)
-        logins = users if caller.claims_names else ()  # Other tokens have no right to a job because of its login.
-        # A task's name is empty if its job has no user, and so is `submitted_by` in all jobs of the shared token.
-        submitters = set(users) - {""}
-        own = (job for job in jobs if job.spec.user in users or job.submitted_by in submitters or job.login in logins)
-        return next(own, None)
+        return next(filter(own_jobs_test(), jobs), None)
 
     def job_named(self, name: str) -> Job | None:
         """Returns the caller's newest job of that name; anybody's for a caller without a name."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Sequence
 
-from depalma.api.previews import digest_of
+from depalma.api.previews import digest_of, with_bound
 from depalma.model.amounts import counted
 from depalma.model.previews import Preview
 from depalma.state.cluster_state import ClusterState
@@ -28,7 +29,7 @@ def of_drain(state: ClusterState, host: Host, deadline_s: float | None) -> Previ
         will.append("Its present deadline is lifted.")
     jobs = {state.jobs[job]: count for job, count in sorted(host.by_job.items())}
     will += _sentences(jobs, lambda job, count: f"{_tasks_of(job, count)} may finish there.")
-    return Preview(will=will, jobs=sorted(host.by_job), digest=digest_of(host.added_at))
+    return Preview(will=will, digest=digest_of(host.added_at))
 
 
 def of_removal(state: ClusterState, host: Host, lost_data: Sequence[str]) -> Preview:
@@ -53,7 +54,8 @@ def _of_stopping(
 ) -> Preview:
     """Returns the preview of an action that ends all attempts on a host.
 
-    The digest covers only what is lost. Other jobs may come and go faster than anybody reads.
+    The digest covers the jobs that end as lost. Of those that run again it covers only the users, since jobs may come
+    and go faster than anybody reads.
     """
     moved: dict[Job, int] = {}
     lost: dict[Job, int] = {}
@@ -76,11 +78,14 @@ def _of_stopping(
         waiting = f" Waiting for it: {', '.join(waiters[:_NAMED])}{more}." if waiters else ""
         return f"{_tasks_of(job, count)} will be stopped {when} and end as lost, since the job {why}.{waiting}"
 
+    resumed = {job: count for job, count in moved.items() if job.spec.checkpoint}
+    restarted = {job: count for job, count in moved.items() if not job.spec.checkpoint}
+    users = (zlib.crc32(job.spec.user.encode()) for job in moved)
     return Preview(
-        will=[*will, *_sentences(moved, move)],
-        loses=[*_sentences(lost, loss), *lost_data],
+        will=[*will, *_sentences(resumed, move)],
+        loses=[*_sentences(lost, loss), *_sentences(restarted, move), *lost_data],
         jobs=sorted(job.id for job in moved | lost),
-        digest=digest_of(host.added_at, [job.id for job in lost], lost_data),
+        digest=with_bound(digest_of(host.added_at, [job.id for job in lost], lost_data), users),
     )
 
 

@@ -1,21 +1,26 @@
 """Says in sentences what an action will do to jobs, and why it leaves others alone.
 
-A few jobs are described one by one, and more by their owners. The digest covers just as much: for a few, each job and
-whether it has begun; for more, each owner and whether any of their jobs has. So thousands of jobs that start and end
-all the time can still be cancelled, while one more owner, or the first work that would be lost, is a change.
+A few jobs are described one by one, and more by their owners. The digest covers, for a few, each job and whether it
+has begun; for more, each owner and whether any of their jobs has. Jobs may drop out of many, but none may join them. So
+thousands of jobs that start and end all the time can still be cancelled, while one more job, or the first work that
+would be lost, is a change.
 """
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 
+from msgspec.structs import replace
+
 from depalma.api.context import Api
 from depalma.api.job_actions import DONE
-from depalma.api.previews import digest_of
+from depalma.api.previews import digest_of, with_bound
 from depalma.event_loop import in_slices
 from depalma.model.amounts import counted
+from depalma.model.each_file import lacks_tasks
 from depalma.model.id_lists import ids_text
 from depalma.model.previews import Preview
 from depalma.state.handlers.job_changes import was_cancelled
@@ -39,7 +44,10 @@ async def preview_of(api: Api, action: str, jobs: Sequence[Job], obstacles: Mapp
     dependents: list[Dependent] = []
     if jobs and action in ("cancel", "retry"):
         dependents = await in_slices((after_cancelling if action == "cancel" else after_retrying)(api.state, jobs))
-    return await in_slices(_preview(action, jobs, dependents, obstacles))
+    preview = await in_slices(_preview(action, jobs, dependents, obstacles))
+    # A job that was shown as a mere dependent must not be acted on itself.
+    numbers = [*(2 * job.id for job in jobs), *(2 * one.job.id + 1 for one in dependents)]
+    return replace(preview, digest=await asyncio.to_thread(with_bound, preview.digest, numbers))
 
 
 def _preview(
@@ -47,15 +55,18 @@ def _preview(
 ) -> Steps[Preview]:
     will, loses, matters = [], [], set[str]()
     for group in (yield from groups_of(jobs)):
-        running, waiting, again, has_begun = 0, 0, 0, False
+        running, waiting, again, has_begun, lacks_some = 0, 0, 0, False, False
         for batch in batches(group):
+            known = [job for job in batch if not lacks_tasks(job.spec)]  # In the others, one task stands for all.
+            lacks_some = lacks_some or len(known) < len(batch)
             running += sum(len(job.running) for job in batch)
-            waiting += sum(job.queued for job in batch)
-            again += sum(map(_tasks_to_retry, batch)) if action == "retry" else 0
+            waiting += sum(job.queued for job in known)
+            again += sum(map(_tasks_to_retry, known)) if action == "retry" else 0
             has_begun = has_begun or any(map(_has_begun, batch))
             yield
         counts = {"unsuccessful": again} if action == "retry" else {"running": running, "waiting": waiting}
-        tasks = " and ".join(counted(count, f"{word} task") for word, count in counts.items() if count)
+        counted_tasks = [counted(count, f"{word} task") for word, count in counts.items() if count]
+        tasks = " and ".join(counted_tasks + ["a task for each file"] * lacks_some)
         will.append(f"{subject(group)} will be {DONE[action]}{tasks and f', with {tasks}'}.")
         if action == "cancel" and running:
             killed = counted(running, "running task")

@@ -57,8 +57,12 @@ def confirmed[T](
 
 
 def confirmed_if_lossy[T](session: CliSession, call: Callable[[], ApiCall[T]], question: str, *, yes: bool) -> T:
-    """Like `confirmed`, but it asks only if something would be lost."""
-    return confirmed(session, call, question, yes=yes, unless=lambda preview: not preview["loses"])
+    """Like `confirmed`, but it asks only if something would be lost, or the jobs of others are affected."""
+    return confirmed(session, call, question, yes=yes, unless=_is_harmless)
+
+
+def _is_harmless(preview: Any) -> bool:
+    return not (preview["loses"] or preview["affects_others"])
 
 
 def lines_of(preview: Any) -> list[str]:

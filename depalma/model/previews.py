@@ -13,4 +13,5 @@ class Preview(Struct, frozen=True, kw_only=True):
     will_not: list[str] = []  #: what was asked for and will not happen, each with its reason
     line: str = ""  #: the exact line that will run, if the write runs one
     jobs: list[int] = []  #: all jobs that will be affected, named or not
+    affects_others: bool = False  #: some of those are not the caller's own
     digest: str  #: With `?shown=DIGEST`, the write is refused if what matters in this answer has changed.

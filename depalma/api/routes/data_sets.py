@@ -184,7 +184,8 @@ def _preview_of_removal(api: Api, data_set: DataSet) -> Preview:
     state, name = api.state, data_set.name
 
     def uses_it(spec: JobSpec) -> bool:
-        return any(used.tree == data_set.tree for used in spec.data)
+        versions = (*spec.data, spec.each_file and spec.each_file.data)
+        return any(used and used.tree == data_set.tree for used in versions)
 
     owner, size = data_set.user or "the shared token", size_text(data_set.size_bytes)
     loses = [f"Version {data_set.version} of {owner}'s {name} goes, with {counted(data_set.files, 'file')} ({size})."]

@@ -38,7 +38,7 @@ class Targets(ids.TargetType):
         "depalmactl cancel -y 1-500 -o json",
     ),
 )
-@click.option("-y", "--yes", is_flag=True, help=f"Do not ask, even for over {_MANY} jobs or awaited ones.")
+@click.option("-y", "--yes", is_flag=True, help=f"Do not ask, even for over {_MANY} jobs, awaited ones or others'.")
 @click.argument("jobs", nargs=-1, required=True, type=Targets(), metavar="JOB[.TASK]…")
 @click.pass_obj
 def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -> None:
@@ -67,13 +67,15 @@ def cancel(session: CliSession, jobs: tuple[list[ids.Target], ...], yes: bool) -
 
 
 def _cancel_jobs(session: CliSession, jobs: list[int], *, yes: bool) -> list[int]:
-    """Cancels jobs, and returns the ids of those that were not over. It asks if they are many, or others follow."""
+    """Cancels jobs, and returns those that were not over. It asks unless it hits only a few own, named jobs."""
     return confirmed(
         session,
         lambda: job_control.cancel(jobs),
         f"Cancel {count(len(jobs), 'job')}?",
         yes=yes,
-        unless=lambda preview: len(jobs) <= _MANY and set(preview["jobs"]) <= set(jobs),
+        unless=lambda preview: (
+            len(jobs) <= _MANY and not preview["affects_others"] and set(preview["jobs"]) <= set(jobs)
+        ),
     )
 
 

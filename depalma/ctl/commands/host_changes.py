@@ -16,7 +16,7 @@ from depalma.ctl.commands.hosts import group, host
 from depalma.ctl.commands.invite import host_invite
 from depalma.ctl.commands.revoke import host_revoke
 from depalma.ctl.option_values import DURATION, Whole, parse_counts
-from depalma.ctl.questions import YES, confirmed_if_lossy
+from depalma.ctl.questions import YES, confirmed, confirmed_if_lossy
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
@@ -210,9 +210,9 @@ def host_remove(session: CliSession, name: str, force: bool, yes: bool) -> None:
     add` brings the host back.
 
     A busy host needs --force. Its restartable tasks start elsewhere when its agent has stopped them, or when their
-    lease has expired. At a terminal, it asks before work or data is lost.
+    lease has expired. At a terminal, it names the work and data that are lost, and asks first.
     """
-    answer = confirmed_if_lossy(session, partial(host_routes.remove, name, force=force), f"Remove {name}?", yes=yes)
+    answer = confirmed(session, partial(host_routes.remove, name, force=force), f"Remove {name}?", yes=yes)
     if session.structured:
         show_value(session, {"name": name, **answer}, [], key="name")
     elif session.output == "name":
@@ -254,8 +254,8 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
 
     It gets no new tasks until `host undrain`, even after a reboot. Its state is `draining` while tasks still run, and
     then `drained`. At the deadline, tasks get SIGTERM and later SIGKILL. They run again elsewhere, but those that are
-    not restartable end as lost; at a terminal, it names these and asks first. Repeat the command to change the
-    deadline.
+    not restartable end as lost. At a terminal, it asks before it loses work or stops the tasks of others. Repeat the
+    command to change the deadline.
     """
     from depalma.model.health import HELD_LEFT
 

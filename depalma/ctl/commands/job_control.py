@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import click
@@ -12,8 +13,9 @@ from depalma.client.routes import job_control, job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
+from depalma.ctl.questions import YES, confirmed_if_lossy
 from depalma.ctl.render.output import show_ids, show_value
-from depalma.ctl.render.text_format import clean, listed
+from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.flags import OPTION_GROUPS, ExtraSeconds, change_options, given_values, main_change_options
 
@@ -45,40 +47,44 @@ def _common_time_limit_s(session: CliSession, jobs: Sequence[int]) -> float:
 
 
 @command("hold", examples=("depalmactl hold 42", "depalmactl hold 40-45 last"))
+@YES
 @_JOBS
 @click.pass_obj
-def hold(session: CliSession, jobs: tuple[list[str], ...]) -> None:
+def hold(session: CliSession, jobs: tuple[list[str], ...], yes: bool) -> None:
     """Start no further task of these jobs until they are released; running tasks go on."""
-    _control(session, "hold", jobs, "held")
+    _control(session, "hold", jobs, "held", yes=yes)
 
 
 @command("release", examples=("depalmactl release 42", "depalmactl release 40-45"))
+@YES
 @_JOBS
 @click.pass_obj
-def release(session: CliSession, jobs: tuple[list[str], ...]) -> None:
+def release(session: CliSession, jobs: tuple[list[str], ...], yes: bool) -> None:
     """Let jobs start that were held by `hold` or `submit --hold`."""
-    _control(session, "release", jobs, "released")
+    _control(session, "release", jobs, "released", yes=yes)
 
 
 @command("suspend", examples=("depalmactl suspend 42", "depalmactl suspend 40-45 --reason 'the file server is full'"))
 @_JOBS
 @click.option("--reason", metavar="TEXT", help="The reason, which `show` and `why` print.")
+@YES
 @click.pass_obj
-def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None) -> None:
+def suspend(session: CliSession, jobs: tuple[list[str], ...], reason: str | None, yes: bool) -> None:
     """Suspend jobs: their running tasks are stopped (SIGSTOP to all processes), and no further task starts.
 
     Suspended tasks keep their memory and their slot on the host; the time does not count towards their time limits. A
     suspended job can be cancelled.
     """
-    _control(session, "suspend", jobs, "suspended", {"reason": reason})
+    _control(session, "suspend", jobs, "suspended", {"reason": reason}, yes=yes)
 
 
 @command("resume", examples=("depalmactl resume 42", "depalmactl resume 40-45"))
+@YES
 @_JOBS
 @click.pass_obj
-def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
+def resume(session: CliSession, jobs: tuple[list[str], ...], yes: bool) -> None:
     """Resume suspended jobs."""
-    _control(session, "resume", jobs, "resumed")
+    _control(session, "resume", jobs, "resumed", yes=yes)
 
 
 @command(
@@ -88,9 +94,10 @@ def resume(session: CliSession, jobs: tuple[list[str], ...]) -> None:
     examples=("depalmactl retry 42", "depalmactl retry 42 --memory 8G", "depalmactl retry 40-45 --timeout 4h"),
 )
 @change_options()
+@YES
 @_JOBS
 @click.pass_obj
-def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -> None:
+def retry(session: CliSession, /, jobs: tuple[list[str], ...], yes: bool, **options: Any) -> None:
     """Run the failed tasks of jobs again, with changes as for `set` if you give options.
 
     Of a cancelled job, all tasks run again that had not succeeded. The job keeps its id. Jobs that were cancelled
@@ -102,7 +109,7 @@ def retry(session: CliSession, /, jobs: tuple[list[str], ...], **options: Any) -
     from depalma.client.outdated_projects import notes_on_edits
 
     fields = {"changes": _changes(session, jobs, options), "cancelled": True}
-    retried = _control(session, "retry", jobs, "retried", fields)
+    retried = _control(session, "retry", jobs, "retried", fields, yes=yes)
     for note in (*session.run(notes_on_edits(retried)), *session.run(notes_on_inputs(retried))):
         session.warn(clean(note))
 
@@ -156,7 +163,7 @@ def set_command(
     resources = "cpus", "memory_bytes", "gpus", "gpu_memory_bytes", "gpu_model"
     only_new_tasks = changes is not None and not changes.keys().isdisjoint(resources)
     done = "changed (tasks that already run keep their resources)" if only_new_tasks else "changed"
-    changed = _control(session, "set", jobs, done, fields)
+    changed = _control(session, "set", jobs, done, fields, yes=True)  # It has no preview to ask from.
     for job in changed if options["keep"] else ():
         files = session.run(job_reports.directories(job))
         if files["tasks_with_files"] and not files["has_outputs"]:
@@ -172,10 +179,13 @@ def _control(
     jobs: tuple[list[str], ...],
     done: str,
     fields: Mapping[str, Any] | None = None,
+    *,
+    yes: bool,
 ) -> Sequence[int]:
     """Applies an action to all of the jobs, or to none if one is unknown. Prints and returns those that changed."""
     numbers = ids.resolve(session, jobs)
-    answer = session.run(job_control.change(action, numbers, fields or {}))
+    question = f"{action.capitalize()} {count(len(numbers), 'job')}?"
+    answer = confirmed_if_lossy(session, partial(job_control.change, action, numbers, fields or {}), question, yes=yes)
     changed = answer["changed"]
     unchanged = sorted(set(numbers) - set(changed))
     for warning in answer.get("warnings", ()):

@@ -123,13 +123,13 @@ async def test_a_removal_is_previewed_done_as_shown_and_may_be_repeated(bench: B
     bench.assign(kept, 0)
     assert (await call(bench, "DELETE", "/v1/hosts/h1?dry_run=1", None, 409))["code"] == "host_busy"
     harmless = await call(bench, "DELETE", "/v1/hosts/h1?force=1&dry_run=1")
-    assert (harmless["jobs"], harmless["loses"]) == ([kept], [])
-    assert "No other host can take this work" in harmless["will"][1]
+    assert harmless["jobs"] == [kept]
+    assert "run again from the beginning. No other host can take this work" in harmless["loses"][0]
     bench.assign(spent, 0)
     refused = await call(bench, "DELETE", f"/v1/hosts/h1?force=1&shown={harmless['digest']}", None, 409)
     assert refused["code"] == "preview_changed"
     # Being moved by a drain uses no retry, but being lost with a host does.
-    assert (await bench.post("/v1/hosts/h1/drain?dry_run=1", {"deadline_s": 0}))["loses"] == []
+    assert "end as lost" not in str(await bench.post("/v1/hosts/h1/drain?dry_run=1", {"deadline_s": 0}))
     shown = await call(bench, "DELETE", "/v1/hosts/h1?force=1&dry_run=1")
     assert f"job {spent} (bob) will be stopped now and end as lost, since the job has no retries" in shown["loses"][0]
     assert (await bench.get("/v1/hosts/h1"))["state"] == "up"

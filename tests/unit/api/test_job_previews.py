@@ -11,6 +11,7 @@ import click
 import pytest
 
 from depalma.api.job_actions import DONE
+from depalma.client.login import login_name
 from depalma.errors import Rejected
 from depalma.model import Dependency
 from depalma.state.commands import CancelJobs, HoldJobs, SuspendJobs
@@ -18,6 +19,7 @@ from tests.support.seeds import SEED
 from tests.unit.api.test_option_paths import Lab, lab
 
 __all__ = ["lab"]
+ABORTED = 130
 
 
 def fill(bench, rng: Random) -> list[int]:
@@ -162,3 +164,106 @@ async def test_the_command_line_asks_from_the_preview_and_again_if_it_has_change
 
     assert questions == ["Cancel 1 job?"] * 2
     assert all(bench.master.state.jobs[one].cancelled for one in (alone, job))
+
+
+@pytest.mark.parametrize("most_characters", [4000, 0])
+async def test_a_search_never_acts_on_a_job_that_was_not_shown(bench, monkeypatch, most_characters: int) -> None:
+    monkeypatch.setattr("depalma.api.previews._MOST_CHARACTERS", most_characters)
+    jobs = [bench.submit(user="ann") for _ in range(30)]
+    await bench.post("/v1/jobs/cancel", {"jobs": [job for job in jobs if job != 7]})
+    body = {"action": "retry", "search": {"state": "cancelled"}, "newest": 30}
+    path = f"/v1/jobs/bulk?shown={(await bench.post('/v1/jobs/bulk?dry_run=1', body))['digest']}"
+
+    await bench.post("/v1/jobs/cancel", {"jobs": [7]})
+
+    for wrong in (path, path[:-6], f"{path}.", f"{path.partition('.')[0]}.é"):
+        assert (await bench.post(wrong, body, 409))["code"] == "preview_changed"
+    await bench.post("/v1/jobs/retry", {"jobs": [7], "cancelled": True})
+    assert (await bench.post(path, body))["changed"] == 29
+
+
+async def test_tasks_that_have_yet_to_be_found_are_not_counted(lab: Lab, bench) -> None:
+    await asyncio.to_thread(lab.ctl, "submit", "--output", "shards", "--", "true")
+    await asyncio.to_thread(lab.ctl, "submit", "--each-file", "job:2/shards/*", "--", "wc", "{}")
+    for action in ("cancel", "retry"):
+        body = {"jobs": [3], **({"cancelled": True} if action == "retry" else {})}
+        [will] = (await bench.post(f"/v1/jobs/{action}?dry_run=1", body))["will"]
+        assert will.endswith(f"will be {DONE[action]}, with a task for each file.")
+        await bench.post(f"/v1/jobs/{action}", body)
+
+
+async def test_the_removal_of_a_data_set_names_the_jobs_with_a_task_for_each_of_its_files(lab: Lab, bench) -> None:
+    await asyncio.to_thread(lab.ctl, "data", "add", "corpus", ".")
+    await asyncio.to_thread(lab.ctl, "submit", "--hold", "--each-file", "data:corpus/a*", "--", "wc", "{}")
+    assert "(ids: 2)" in str((await bench.call("DELETE", "/v1/data/corpus?dry_run=1", 200))["will_not"])
+
+
+@pytest.fixture
+def questions(monkeypatch) -> list[str]:
+    """Puts the command line at a terminal, where every question is noted and declined."""
+    asked: list[str] = []
+
+    def confirm(question: str, **_: Any) -> None:
+        asked.append(question)
+        raise click.Abort
+
+    monkeypatch.setattr("depalma.ctl.questions.sys", SimpleNamespace(stdin=SimpleNamespace(isatty=lambda: True)))
+    monkeypatch.setattr(click, "confirm", confirm)
+    return asked
+
+
+@pytest.mark.parametrize(
+    ("action", "before"),
+    [("cancel", None), ("hold", None), ("suspend", None),
+     ("retry", CancelJobs), ("release", HoldJobs), ("resume", SuspendJobs)],
+)  # fmt: skip
+async def test_a_terminal_asks_about_the_jobs_of_others(lab: Lab, bench, questions, action: str, before) -> None:
+    own, foreign = bench.submit(user=login_name()), bench.submit(user="bob")
+    if before:
+        bench.master.apply(before("", (own, foreign), 1.0))
+    await asyncio.to_thread(lab.ctl, action, own)
+    assert questions == []
+    version = bench.master.state.version
+
+    assert "of bob will be" in await asyncio.to_thread(lab.ctl, action, foreign, code=ABORTED)
+
+    assert (questions, bench.master.state.version) == ([f"{action.capitalize()} 1 job?"], version)
+    assert DONE[action] in await asyncio.to_thread(lab.ctl, action, foreign, "--yes")
+
+
+async def test_a_retry_asks_before_it_revives_the_job_of_another(lab: Lab, bench, questions) -> None:
+    own = bench.submit(user=login_name())
+    bench.submit(user="bob", after=(Dependency(own),))
+    bench.master.apply(CancelJobs("", (own,), 1.0))
+    assert "of bob depends on" in await asyncio.to_thread(lab.ctl, "retry", own, code=ABORTED)
+
+
+@pytest.mark.parametrize(
+    ("words", "spec", "asks"),
+    [
+        ("drain h1 --deadline 0", {}, True),
+        ("drain h1 --deadline 0", {"checkpoint": "c"}, False),
+        ("drain h1 --deadline 0", {"checkpoint": "c", "user": "bob"}, True),
+        ("drain h1", {"user": "bob"}, False),
+        ("remove h2", {}, True),
+    ],
+)
+async def test_a_terminal_asks_before_a_host_loses_anything(lab: Lab, bench, questions, words, spec, asks) -> None:
+    bench.host_up()
+    await bench.post("/v1/hosts", {"name": "h2"}, 201)
+    bench.assign(bench.submit(**{"user": login_name(), **spec}), 0)
+    await asyncio.to_thread(lab.ctl, "host", *words.split(), code=ABORTED * asks)
+    assert len(questions) == asks
+
+
+async def test_a_drain_may_restart_other_jobs_than_it_has_shown_but_not_those_of_another_user(bench) -> None:
+    bench.host_up()
+    first, second, of_bob = bench.submit(user="ann"), bench.submit(user="ann"), bench.submit(user="bob")
+    bench.assign(first, 0)
+    body = {"deadline_s": 60}
+    path = f"/v1/hosts/h1/drain?shown={(await bench.post('/v1/hosts/h1/drain?dry_run=1', body))['digest']}"
+    bench.assign(of_bob, 0)
+    await bench.post(path, body, 409)
+    bench.finish(of_bob, 0)
+    bench.assign(second, 0)
+    await bench.post(path, body)
