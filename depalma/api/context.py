@@ -167,9 +167,7 @@ class Api:
 
         Errors: Problem of status 401 or 403, Rejected, NotLeader, OutcomeUnknown.
         """
-        command = await as_stored(command, self.state)
-        await admit_work(self, command)
-        command = await with_data_versions(self, command)
+        command = await self._admitted(command)
         lock = self._locks.get(type(command))
         if lock is None:
             return await self._propose(command)
@@ -177,6 +175,18 @@ class Api:
             if isinstance(command, AddCode) and self.caller.role != "admin":
                 await self._code_names.check(command, self.caller, self.state)
             return await self._propose(command)
+
+    async def tried(self, command: AnyLogCommand) -> AnyLogCommand:
+        """Returns a log command as `execute` would propose it, after the same checks of quotas and permissions."""
+        command = await self._admitted(command)
+        await self.state_at_rest()
+        return self.permitted(command)
+
+    async def _admitted(self, command: AnyLogCommand) -> AnyLogCommand:
+        """Returns a log command with its names and data sets as the state will have them, if quotas allow it."""
+        command = await as_stored(command, self.state)
+        await admit_work(self, command)
+        return await with_data_versions(self, command)
 
     async def _propose(self, command: AnyLogCommand) -> Applied:
         """Checks the caller's permission for a log command, and commits it together with its origin."""

@@ -24,3 +24,17 @@ def test_a_reused_task_names_its_origin_and_shows_its_output(page, lab):  # noqa
     expect(page.locator("main")).to_contain_text("hello ann")
     page.get_by_role("link", name=f"{first}.0").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"Task {first}.0")
+
+
+def test_run_again_says_what_is_reused(page, lab):  # noqa: F811
+    with lab.cluster.client(token=lab.tokens["ada"]) as client:
+        job = client.command(["echo", "again", "{}"], arguments=["a", "b"], reuse=True).wait(60).id
+
+    visit(page, f"/jobs/{job}")
+    page.get_by_role("button", name="Run again").click()
+    forecast = page.get_by_label("What will happen")
+    expect(forecast).to_contain_text(f"2 tasks are reused from job {job}.Nothing runs.")
+    expect(forecast).not_to_contain_text("echo")
+
+    page.locator("dialog").get_by_label("Command", exact=True).fill("echo other {}")
+    expect(forecast).to_contain_text("The first task runs, unless it is reused:echo other a")

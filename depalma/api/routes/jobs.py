@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.job_actions import with_actions
-from depalma.api.job_data import spec_with_data_versions
 from depalma.api.job_directories import with_settled_directories
 from depalma.api.job_images import with_pinned_image
 from depalma.api.permissions import check_job, permitted_spec
@@ -40,6 +41,7 @@ from depalma.model.job_names import is_job_name
 from depalma.model.jobs import may_get_gpus
 from depalma.model.policy_views import TrialView
 from depalma.model.quotes import Quotes
+from depalma.model.reuse import ReuseForecast
 from depalma.model.submit_directory import DirectoryChoice, statement_of
 from depalma.model.wire import SESSION_HEADER
 from depalma.scheduler.forecast import start_lines
@@ -149,10 +151,11 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     return await try_spec(api, request, await api.parsed(request, _SPEC))
 
 
-async def try_spec(
-    api: Api, request: web.Request, spec: JobSpec, warning: str = "", command_line: str = ""
-) -> web.StreamResponse:
-    """Checks a spec like a submission, and replies with where and when the job would start. Nothing is submitted."""
+async def planned_job(api: Api, request: web.Request, spec: JobSpec) -> tuple[JobSpec, ReuseForecast | None]:
+    """Checks a spec like a submission. Returns it as it would be stored but without reused tasks, and what is reused.
+
+    Errors: those of the submission.
+    """
     spec = await prepare_command(permitted_spec(spec, api.caller, request))
     check_spec(spec)
     if not -1 <= spec.code_index <= api.state.code_index:
@@ -165,9 +168,19 @@ async def try_spec(
         # Only the others need a host. Tasks that have yet to be found keep the one that stands for them.
         spec = replace(spec, reuse=False, count=spec.count - reuse.reused * (reuse.tasks == spec.count > 1))
     await services.barrier()
-    spec = spec_as_stored(await spec_with_data_versions(api, spec), api.state)
-    if wrong := jobs_after_problem(api.state, spec) or readers_problem(api.state, spec.readers):
+    command = await api.tried(SubmitJob(idempotency_key(request), spec, now()))
+    assert isinstance(command, SubmitJob)
+    if wrong := jobs_after_problem(api.state, command.spec) or readers_problem(api.state, command.spec.readers):
         raise Problem(wrong.code, wrong.message)
+    return command.spec, reuse
+
+
+async def try_spec(
+    api: Api, request: web.Request, spec: JobSpec, notes: Sequence[str] = (), command_line: str = ""
+) -> web.StreamResponse:
+    """Checks a spec like a submission, and replies with where and when the job would start. Nothing is submitted."""
+    services = api.services
+    spec, reuse = await planned_job(api, request, spec)
     quotes = Quotes(job=True, code_log=api.caller.reads_all)
     work = trial_in_steps(
         api.state, services.free_capacity(), services.rates.mean_s, spec, now(), quotes, is_personal=api.caller.proven
@@ -175,7 +188,7 @@ async def try_spec(
     trial = await services.compute(work)
     if reuse is not None:
         trial = replace(trial, tasks=reuse.tasks or trial.tasks, reuse=reuse)
-    lines = [*trial.lines, warning] if warning else [*trial.lines]
+    lines = [*trial.lines, *filter(None, notes)]
     if spec.submit_directory is not None and (statement := statement_of(spec)):
         lines.append(f"It {statement}.")
     if spec.image is not None and not spec.image.platforms and may_get_gpus(spec):

@@ -26,6 +26,7 @@ from depalma.api.command_copies import (
 from depalma.api.context import Api
 from depalma.api.copied_software import check_software
 from depalma.api.form_scripts import FormScript, form_script
+from depalma.api.job_previews import ids_named
 from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
 from depalma.api.permissions import may_copy, refusal
 from depalma.api.previews import PREVIEW_QUERY, digest_of, previewed
@@ -33,7 +34,7 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.routes.archived_jobs import ForgottenJob
-from depalma.api.routes.jobs import find_job, submit_spec, try_spec
+from depalma.api.routes.jobs import find_job, planned_job, submit_spec, try_spec
 from depalma.api.schemas import JobCreated
 from depalma.api.slurm_copies import fitted_to_image, fitted_to_prologue
 from depalma.api.submission import check_spec, prepare_command, prepare_payload
@@ -44,7 +45,7 @@ from depalma.blobs.attached import payloads_of_spec
 from depalma.model import JobSpec
 from depalma.model.amounts import counted
 from depalma.model.arrays import indices_of
-from depalma.model.each_file import giver_of, lacks_tasks
+from depalma.model.each_file import giver_of, lacks_tasks, source_text
 from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
@@ -52,9 +53,12 @@ from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merge
 from depalma.model.names import with_normalised_names
 from depalma.model.policy_views import TrialView
 from depalma.model.previews import Preview
+from depalma.model.reuse import ReuseForecast
 from depalma.model.submit_directory import needs_other_directory
 from depalma.model.typed_commands import line_of_task, typed_words
 from depalma.state.jobs import Job
+from depalma.state.queue.awaited_ends import end_of
+from depalma.state.queue.dependencies import doomed
 from depalma.state.queue.gangs import checkpoint_owner
 from depalma.upgrades.commands import upgraded_changes, with_columns_in
 from depalma.upgrades.job_variables import changes_with_fields
@@ -86,6 +90,7 @@ class CopyPreview(Preview, frozen=True, kw_only=True):
 
 class _Copy(msgspec.Struct):
     earlier: JobSpec
+    earlier_code_index: int
     spec: JobSpec
     note: str
     warning: str
@@ -101,34 +106,63 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job like another one."""
     copy = await _copy(api, request)
     spec, edited = copy.spec, await _edited_script(api, copy)
-    if (answer := await previewed(api, request, partial(_preview, api, copy), "submit")) is not None:
-        return answer
     if edited is not None:
         spec = replace(spec, inputs=await api.in_thread(edited.inputs))
+    if (answer := await previewed(api, request, partial(_preview, api, request, copy, spec), "submit")) is not None:
+        return answer
     return await submit_spec(api, request, spec, copy.note, copy.warning, is_copy=True)
 
 
 async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     """Predicts where and when a job like another one would start, and what its first task would run."""
     copy = await _copy(api, request)
-    return await try_spec(api, request, copy.spec, copy.warning, await _first_line(api, copy))
+    return await try_spec(
+        api, request, copy.spec, [copy.warning, _note_on_code(api, copy)], await _first_line(api, copy)
+    )
 
 
-async def _preview(api: Api, copy: _Copy) -> CopyPreview:
-    """Says what the copy will run. Its digest covers that and the number of tasks."""
+async def _preview(api: Api, request: web.Request, copy: _Copy, submitted: JobSpec) -> CopyPreview:
+    """Says what the copy will run. Its digest covers that, its code, the number of tasks, and whether any runs."""
     spec, line = copy.spec, await _first_line(api, copy)
     script = await form_script(api.services.blobs, copy.earlier) if spec.script else None
     if script is not None and len(spec.argv) == 1:
         line = ""  # It would only name the script.
-    runs = "" if not line else " It runs:" if spec.count == 1 else " The first one runs:"
+    planned, reuse = await planned_job(api, request, submitted)
+    doom = doomed(api.state, planned)
+    doubts = copy.note, copy.warning, doom and f"it will be cancelled at once: {doom}"
+    tasks = reuse.tasks if reuse else None if lacks_tasks(planned) else spec.count
+    is_all_reused = reuse is not None and reuse.reused == tasks
+    size = f"with a task for each file ({source_text(planned)})" if tasks is None else f"of {counted(tasks, 'task')}"
+    awaited = {one.job for one in planned.after if not end_of(api.state.jobs[one.job], one.task)}
+    will = [
+        f"This submits a new job {size}.",
+        f"It waits for {ids_named(awaited)}." if awaited else "",
+        _note_on_code(api, copy),
+        *(reuse.lines if reuse else ()),
+        "Nothing runs." if is_all_reused else line and _before_line(planned, reuse),
+    ]
     return CopyPreview(
-        will=[f"This submits a new job of {counted(spec.count, 'task')}.{runs}"],
-        line=line,
-        will_not=[f"{text[0].upper()}{text[1:]}." for text in (copy.note, copy.warning) if text],
-        digest=digest_of(line, typed_words(spec), spec.count),
+        will=[*filter(None, will)],
+        line="" if is_all_reused else line,
+        will_not=[f"{text[0].upper()}{text[1:]}." for text in doubts if text],
+        digest=digest_of(line, typed_words(spec), spec.count, api.state.code_index_for(spec), is_all_reused),
         like_words=await api.in_thread(partial(like_words, copy.earlier, spec)),
         script_text=script and script.text,
     )
+
+
+def _before_line(planned: JobSpec, reuse: ReuseForecast | None) -> str:
+    """Returns the words that lead to the line of the first task."""
+    unless = "" if reuse is None else ", unless it is reused"
+    if lacks_tasks(planned):
+        return f"Each task runs this, with its own file{unless}:"
+    return f"{'It' if (reuse.tasks if reuse else planned.count) == 1 else 'The first task'} runs{unless}:"
+
+
+def _note_on_code(api: Api, copy: _Copy) -> str:
+    """Returns a sentence if the copy does not get the entry of the code log that the job had."""
+    before, index = copy.earlier_code_index, api.state.code_index_for(copy.spec)
+    return f"The copy gets other code: entry {index} of the code log, and the job had {before}." * (index != before)
 
 
 async def _first_line(api: Api, copy: _Copy) -> str:
@@ -206,6 +240,7 @@ async def _copy(api: Api, request: web.Request) -> _Copy:
     notes = await _note_on_inputs(api, earlier, spec), _note_on_checkpoint(job, wanted.task, earlier, spec)
     return _Copy(
         job.spec,
+        job.code_index,
         spec,
         "; ".join(filter(None, notes)),
         warning_of_newer_inputs(api, spec),

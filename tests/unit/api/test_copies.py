@@ -143,3 +143,49 @@ async def test_a_copy_whose_indices_have_other_gaps_has_no_partners(lab: Lab, ct
 async def test_a_new_command_may_use_the_headings_of_a_map(ctl: Ctl, like: str) -> None:
     await ctl(f"map --header : echo {{path}} {{wd}} ::: path {'x' * 300} y ::: wd 3")
     assert "train 3 '{other}'" in await ctl(f"submit --like {like} --dry-run -- train {{wd}} {{other}}")
+
+
+async def test_the_dry_run_of_a_copy_says_that_its_code_is_newer(ctl: Ctl, bench) -> None:
+    await ctl("submit -- true")
+    same = await bench.post("/v1/jobs/2/like?dry_run=1", {})
+    assert "code log" not in str(same)
+    await asyncio.to_thread(Path("helper.py").write_text, "")
+    await ctl("code add helper.py")
+
+    newer = "The copy gets other code: entry 1 of the code log, and the job had 0."
+    assert newer in (await bench.post("/v1/jobs/2/like?dry_run=1", {}))["will"]
+    assert newer in await ctl("submit --like 2 --dry-run")
+    assert "code log" not in await ctl("submit --like 2 --dry-run --code-index 0")
+    await bench.post(f"/v1/jobs/2/like?shown={same['digest']}", {}, 409)
+
+
+async def test_the_preview_of_a_copy_says_that_it_waits_and_has_yet_to_find_its_tasks(ctl: Ctl, bench) -> None:
+    await ctl("submit --output shards -- true")
+    await ctl("submit --each-file job:2/shards/*.txt -- wc {}")
+    assert (await bench.post("/v1/jobs/3/like?dry_run=1", {}))["will"] == [
+        "This submits a new job with a task for each file (job:2/shards/*.txt).",
+        "It waits for job 2.",
+        "Each task runs this, with its own file:",
+    ]
+    await ctl("cancel 2")
+    assert "will be cancelled at once" in str((await bench.post("/v1/jobs/3/like?dry_run=1", {}))["will_not"])
+
+
+@pytest.mark.parametrize("dry_run", ["like?dry_run=1", "like/trial"])
+async def test_the_dry_run_of_a_copy_is_refused_like_the_copy(bench, dry_run: str) -> None:
+    for name in ("ann", "bob"):
+        token = (await bench.post("/v1/users", {"name": name}, 201))["token"]
+        headers = {"Authorization": f"Bearer {token}"}
+        await bench.post("/v1/jobs", {"kind": "command", "argv": ["wc", "{}"], "outputs": ["o"]}, 201, headers=headers)
+    for status, changes in (
+        (403, {"priority": 5}),
+        (403, {"after": [{"job": 1, "files": "."}]}),
+        (403, {"after": [{"job": 1, "gives_tasks": True}], "each_file": {"pattern": "*.n"}}),
+        (404, {"after": [{"job": 9}]}),
+        (404, {"data": [{"name": "absent"}]}),
+        (400, {"share": ["nobody"]}),
+        (400, {"code_index": 9}),
+    ):
+        refused = await bench.post("/v1/jobs/2/like", {"changes": changes}, status, headers=headers)
+        tried = await bench.post(f"/v1/jobs/2/{dry_run}", {"changes": changes}, status, headers=headers)
+        assert tried["detail"] == refused["detail"]

@@ -193,7 +193,7 @@ export function submitLike(job, task) {
   return {
     title: task ? `Run task ${task.id} again` : `Run job ${job.id} again`,
     verb: "Submit",
-    about: "The copy has the same code, files and variables. It does not wait for other jobs.",
+    about: "The copy has the same files and variables. It waits only for jobs whose results it takes.",
     lead: job.kind === "command" && ((form) => html`<${CopiedProgram} job=${job} ...${form} />`),
     leadFields: [{ key: "command_line", label: "Command" }, { key: "line", label: "Command" }, { key: "script_text", label: "Script" }],
     fields: commonFirst(fields),
