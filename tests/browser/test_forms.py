@@ -195,3 +195,27 @@ def test_a_schedule_runs_bash_and_its_row_shows_that_it_fails(page: Page) -> Non
     visit(page, "/schedules")
     row.get_by_role("link", name="each-minute").click()
     expect(row.first).to_contain_text("Failed")
+
+
+@pytest.mark.parametrize("has_doubts", [False, True])
+def test_a_press_before_the_dry_run_of_an_edit_waits_for_it(page: Page, lab: Lab, has_doubts: bool) -> None:
+    source = lab.submit("source", hold=True, outputs=["o"])
+    job = lab.submit("quick", "echo", "before", after=[{"job": source, "files": "."}])
+    if has_doubts:
+        lab.call("POST", "/v1/jobs/cancel", {"jobs": [source]})
+    visit(page, f"/jobs/{job}")
+    dialog, held = opened(page, "Run again"), []
+    page.route("**/like?dry_run=1", lambda route: held.append(route), times=1)
+    with page.expect_request("**/like?dry_run=1"):
+        dialog.get_by_label("Command", exact=True).fill("echo after")
+        page.keyboard.press("Control+Enter")
+    expect(dialog.locator("form .primary").last).to_have_text("Working…")
+    held[0].continue_()
+
+    if has_doubts:
+        expect(dialog.get_by_label("The line that will run")).to_have_text("echo after")
+        expect(dialog.get_by_role("alert")).to_have_count(0)
+        press(dialog)
+    expect(dialog).to_have_count(0)
+    assert page.url.endswith(f"/jobs/{job + 1}")
+    assert lab.call("GET", f"/v1/jobs/{job + 1}")["command_line"] == "echo after"

@@ -117,19 +117,51 @@ def test_a_job_that_has_failed_and_was_cancelled_too_is_retried(page: Page, lab:
     expect(page.locator(".messages .good")).to_have_text(f"Job {job} was queued again.")
 
 
-def test_a_retry_of_a_search_that_changes_nothing_is_red_and_says_why(page: Page, lab: Lab) -> None:
+def test_a_search_offers_what_its_dry_runs_would_do_and_leaves_counting_to_them(page: Page, lab: Lab) -> None:
     spec = {"kind": "command", "argv": ["true"], "hold": True, "tags": ["many"]}
-    lab.call("POST", "/v1/graphs", {"jobs": [spec] * 75})
+    lab.call("POST", "/v1/graphs", {"jobs": [spec] * 60})
     lab.call("POST", "/v1/jobs/bulk", {"action": "cancel", "search": {"tag": "many"}, "newest": 10**6})
-    for query, outcome, text in (
-        ("", "bad", "search for the state cancelled"),
-        ("&state=cancelled", "good", "75 of 75 jobs were queued again."),
-    ):
-        visit(page, f"/jobs?tag=many{query}")
-        page.get_by_label("Select this page").check()
-        button(page, "Select all 75").click()
-        act(page, button(page, "Retry"))
-        expect(page.locator(f".messages .{outcome}")).to_contain_text(text)
+    lab.call("POST", "/v1/graphs", {"jobs": [spec] * 15})
+    visit(page, "/jobs?tag=many")
+    page.get_by_label("Select this page").check()
+    button(page, "Select all 75").click()
+    expect(offered(page)).to_have_text(["Release", "Suspend", "Cancel"])
+    button(page, "Cancel").click()
+    expect(page.locator("dialog")).to_contain_text("15 jobs of the shared token")
+    expect(page.locator("dialog .primary")).to_have_text("Cancel selected jobs")
+    button(page, "Close").click()
+
+    visit(page, "/jobs?tag=many&state=cancelled")
+    page.get_by_label("Select this page").check()
+    button(page, "Select all 60").click()
+    act(page, button(page, "Retry"))
+    expect(page.locator(".messages .good")).to_contain_text("60 of 60 jobs were queued again.")
+
+
+def test_a_job_that_has_yet_to_find_its_tasks_does_not_count_them(page: Page, lab: Lab) -> None:
+    source = lab.submit("split", hold=True, outputs=["shards"])
+    after = [{"job": source, "gives_tasks": True}]
+    visit(page, f"/jobs/{lab.submit('count', 'wc', '{}', after=after, each_file={'pattern': 'shards/*'})}")
+    expect(page.get_by_role("heading", name="A task for each file")).to_be_visible()
+    expect(page.locator("main")).not_to_contain_text("1 task")
+
+
+def test_a_form_of_the_shared_token_does_not_pass_to_another_name(page: Page, lab: Lab) -> None:
+    def enter(name: str) -> None:
+        page.evaluate("async () => (await import('/ui/static/core/sign-in.js')).signOut()")
+        page.locator("input[type=password]").fill(lab.tokens["shared"])
+        page.keyboard.press("Enter")
+        page.get_by_label("Your name").fill(name)
+        page.keyboard.press("Enter")
+        expect(page.locator(".settings b")).to_have_text(name)
+
+    enter("carl")
+    button(page, "Submit a job").click()
+    page.locator("dialog [name=text]").fill("echo of carl")
+    enter("dora")
+    expect(page.locator("dialog")).to_have_count(0)
+    enter("carl")
+    expect(page.locator("dialog [name=text]")).to_have_value("echo of carl")
 
 
 def test_the_files_of_ticked_jobs_are_removed_after_their_owners_are_named(page: Page, lab: Lab) -> None:

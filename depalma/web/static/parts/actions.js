@@ -161,6 +161,23 @@ function usePreview(action, values) {
   return [{ ...seen, pending: Boolean(action.request) && seen.values !== values }, again];
 }
 
+/**
+ * Keeps a press that comes before the dry run of the last edit. It counts if that has the digest which was shown, or
+ * nothing to think over. Otherwise the answer is shown, and waits for another press. Returns whether a press is kept,
+ * and the function that keeps one.
+ */
+function useEarlyPress(values, { preview, pending }, proceed) {
+  const [press, setPress] = useState(null);
+  const isKept = press?.values === values;
+  useLayoutEffect(() => {
+    if (!isKept || pending) return;
+    setPress(null);
+    const isPlain = preview && ![preview.jobs, preview.loses, preview.will_not].some((list) => list.length);
+    if (isPlain || (preview && preview.digest === press.digest)) proceed();
+  }, [isKept, pending]);
+  return [isKept, () => setPress({ values, digest: preview?.digest })];
+}
+
 function Preview({ preview, pending }) {
   if (!preview) return pending && html`<p class="muted" aria-busy="true">Asking what this will do…</p>`;
   const list = (lines) => lines.length > 0 && html`<ul>${lines.map((line) => html`<li>${visible(line)}</li>`)}</ul>`;
@@ -201,10 +218,7 @@ function Form({ form, close, leave }) {
     const answer = await send(action, values, { shown: preview.digest });
     return action.outcome?.(answer, values);
   };
-  const submit = async (event) => {
-    event.preventDefault();
-    if (busy) return;
-    if (action.request && !preview) return pending || lookAgain();
+  const proceed = async () => {
     setProgress({ busy: true });
     try {
       const answer = await run();
@@ -216,6 +230,13 @@ function Form({ form, close, leave }) {
       if (error.code === "preview_changed") lookAgain();
       if (asked.value !== form) report({ message: `${action.title}: ${error.message}`, failed: true });
     }
+  };
+  const [isAwaiting, proceedOnceSeen] = useEarlyPress(values, { preview, pending }, proceed);
+  const submit = (event) => {
+    event.preventDefault();
+    if (busy) return;
+    if (pending) return form.typed && proceedOnceSeen();
+    return action.request && !preview ? lookAgain() : proceed();
   };
   const change = (changes) => form.values.set({ ...form.values.value, ...changes });
   const press = (event) => {
@@ -243,7 +264,7 @@ function Form({ form, close, leave }) {
       <div class="row end">
         <button type="button" onClick=${leave}>Close</button>
         <button class=${action.danger ? "primary danger" : "primary"} aria-disabled=${busy || pending}>
-          ${busy ? "Working…" : action.verb}
+          ${busy || isAwaiting ? "Working…" : action.verb}
         </button>
       </div>
     </form>
@@ -300,8 +321,9 @@ export function ActionDialog() {
   const form = useStore(asked);
   const me = useView("/v1/whoami").data;
   if (!form || !me) return null;
-  form.user ??= me.name;
-  return form.user === me.name && html`<${Dialog} key=${form} form=${form} />`;
+  const user = JSON.stringify([me.name, me.login]); // All who share the token have the same empty name.
+  form.user ??= user;
+  return form.user === user && html`<${Dialog} key=${form} form=${form} />`;
 }
 
 export function Outcome() {

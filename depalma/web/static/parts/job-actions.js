@@ -73,9 +73,9 @@ export function searchCommand({ q, ended_since: since, until, archive, ...filter
   return ctl("jobs", options, q?.startsWith("-") ? "--" : [], q || []);
 }
 
-/** All that a search finds, but for jobs submitted after `newest`: nobody has seen those. */
-export const controlFound = (verb, { search, newest, total }, done) => ({
-  ...wording(verb, count(total, "job")),
+/** All that a search finds, but for jobs submitted after `newest`: nobody has seen those. The dry run counts them. */
+export const controlFound = (verb, { search, newest }, done) => ({
+  ...wording(verb, "selected jobs"),
   command: () => searchCommand({ ...search, do: verb }),
   request: () => ({ path: "/v1/jobs/bulk", body: { action: verb, search, newest } }),
   outcome({ changed, matched, not_done: warnings }) {

@@ -15,15 +15,18 @@ export const MAX_COMPARED = 50;
 
 const idsOf = (jobs) => jobs.map(({ id }) => id);
 
-/** Returns the verbs that would change a job which was `found`, on whichever page it is. */
-function useVerbsOfFound(found) {
+/** Returns the verbs whose dry runs change a job which was `found`. It asks anew when the `rows` allow other verbs. */
+function useVerbsOfFound(found, rows = []) {
   const [known, setKnown] = useState({});
   useEffect(() => {
+    if (!found) return;
+    let wanted = true;
     const dryRun = (action) => post("/v1/jobs/bulk?dry_run=1", { action, search: found.search, newest: found.newest });
     const ifPossible = (verb) => dryRun(verb).then(({ jobs }) => (jobs.length ? [verb] : []), () => []);
-    if (found?.total > found?.jobs.length)
-      Promise.all(Object.keys(JOB_CONTROL).map(ifPossible)).then((verbs) => setKnown({ found, verbs: verbs.flat() }));
-  }, [found]);
+    const done = (verbs) => wanted && setKnown({ found, verbs: verbs.flat() });
+    Promise.all(Object.keys(JOB_CONTROL).map(ifPossible)).then(done);
+    return () => (wanted = false);
+  }, [found, [...new Set(rows.flatMap((job) => job.actions))].sort().join()]);
   return known.found === found && found ? known.verbs : [];
 }
 
@@ -35,20 +38,20 @@ function CompareLink({ jobs, total }) {
 
 /** `all` is the answer to the `search` that the list shows. */
 export function Selection({ selection: { jobs: ticked, found }, select, all }) {
-  const verbsOfFound = useVerbsOfFound(found);
+  const verbsOfFound = useVerbsOfFound(found, all.jobs);
   if (!found && !ticked.length) return null;
   const jobs = found?.jobs ?? ticked;
   const total = found?.total ?? jobs.length;
   // Nothing is done to a ticked job whose row has left the list, or is on another page. It can still be compared.
-  const shown = (all.jobs ?? []).filter(({ id }) => (found ? id <= found.newest : idsOf(ticked).includes(id)));
+  const shown = (all.jobs ?? []).filter(({ id }) => idsOf(ticked).includes(id));
   const unseen = found ? 0 : total - shown.length;
   const clear = () => select(NONE);
   const actionFor = (verb) => {
+    if (found) return verbsOfFound.includes(verb) && controlFound(verb, found, clear);
     const able = shown.filter((job) => job.actions.includes(verb)).sort((one, other) => one.id - other.id);
     const ids = idsOf(able);
-    if (!ids.length && !verbsOfFound.includes(verb)) return null;
-    if (verb === "remove") return !found && removeJobs(able, clear);
-    if (found) return controlFound(verb, found, clear);
+    if (!ids.length) return null;
+    if (verb === "remove") return removeJobs(able, clear);
     return verb === "retry" ? retryJobs(ids, { done: clear }) : controlJobs(verb, ids, clear);
   };
   const button = (verb) => {

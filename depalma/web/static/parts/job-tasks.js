@@ -108,6 +108,7 @@ export function TaskRows({ job }) {
     cell: (task) => html`<${Attempts} task=${task} since=${since} until=${until} />`,
   };
   const columns = [TASK.name, TASK.state, TASK.host, timeline, TASK.ran];
+  if (job.awaits_tasks) return html`<${Card} title="A task for each file"><p class="muted">They are not known yet.</p><//>`;
   return html`
     <${Card} title=${countOf(job.tasks.total, "task")} tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}>
       ${loaded(view, ({ tasks }) => html`<${Table} label="Tasks" columns=${columns} rows=${tasks} rowKey="id" />`)}
