@@ -53,7 +53,6 @@ from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merge
 from depalma.model.names import with_normalised_names
 from depalma.model.policy_views import TrialView
 from depalma.model.previews import Preview
-from depalma.model.reuse import ReuseForecast
 from depalma.model.submit_directory import needs_other_directory
 from depalma.model.typed_commands import line_of_task, typed_words
 from depalma.state.jobs import Job
@@ -106,10 +105,10 @@ async def submit(api: Api, request: web.Request) -> web.StreamResponse:
     """Creates a job like another one."""
     copy = await _copy(api, request)
     spec, edited = copy.spec, await _edited_script(api, copy)
+    if (answer := await previewed(api, request, partial(_preview, api, request, copy), "submit")) is not None:
+        return answer
     if edited is not None:
         spec = replace(spec, inputs=await api.in_thread(edited.inputs))
-    if (answer := await previewed(api, request, partial(_preview, api, request, copy, spec), "submit")) is not None:
-        return answer
     return await submit_spec(api, request, spec, copy.note, copy.warning, is_copy=True)
 
 
@@ -121,13 +120,15 @@ async def dry_run(api: Api, request: web.Request) -> web.StreamResponse:
     )
 
 
-async def _preview(api: Api, request: web.Request, copy: _Copy, submitted: JobSpec) -> CopyPreview:
+async def _preview(api: Api, request: web.Request, copy: _Copy) -> CopyPreview:
     """Says what the copy will run. Its digest covers that, its code, the number of tasks, and whether any runs."""
     spec, line = copy.spec, await _first_line(api, copy)
     script = await form_script(api.services.blobs, copy.earlier) if spec.script else None
     if script is not None and len(spec.argv) == 1:
         line = ""  # It would only name the script.
-    planned, reuse = await planned_job(api, request, submitted)
+    # An edited script is stored only by the submission, so nothing can be compared with it yet.
+    is_comparable = spec.reuse and copy.wanted.script_text is None
+    planned, reuse = await planned_job(api, request, replace(spec, reuse=is_comparable))
     doom = doomed(api.state, planned)
     doubts = copy.note, copy.warning, doom and f"it will be cancelled at once: {doom}"
     tasks = reuse.tasks if reuse else None if lacks_tasks(planned) else spec.count
@@ -139,7 +140,7 @@ async def _preview(api: Api, request: web.Request, copy: _Copy, submitted: JobSp
         f"It waits for {ids_named(awaited)}." if awaited else "",
         _note_on_code(api, copy),
         *(reuse.lines if reuse else ()),
-        "Nothing runs." if is_all_reused else line and _before_line(planned, reuse),
+        "Nothing runs." if is_all_reused else line and _before_line(tasks, may_reuse=spec.reuse),
     ]
     return CopyPreview(
         will=[*filter(None, will)],
@@ -151,12 +152,12 @@ async def _preview(api: Api, request: web.Request, copy: _Copy, submitted: JobSp
     )
 
 
-def _before_line(planned: JobSpec, reuse: ReuseForecast | None) -> str:
+def _before_line(tasks: int | None, *, may_reuse: bool) -> str:
     """Returns the words that lead to the line of the first task."""
-    unless = "" if reuse is None else ", unless it is reused"
-    if lacks_tasks(planned):
+    unless = ", unless it is reused" * may_reuse
+    if tasks is None:
         return f"Each task runs this, with its own file{unless}:"
-    return f"{'It' if (reuse.tasks if reuse else planned.count) == 1 else 'The first task'} runs{unless}:"
+    return f"{'It' if tasks == 1 else 'The first task'} runs{unless}:"
 
 
 def _note_on_code(api: Api, copy: _Copy) -> str:

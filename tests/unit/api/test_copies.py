@@ -8,11 +8,13 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from depalma import items
+from depalma.api.form_scripts import FormScript, form_script
 from depalma.client.login import login_name
-from depalma.model import Dependency
+from depalma.model import Dependency, JobSpec
 from depalma.model.arrays import indices_of
 from tests.unit.api.test_option_paths import Lab, lab
 
@@ -189,3 +191,15 @@ async def test_the_dry_run_of_a_copy_is_refused_like_the_copy(bench, dry_run: st
         refused = await bench.post("/v1/jobs/2/like", {"changes": changes}, status, headers=headers)
         tried = await bench.post(f"/v1/jobs/2/{dry_run}", {"changes": changes}, status, headers=headers)
         assert tried["detail"] == refused["detail"]
+
+
+@pytest.mark.parametrize("reuse", [False, True])
+async def test_a_user_previews_and_submits_an_edited_script(bench, reuse: bool) -> None:
+    headers = {"Authorization": f"Bearer {(await bench.post('/v1/users', {'name': 'ann'}, 201))['token']}"}
+    inputs = FormScript(b'exec bash "$here/s" "$@"\n', "s", "echo before").inputs()
+    spec = JobSpec(kind="command", argv=("s",), script=True, inputs=inputs, reuse=reuse)
+    await bench.post("/v1/jobs", msgspec.to_builtins(spec), 201, headers=headers)
+    body = {"script_text": "echo after"}
+    shown = await bench.post("/v1/jobs/1/like?dry_run=1", body, headers=headers)
+    await bench.post(f"/v1/jobs/1/like?shown={shown['digest']}", body, 201, headers=headers)
+    assert (await form_script(bench.master.blobs, bench.master.state.jobs[2].spec)).text == "echo after"
