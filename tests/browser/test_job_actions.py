@@ -199,7 +199,7 @@ def test_a_refusal_uses_the_label_of_the_form(page: Page, lab: Lab) -> None:
     button(page, "Edit").click()
     page.get_by_label("Time limit").fill("99999999999d")
     page.locator("dialog .primary").click()
-    expect(page.locator("dialog").get_by_role("alert")).to_contain_text(re.compile("^Time limit: .* given; allowed"))
+    expect(page.locator("dialog").get_by_role("alert")).to_contain_text(re.compile("^Time limit: .* is longer than"))
 
 
 def test_a_second_press_after_a_lost_answer_makes_no_second_job(page: Page, lab: Lab) -> None:
