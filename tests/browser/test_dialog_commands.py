@@ -201,6 +201,13 @@ for _verb, _prepare in (_CONTROLS | {"Resume": suspended}).items():
     CASES[_verb.lower()] = partial(control, _verb, _prepare)
 
 
+@case
+def prune(lab: Bench, word: str) -> Case:
+    script = "[ $DEPALMA_TASK_INDEX = 1 ] || exec sleep 900"
+    task = f"{lab.submit(word, 'sh', '-c', script, user='ada', count=2)}.0"
+    return Case(f"/tasks/{task}", "Prune", lambda: lab.call("GET", f"/v1/tasks/{task}")["state"] == "pruned")
+
+
 def selected(lab: Bench, word: str, button: str, first: Callable[[int, Page], None]) -> Case:
     """Three jobs wait, of which the list shows two."""
     jobs = [waiting(lab, f"{word}-{number}") for number in range(2)] + [waiting(lab, "bystander")]
