@@ -165,7 +165,7 @@ def test_sizes_and_times_are_read_as_on_the_command_line_and_refused_by_their_la
     ):
         press(filled(dialog, {label: text}))
         expect(dialog.get_by_role("alert")).to_contain_text(refusal)
-        filled(dialog, {label: ""})
+        expect(filled(dialog, {label: ""}).get_by_role("alert")).to_have_count(0)
 
     job = submitted(filled(dialog, {"Memory": "2 GB ", "Time limit": " 2 h", "Retries": "1 "}))
 

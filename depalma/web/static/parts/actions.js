@@ -217,7 +217,10 @@ function Form({ form, close, leave }) {
       if (asked.value !== form) report({ message: `${action.title}: ${error.message}`, failed: true });
     }
   };
-  const change = (changes) => form.values.set({ ...form.values.value, ...changes });
+  const change = (changes) => {
+    form.values.set({ ...form.values.value, ...changes });
+    if (form.progress.value.error) setProgress({}); // It was about other values.
+  };
   const press = (event) => {
     if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
