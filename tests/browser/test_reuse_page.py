@@ -22,5 +22,7 @@ def test_a_reused_task_names_its_origin_and_shows_its_output(page, lab):  # noqa
 
     visit(page, f"/tasks/{second}.1")
     expect(page.locator("main")).to_contain_text("hello ann")
+    expect(page.locator("main .notice")).to_have_text(f"This task has reused the result of task {first}.0.")
+    assert axe_findings(page) == []
     page.get_by_role("link", name=f"{first}.0").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text(f"Task {first}.0")

@@ -42,8 +42,7 @@ function Details({ task, readable }) {
   const facts = {
     Argument: argument && html`<code>${argument}</code>`,
     Progress: task.progress?.fraction != null && html`<${Reported} ...${task} />`,
-    "Reused from": task.reused_from && taskLink(task.reused_from),
-    Host: hostLink(task.host),
+    Host: task.host && hostLink(task.host),
     Started: task.started_at && momentLink(task.started_at),
     Ended: task.finished_at && when(task.finished_at),
     "Exit code": task.exit_code?.toString(),
@@ -83,6 +82,8 @@ export default function Task({ id, query, me }) {
   const readable = job && me.mayRead(job);
   const show = (task) => html`
     ${task.error && html`<${Notice} ...${ERROR_LOOKS[task.state] ?? { tone: "bad" }}><pre>${task.error}</pre><//>`}
+    ${task.reused_from &&
+    html`<${Notice} tone="idle" icon="check">This task has reused the result of task ${taskLink(task.reused_from)}.<//>`}
     ${task.outage && outageNotice(task.outage)}
     <${Warnings} warnings=${task.warnings} />
     ${WAITING.includes(task.state) &&
