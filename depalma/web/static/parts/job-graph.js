@@ -18,10 +18,15 @@ function Picture({ jobs, edges, current }) {
   const { places, lines, width, height } = useMemo(() => layOut(ids, edges), [ids.join()]);
   const [pointed, point] = useState(null);
   const box = useRef();
+  const { x, y } = places[current] ?? { x: 0, y: 0 };
+  // The current job comes into the middle whenever it moves or the room changes, as when a phone is turned.
   useLayoutEffect(() => {
-    const { x, y } = places[current] ?? { x: 0, y: 0 };
-    box.current.scrollTo(x + (NODE.width - box.current.clientWidth) / 2, y - box.current.clientHeight / 2);
-  }, []);
+    const centre = ([{ target, contentRect: room }]) =>
+      target.scrollTo(x + (NODE.width - room.width) / 2, y + (NODE.height - room.height) / 2);
+    const observer = new ResizeObserver(centre);
+    observer.observe(box.current);
+    return () => observer.disconnect();
+  }, [x, y]);
   const line = ({ source, target, when }, index) => {
     const lit = [source, target].includes(pointed ?? current);
     return html`<path d=${lines[index]} class="${when} ${lit ? "lit" : ""}" />`;
