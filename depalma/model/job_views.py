@@ -127,6 +127,7 @@ class TaskOutputs(Struct, frozen=True):
     task: str
     index: int
     size_bytes: int  #: packed
+    files_name: str = ""  #: as in `TaskView`
 
 
 class JobFiles(Struct, frozen=True):

@@ -67,12 +67,12 @@ async def of_archived(api: Api, request: web.Request, job: Job) -> web.StreamRes
     found = await api.services.compute(listed(_with_outage(api, job, view) for view in views))
     version = api.state.version
     tasks = await with_failures(api.state, api.services.blobs, found[:limit])
-    if names := await _names_of(api, job, [view.index for view in tasks]):
+    if names := await files_names(api, job, [view.index for view in tasks]):
         tasks = [replace(view, files_name=names[view.index]) for view in tasks]
     return api.reply(request, TaskList(await api.rows(request, tasks), len(found) > limit), version=version)
 
 
-async def _names_of(api: Api, job: Job, tasks: list[int]) -> Names:
+async def files_names(api: Api, job: Job, tasks: list[int]) -> Names:
     """Returns the directories that tasks have by their arguments. A job in the archive has no files any more."""
     with contextlib.suppress(UnknownBlob):  # A job whose arguments are lost can still be listed.
         return await names_of(api.services.blobs, job, tasks) if job.id in api.state.jobs else {}

@@ -16,13 +16,14 @@ from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from depalma.api.context import Api
 from depalma.api.problems import Problem, shown
 from depalma.api.request_parsing import MAX_INTEGER, query_integer
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.leftover_files import left_index
-from depalma.api.routes.tasks import find_task
+from depalma.api.routes.tasks import files_names, find_task
 from depalma.api.views.caches import CACHES
 from depalma.api.views.parameters import with_job
 from depalma.blob_files.errors import BadBlob
@@ -65,7 +66,9 @@ async def of_job(api: Api, request: web.Request, job: Job) -> web.StreamResponse
     )
     has_any = (job.spec.outputs or job.spec.checkpoint) and job.id in api.state.jobs
     found = await in_slices(_with_outputs(job, after, limit + 1)) if has_any else []
-    return api.reply(request, JobFiles(found[:limit], len(found) > limit))
+    named = await files_names(api, job, [one.index for one in found[:limit]])
+    tasks = [replace(one, files_name=named.get(one.index, "")) for one in found[:limit]]
+    return api.reply(request, JobFiles(tasks, len(found) > limit))
 
 
 def _with_outputs(job: Job, after: int, most: int) -> Generator[None, None, list[TaskOutputs]]:

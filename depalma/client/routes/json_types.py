@@ -1638,6 +1638,7 @@ class TaskOutputsJson(TypedDict, total=False):
     task: str
     index: int
     size_bytes: int
+    files_name: str
 
 
 class TaskProgressJson(TypedDict, total=False):

@@ -59,11 +59,21 @@ const taskName = (task) => [taskLink(task.id), task.array_index != null && ` (in
 export const TASK = {
   name: { title: "Task", cell: taskName },
   state: { title: "State", cell: (task) => html`<${State} state=${task.state} />` },
-  host: { title: "Host", cell: (task) => (task.reused_from ? html`reused ${taskLink(task.reused_from)}` : hostLink(task.host)) },
+  host: { title: "Host", cell: (task) => (task.reused_from ? html`<p>reused ${taskLink(task.reused_from)}</p>` : hostLink(task.host)) },
   attempts: { title: "Attempts", class: "figure minor muted", cell: (task) => task.attempt },
   started: { title: "Started", class: "figure minor muted", cell: (task) => when(task.started_at) },
   ran: { title: "Run time", class: "figure muted", cell: (task) => elapsed(task.started_at, task.finished_at) },
 };
+
+/** Where a job has a task for each file, their names take the room of the minor columns, and on a phone a line. */
+function TaskTable({ columns: [name, ...others], rows, ...table }) {
+  const hasFiles = rows.some((task) => task.files_name);
+  const file = { title: "File", class: "own-file", cell: (task) => html`<code>${task.files_name}</code>` };
+  const major = others.filter((column) => !column?.class?.includes("minor"));
+  const columns = hasFiles ? [name, file, ...major] : [name, ...others];
+  return html`<${Table} ...${table} columns=${columns} rows=${rows} rowKey="id" stacked=${hasFiles} />`;
+}
+
 const STATES = [
   ["", "All"],
   [RUNNING.join(), "Running"],
@@ -75,7 +85,7 @@ export function TaskList({ job, query }) {
   const after = query.after ?? (query.first > 0 ? query.first - 1 : null);
   const view = useView(`/v1/jobs/${job.id}/tasks`, { state: query.state, after, limit: 10 });
   const show = ({ tasks, more }) => html`
-    <${Table} label="Task list" columns=${Object.values(TASK)} rows=${tasks} rowKey="id" empty="No such tasks." />
+    <${TaskTable} label="Task list" columns=${Object.values(TASK)} rows=${tasks} empty="No such tasks." />
     <${Onward} name="after" next=${more ? tasks.at(-1)?.index : null} />
   `;
   const states = html`<${Choice} name="state" label="State" options=${job.tasks.pruned ? [...STATES, ["pruned", "Pruned"]] : STATES} resets=${["after"]} />`;
@@ -110,7 +120,7 @@ export function TaskRows({ job }) {
   const columns = [TASK.name, TASK.state, TASK.host, timeline, TASK.ran];
   return html`
     <${Card} title=${countOf(job.tasks.total, "task")} tools=${html`<${Counts} counts=${job.tasks} states=${COUNTED} />`}>
-      ${loaded(view, ({ tasks }) => html`<${Table} label="Tasks" columns=${columns} rows=${tasks} rowKey="id" />`)}
+      ${loaded(view, ({ tasks }) => html`<${TaskTable} label="Tasks" columns=${columns} rows=${tasks} />`)}
     <//>
   `;
 }

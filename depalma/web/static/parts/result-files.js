@@ -19,6 +19,9 @@ const LARGE_BYTES = 64 * 1024 * 1024;
 const MAX_DOWNLOAD_BYTES = 2 * 1024 ** 3;
 const [MAX_FILES, MAX_PROBLEMS, MAX_TASKS] = [1000, 5, 12];
 
+/** `file` is the task's own, if its job has a task for each file. */
+const taskOption = (id, file) => [id, [id, file && html`${" "}<code>${file}</code>`]];
+
 async function partsOf({ size_bytes, read }, onBytes) {
   if (size_bytes > MAX_DOWNLOAD_BYTES) throw new Error("This file is too large for the browser. Use the command above the list.");
   return [await read(undefined, onBytes)];
@@ -128,7 +131,7 @@ export function JobLeftFiles({ job, query }) {
   return html`
     <${LeftCard} id=${job.id} task=${task} query=${query}>
       <div class="row apart">
-        <${Choice} name="left_by" label="Left by" options=${tasks.map(({ id }) => [id, id])} value=${task.id} resets=${[]} />
+        <${Choice} name="left_by" label="Left by" options=${tasks.map((one) => taskOption(one.id, one.files_name))} value=${task.id} resets=${[]} />
         ${data.more && html`<small>The files of further tasks are on their own pages.</small>`}
       </div>
     <//>
@@ -153,7 +156,7 @@ export function TaskFiles({ task, query }) {
 export function JobFiles({ job, query }) {
   const { data } = useView(`/v1/jobs/${job.id}/files`, { after: query.files, limit: MAX_TASKS });
   if (!data || !(data.tasks.length || query.files)) return null;
-  const options = data.tasks.map(({ task }) => [task, task]);
+  const options = data.tasks.map((one) => taskOption(one.task, one.files_name));
   const { task, size_bytes } = data.tasks.find((one) => one.task === query.of) ?? data.tasks[0] ?? {};
   return html`
     <${FilesCard} id=${job.id}>
