@@ -14,7 +14,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.background import start_thread
 from depalma.errors import DepalmaError, NoLeader
 from depalma.model import HostView, JobView, MasterView, TaskCounts, TaskView
-from depalma.model.progress import PROGRESS
+from depalma.model.progress import PROGRESS, percent_done
 
 if TYPE_CHECKING:
     from depalma.client.http.connections import ConnectionPool
@@ -102,7 +102,7 @@ def job_note(view: JobView) -> str:
     parts = [f"{view.state}: {view.reason}" if view.reason else view.state]
     if view.progress is not None:
         if view.progress.fraction is not None:
-            parts.append(f"{view.progress.fraction:.0%}")
+            parts.append(f"{percent_done(view.progress.fraction)}%")
         if view.progress.ends_at is not None:
             minutes, seconds = divmod(max(0, round(view.progress.ends_at - time.time())), 60)
             parts.append(f"{minutes // 60}:{minutes % 60:02}:{seconds:02} left")

@@ -26,6 +26,7 @@ from playwright.sync_api import Browser, Locator, Page, Route, expect
 from depalma import items
 from depalma.client import blobs
 from depalma.ctl.main import cli
+from depalma.ctl.render.eta import Estimate
 from tests.browser.driver import COMPLETE, call, chromium, sign_in, visit
 from tests.browser.lab import VIEWS, Lab
 from tests.command_line import root_context
@@ -627,7 +628,7 @@ def test_a_chart_is_enlarged_scaled_and_read_and_a_row_lights_its_line(page: Pag
     expect(chart.locator(".readout tr")).to_contain_text(["0.45at 50%", "0.225", "0.15", "0.081"])
 
 
-def test_any_range_gets_a_few_ticks_with_different_labels(page: Page) -> None:
+def test_any_range_gets_a_few_ticks_with_different_labels_in_one_notation(page: Page) -> None:
     rng = random.Random(5)
     ends = [rng.choice([-1, 1, 1]) * 10 ** rng.uniform(-span, span) for span in (1, 9, 308) for _ in range(100)]
     ranges = [sorted(rng.sample(ends, 2)) for _ in ends] + [[0, 0], [5e-324, 1e-323], [-1.7e308, 1.7e308]]
@@ -635,13 +636,24 @@ def test_any_range_gets_a_few_ticks_with_different_labels(page: Page) -> None:
     unreadable = """async (ranges) => {
       const {linearScale, logScale, tickText} = await import("/ui/static/core/scale.js");
       const isGood = ({ticks, share}, ends) => ticks.length > 0 && ticks.length < 9
-        && new Set(ticks.map(tickText)).size === ticks.length
+        && new Set(ticks.map((tick) => tickText(tick, ticks))).size === ticks.length
+        && new Set(ticks.filter(Boolean).map((tick) => tickText(tick, ticks).includes("e"))).size < 2
         && [...ticks, ...ends].every((value) => Math.abs(share(value) - 0.5) < 0.501);
       return ranges.filter((ends) => !isGood(linearScale(...ends, 5, {rounded: true}), ends)
         || (ends[0] > 0 && !isGood(logScale(...ends, 5), ends)));
     }"""
 
     assert page.evaluate(unreadable, ranges) == []
+
+
+def test_progress_is_rounded_as_by_depalmactl(page: Page, lab: Lab) -> None:
+    fractions = [0.004, 0.148, 0.29, 0.999]
+    with lab.cluster.client() as client:
+        job = client.command(["sh", "-c", "echo progress=$0 >&3; false", "{}"], arguments=map(str, fractions)).wait(60)
+
+    visit(page, f"/jobs/{job.id}")
+
+    expect(page.locator(".sweep .gauge")).to_have_text([Estimate(one, None).text().strip() for one in fractions])
 
 
 def test_a_retried_sweep_lists_each_task_once_and_continues_the_curve_of_what_resumed(page: Page, lab: Lab) -> None:

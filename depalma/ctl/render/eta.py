@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeGuard
 import click
 
 from depalma.ctl.render.text_format import duration
+from depalma.model.progress import percent_done
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AttemptViewJson, JobViewJson, RankedTaskJson, TaskViewJson
@@ -38,7 +39,7 @@ class Estimate(NamedTuple):
 
     def text(self) -> str:
         """Returns `40% 3m20s left`."""
-        percent = f"{int(round(self.fraction * 100, 6)):2}%"  # rounded down, since 100% says that it is done
+        percent = f"{percent_done(self.fraction):2}%"
         return percent if self.left_s is None else f"{percent} {duration(self.left_s)} left"
 
 

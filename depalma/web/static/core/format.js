@@ -9,6 +9,8 @@ const SECONDS = { d: 86400, h: 3600, m: 60, s: 1 };
 export const number = (value) => (value == null ? NOTHING : NUMBERS.format(value));
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const percent = (value) => (value > 0 && value < 0.5 ? "<1%" : `${Math.round(value)}%`);
+/** Like `percent_done` of depalma/model/progress.py: rounded down, since 100% says that the work is done. */
+export const percentDone = (fraction) => `${Math.floor((100 * fraction).toFixed(6))}%`;
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
 /** Begins a sentence with a capital, unless it begins with a name such as `h1` or `memory_bytes`. */
 export const capital = (text) => text.replace(/^[a-z](?=[a-z]*([ ,:;]|$))/, (letter) => letter.toUpperCase());

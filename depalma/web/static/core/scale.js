@@ -49,8 +49,11 @@ export function logScale(least, most, intervals) {
   return { share: (value) => (log(value) - low) / decades, ticks: ticks.filter(isInside) };
 }
 
-/** Returns a short text with all digits of a tick, since neighbours may differ only in the last one. */
-export function tickText(tick) {
-  const magnitude = Math.abs(tick);
-  return tick && (magnitude < 1e-3 || magnitude >= 1e9) ? tick.toExponential() : COMPACT.format(tick);
+/**
+ * Returns a short text with all digits of a tick, since neighbours may differ only in the last one. If one of the
+ * `ticks` of its axis needs an exponent, all have one.
+ */
+export function tickText(tick, ticks) {
+  const needsExponent = (one) => one && (Math.abs(one) < 1e-3 || Math.abs(one) >= 1e9);
+  return tick && ticks.some(needsExponent) ? tick.toExponential() : COMPACT.format(tick);
 }

@@ -2,7 +2,7 @@
 
 import { parseLine } from "../core/ansi.js";
 import { get } from "../core/api.js";
-import { count, percent } from "../core/format.js";
+import { count, percentDone } from "../core/format.js";
 import { html, useEffect, useState } from "../core/html.js";
 import { Problem } from "./layout.js";
 
@@ -44,7 +44,7 @@ export function Hits({ route, source, wanted, latest, open }) {
     <div class="row">
       <p class="note" role="status">
         ${count(hits.length, "line")} found
-        ${next != null && `, ${percent((100 * next) / (size_bytes || 1))} searched${searching ? "…" : ""}`}
+        ${next != null && `, ${percentDone(next / (size_bytes || 1))} searched${searching ? "…" : ""}`}
       </p>
       ${offset != null && !searching &&
       html`<button onClick=${() => setFound({ hits: [], next: offset, size_bytes })}>Search further</button>`}

@@ -1,6 +1,6 @@
 // A chart of a number that tasks report, or of what they use. Its size and its scale are part of the address.
 
-import { duration, figure, figures, percent } from "../core/format.js";
+import { duration, figure, figures, percentDone } from "../core/format.js";
 import { html, useState } from "../core/html.js";
 import { address, setQuery } from "../core/router.js";
 import { linearScale, logScale, STEPS, tickText } from "../core/scale.js";
@@ -15,10 +15,12 @@ export const GREY = "grey";
 /** This many values under the pointer fit into half of a chart. */
 const [READOUT_ROWS, LARGE_READOUT_ROWS] = [4, 9];
 
+const percentTick = (tick, ticks) => `${tickText(100 * tick, ticks.map((one) => 100 * one))}%`;
+
 /** The horizontal axes. `place` is where a point of the API, `[seconds, value, step, progress]`, has that number. */
 export const AXES = {
   step: { title: "Step", place: 2, format: figure, tick: tickText },
-  progress: { title: "Progress", place: 3, format: (x) => percent(100 * x), tick: (x) => `${tickText(100 * x)}%` },
+  progress: { title: "Progress", place: 3, format: percentDone, tick: percentTick },
   time: { title: "Run time", place: 0, format: duration, tick: duration, stepFor: STEPS.time },
 };
 
@@ -108,7 +110,7 @@ function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
   const backToFront = lines.toSorted((one, other) => (other.look === GREY) - (one.look === GREY));
   const grid = [...x.ticks.map((at) => `M${left(at)} 0v100`), ...y.ticks.map((value) => `M0 ${top(value)}h100`)];
   return html`
-    <div class="scale">${y.ticks.map((value) => html`<span style=${{ top: `${top(value)}%` }}>${tick(value)}</span>`)}</div>
+    <div class="scale">${y.ticks.map((value) => html`<span style=${{ top: `${top(value)}%` }}>${tick(value, y.ticks)}</span>`)}</div>
     <div class="plot" onPointerDown=${move} onPointerMove=${move} onPointerLeave=${() => setPointer(null)}>
       <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">
         <path class="grid" d=${grid.join("")} />
@@ -122,7 +124,7 @@ function Canvas({ lines, x, y, axis, format, tick, limit, lit, isLarge }) {
       `}
     </div>
     <div class="ticks">
-      ${x.ticks.map((at) => html`<span style=${{ left: `${left(at)}%` }}>${axis.tick(at)}</span>`)}
+      ${x.ticks.map((at) => html`<span style=${{ left: `${left(at)}%` }}>${axis.tick(at, x.ticks)}</span>`)}
       <p>${axis.title}</p>
     </div>
   `;

@@ -1,6 +1,6 @@
 // States of jobs, tasks, hosts, GPUs and masters: always an icon and a word, and a tone only besides.
 
-import { capital, duration, NOTHING, number, percent } from "../core/format.js";
+import { capital, duration, NOTHING, number, percent, percentDone } from "../core/format.js";
 import { html } from "../core/html.js";
 import { now } from "../core/live.js";
 import { Icon } from "./icon.js";
@@ -86,7 +86,7 @@ const timeLeft = (progress) => remaining(progress) && ` · ${remaining(progress)
 /** How far a task says that it is. */
 export function Reported({ state, progress }) {
   if (progress?.fraction == null) return NOTHING;
-  const words = percent(100 * progress.fraction) + timeLeft(progress);
+  const words = percentDone(progress.fraction) + timeLeft(progress);
   return html`<${Meter} value=${progress.fraction} of=${1} tone=${toneOf(state)}>${words}<//>`;
 }
 
@@ -100,7 +100,7 @@ export function Progress({ job }) {
   const words = present.map((state) => `${number(tasks[state])} ${state}`).join(", ") || "no tasks";
   const filled = { ...tasks, queued: 0, running: (progress?.fraction ?? 0) * tasks.total - done };
   const isReported = tasks.running > 0 && filled.running > 0.001; // The fraction is rounded.
-  const amount = isReported ? percent(100 * progress.fraction) : `${number(done)}/${number(tasks.total)}`;
+  const amount = isReported ? percentDone(progress.fraction) : `${number(done)}/${number(tasks.total)}`;
   const width = (state) => `${(100 * filled[state]) / tasks.total}%`;
   const part = (state) => html`<i class=${toneOf(state)} style=${{ width: width(state) }} />`;
   return html`
