@@ -38,12 +38,19 @@ def files_name(spec: JobSpec, argument: bytes) -> str:
 
 
 def source_text(spec: JobSpec) -> str:
-    """Returns for users what a job has a task for."""
+    """Returns the value of `--each-file` that a job has, or else `source_in_words`."""
+    own, giver = spec.each_file, giver_of(spec)
+    if own is None or not own.pattern:
+        return source_in_words(spec)
+    return f"data:{own.data.name}/{own.pattern}" if own.data else f"{f'job:{giver.job}/' if giver else ''}{own.pattern}"
+
+
+def source_in_words(spec: JobSpec) -> str:
+    """Returns in words what a job has a task for."""
     own, giver = spec.each_file, giver_of(spec)
     if own is None:
         return ""
-    if not own.pattern:
-        return (
-            ", ".join(f"--input {path}" for path in own.paths) or f"the tasks of {giver.source if giver else 'a job'}"
-        )
-    return f"data:{own.data.name}/{own.pattern}" if own.data else f"{f'job:{giver.job}/' if giver else ''}{own.pattern}"
+    source = f"the data set {own.data.name}" if own.data else giver.source if giver else "an earlier job"
+    if own.pattern:
+        return f"the files {own.pattern} of {source}"
+    return "the arguments; a task gets only its own local files" if own.paths else f"the tasks of {source}"

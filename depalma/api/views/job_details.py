@@ -22,7 +22,7 @@ from depalma.files import archive, task_files
 from depalma.files.names import escaped
 from depalma.model import JobSpec, JobView, Payload
 from depalma.model.digests import is_chunked
-from depalma.model.each_file import source_text
+from depalma.model.each_file import source_in_words
 from depalma.model.jobs import OPTIONS
 from depalma.model.task_parts import is_array
 from depalma.model.typed_commands import is_strict
@@ -82,7 +82,7 @@ def _asked(spec: JobSpec, inputs: tuple[str, ...]) -> Asked:
     }
     used = (option for option in _LISTED_OPTIONS if option.is_used_by(spec))
     shown = replace(spec, entrypoint="none") if spec.entrypoint == "" else spec  # Clients leave out empty rows.
-    texts = {"each_file": source_text(spec)}
+    texts = {"each_file": source_in_words(spec)}
     fields["options"] = tuple(
         AskedOption(one.field, one.label, str(one.kind), texts.get(one.field, getattr(shown, one.field)))
         for one in used

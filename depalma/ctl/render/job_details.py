@@ -99,7 +99,7 @@ def asked_lines(job: JobViewJson) -> Lines:
     if not asked:
         return []
     each = " for each task" if job["tasks"]["total"] > 1 else ""
-    inputs = listed(asked.get("inputs", ()), limit=5)
+    inputs, outputs = listed(asked.get("inputs", ()), limit=5), asked.get("outputs", ())
     if asked.get("inputs_bytes"):
         inputs = f"{inputs} ({size(asked['inputs_bytes'])})" if inputs else size(asked["inputs_bytes"])
     return [
@@ -117,7 +117,7 @@ def asked_lines(job: JobViewJson) -> Lines:
         *(("Port", _port(job, asked, name)) for name in asked.get("ports", ())),
         ("Inputs", inputs),
         ("Data", listed(map(_data_text, asked.get("data", ())))),
-        ("Outputs", shlex.join(asked.get("outputs", ()))),
+        ("Outputs", "all files that it writes" if "**" in outputs else shlex.join(outputs)),
         ("Runs after", listed(map(_dependency, job["after"] or ()), limit=10)),
         ("Needed by", listed((f"job {other}" for other in job["dependents"] or ()), limit=10)),
     ]

@@ -1,6 +1,6 @@
 // What a job is, what it asked for, and what it uses.
 
-import { capital, count, duration, figure, number, percent, size, sum } from "../core/format.js";
+import { capital, count, duration, figure, number, percent, percentDone, size, sum } from "../core/format.js";
 import { html } from "../core/html.js";
 import { href } from "../core/router.js";
 import { ctl } from "../core/text.js";
@@ -29,7 +29,7 @@ function progressVital({ progress, tasks }) {
   const note = remaining(progress)
     ? html`Ends in about ${remaining(progress)}, at ${when(progress.ends_at)}`
     : tasks.total > 1 && `${number(doneTasks(tasks))} of ${count(tasks.total, "task")} ended`;
-  return html`<${Vital} label="Progress" value=${percent(100 * share)} share=${share}>${note}<//>`;
+  return html`<${Vital} label="Progress" value=${percentDone(share)} share=${share}>${note}<//>`;
 }
 
 function timeVital(job) {
@@ -187,7 +187,7 @@ export function askedFacts({ id, asked, priority, finished_at }, formats = ROUND
     ...projectFacts(asked.project ?? {}),
     "Data sets": asked.data?.map(dataText).join("; "),
     Inputs: asked.inputs_bytes && html`${tags(asked.inputs)}${size(asked.inputs_bytes)} packed`,
-    "Result files": tags(asked.outputs),
+    "Result files": asked.outputs.includes("**") ? "All files that it writes" : tags(asked.outputs),
   };
   for (const { label, kind, value } of asked.options ?? []) facts[label] = (formats[kind] ?? SHOWN[kind] ?? String)(value);
   return facts;
