@@ -53,4 +53,6 @@ def source_in_words(spec: JobSpec) -> str:
     source = f"the data set {own.data.name}" if own.data else giver.source if giver else "an earlier job"
     if own.pattern:
         return f"the files {own.pattern} of {source}"
-    return "the arguments; a task gets only its own local files" if own.paths else f"the tasks of {source}"
+    if own.paths:
+        return f"the arguments; a task gets only its own local files, at {', '.join(own.paths)}"
+    return f"the tasks of {source}"

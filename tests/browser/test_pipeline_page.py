@@ -62,6 +62,6 @@ def test_own_inputs_and_all_outputs_are_said_in_words(page, lab, tmp_path: Path,
 
     visit(page, f"/jobs/{job.id}")
 
-    expect(fact(page, "For each of")).to_have_text("the arguments; a task gets only its own local files")
+    expect(fact(page, "For each of")).to_have_text("the arguments; a task gets only its own local files, at {}")
     expect(fact(page, "Result files")).to_have_text("All files that it writes")
     assert ("Outputs", "all files that it writes") in asked_lines(lab.call("GET", f"/v1/jobs/{job.id}"))
