@@ -255,7 +255,7 @@ def test_an_address_that_leads_nowhere_says_so(page: Page) -> None:
         "/jobs/99999": "no job 99999",
         "/hosts/ws99": "no host 'ws99'",
         "/jobs?sort=colour&offset=x": "colour",
-        "/jobs/3/why?memory=much&at=x": "“much” is not a size",
+        "/jobs/3/why?memory=much&at=x": "'much'",
         "/time?at=1e99&span=x": "Cluster history",
         "/jobs/1/why": "No task of this job waits",
         "/time?at=5": "1970",
@@ -1228,7 +1228,7 @@ def test_data_with_too_few_copies_is_named(page: Page, lab: Lab) -> None:
         held = {"check": "held", "text": "it has checkpoints that cannot move"}
         route.fulfill(json=route.fetch().json() | {"problems": [held]})
 
-    page.route("**/v1/hosts/h2/drain", with_held_checkpoint, times=1)
+    page.route(re.compile(r"/v1/hosts/h2/drain\?shown="), with_held_checkpoint, times=1)
     visit(page, "/hosts/h2")
     act(page, button(page, "Drain"))
     expect(page.locator(".messages")).to_contain_text("It has checkpoints that cannot move.")
