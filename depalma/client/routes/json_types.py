@@ -1639,6 +1639,7 @@ class TaskOutputsJson(TypedDict, total=False):
     task: str
     index: int
     size_bytes: int
+    files_name: str
 
 
 class TaskProgressJson(TypedDict, total=False):

@@ -238,7 +238,10 @@ function Form({ form, close, leave }) {
     if (pending) return form.typed && proceedOnceSeen();
     return action.request && !preview ? lookAgain() : proceed();
   };
-  const change = (changes) => form.values.set({ ...form.values.value, ...changes });
+  const change = (changes) => {
+    form.values.set({ ...form.values.value, ...changes });
+    if (form.progress.value.error) setProgress({}); // It was about other values.
+  };
   const press = (event) => {
     if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
