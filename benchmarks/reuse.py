@@ -4,7 +4,8 @@
     benchmarks/reuse.py --files 900,9000
 
 The pipeline has a task for each file and one that joins their results. Depalma has three masters, and both are timed as
-whole commands, in turns. Needs Snakemake, which the extra `libraries` brings. Prints a JSON line for each size.
+whole commands, in turns. Snakemake, which the extra `libraries` brings, takes part only at the first size, since its
+first run over 9,000 files takes hours. Prints a JSON line for each size.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def seconds_of(call: Callable[[], object]) -> float:
     return time.perf_counter() - started
 
 
-def measure(directory: Path, items: int, rounds: int) -> None:
+def measure(directory: Path, items: int, rounds: int, *, with_peer: bool) -> None:
     environment = {
         **os.environ,
         "XDG_CONFIG_HOME": str(directory / "config"),
@@ -73,7 +74,8 @@ def measure(directory: Path, items: int, rounds: int) -> None:
         return run("depalma.ctl", "submit", "--wait", "-f", "graph.yaml").split()
 
     def snakemake() -> None:
-        run("snakemake", "--cores", "2", "--quiet", "all")
+        if with_peer:
+            run("snakemake", "--cores", "2", "--quiet", "all")
 
     def tasks_run(jobs: list[str]) -> int:
         counts = [json.loads(run("depalma.ctl", "-o", "json", "show", job))["tasks"] for job in jobs]
@@ -92,10 +94,11 @@ def measure(directory: Path, items: int, rounds: int) -> None:
         grown = tasks_run(depalma())
         note = (
             f"{unchanged} tasks ran. With {items // 10:,} more files, {grown:,} ran. "
-            f"The first run took {first[0]:.0f} s, and Snakemake's {first[1]:.0f} s."
+            f"The first run took {first[0]:.0f} s."
         )
+        note += f" Snakemake's took {first[1]:.0f} s." * with_peer
         work = f"an unchanged pipeline over {items:,} files, submitted again"
-        print_row(work, "s", ours, {"Snakemake": theirs}, note=note)
+        print_row(work, "s", ours, {"Snakemake": theirs} if with_peer else {}, note=note)
     finally:
         run("depalma.ctl", "dev", "--stop", "--dir", "lab")
 
@@ -105,9 +108,9 @@ def main() -> None:
     parser.add_argument("--files", default="900,9000", help="the sizes; a job can join the results of 10,000 tasks")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
-    for items in map(int, options.files.split(",")):
+    for place, items in enumerate(map(int, options.files.split(","))):
         with tempfile.TemporaryDirectory(prefix="depalma-reuse-") as directory:
-            measure(Path(directory), items, options.rounds)
+            measure(Path(directory), items, options.rounds, with_peer=not place)
 
 
 if __name__ == "__main__":
