@@ -7,6 +7,7 @@ import pytest
 
 from tests.system.one_master import small_cluster  # noqa: F401
 from tests.system.test_example_training import PYTHON, ROOT
+from tests.system.test_hub_models import CERTIFICATES
 
 
 @pytest.mark.skipif(not PYTHON, reason="needs PyTorch and transformers: set DEPALMA_TEST_TORCH_PYTHON")
@@ -18,9 +19,8 @@ def test_the_embedding_pipeline_computes_nothing_twice(ctl, client, tmp_path):
     def run():
         """Returns how many tasks of each step have run, and the answers."""
         ctl("data", "add", "corpus", str(texts))
-        submitted = ctl(
-            "-o", "json", "submit", "--project", ".", "--python", PYTHON, "-f", "pipeline.yaml", cwd=project
-        )
+        words = ("submit", "--project", ".", "--python", PYTHON, "-f", "pipeline.yaml")
+        submitted = ctl("-o", "json", *words, cwd=project, env=CERTIFICATES)
         jobs = [client.job(job["id"]).wait(300).view() for job in json.loads(submitted.stdout)["jobs"]]
         assert [job.state for job in jobs] == ["succeeded"] * 3
         ctl("result", "last", "--force", "--output", "answers")
