@@ -154,6 +154,14 @@ def test_a_dry_run_of_a_map_says_which_files_are_new(ctl, tmp_path):
     assert "2 tasks are reused" in ctl(*words, "--dry-run", "wc {}", ":::", "a", "b").stdout
     assert "2 tasks are not reused ('c', 'd')" in ctl(*words, "--dry-run", "wc {}", ":::", *"abcd").stdout
 
+    for name in "ae":
+        (tmp_path / "set").mkdir(exist_ok=True)
+        (tmp_path / "set" / name).write_text(name)
+        ctl("data", "add", "letters", "set")
+        said = ctl("map", "--reuse", "--each-file", "data:letters/*", "--dry-run", "cat {}").stdout
+        ctl("map", "--reuse", "--each-file", "data:letters/*", "--wait", "cat {}")
+    assert "1 task is not reused ('e')" in said
+
 
 @pytest.mark.long
 def test_a_file_of_stdout_is_reused_as_an_output(ctl, witness, tmp_path):

@@ -228,7 +228,8 @@ def map_command(ctx: click.Context, /, words: tuple[str, ...], **options: Any) -
     if not (tasks.numbers or options["each_file"]):
         session.narrate(f"nothing is left to run by {options['log']}")
     elif options["dry_run"] and options["reuse"]:
-        spec |= {"arguments": payload_of(session, _arguments(tasks)), "count": len(tasks.numbers)}
+        if tasks.numbers:
+            spec |= {"arguments": payload_of(session, _arguments(tasks)), "count": len(tasks.numbers)}
         show_trial(session, session.run(submissions.trial(spec)))
     elif options["dry_run"]:
         _print_commands(session, tasks)
@@ -275,9 +276,11 @@ def _check_no_arguments(options: Options, *, has_arguments: bool) -> None:
     """Refuses beside `--each-file` other arguments, and the options that need them at once. Errors: UsageError."""
     if has_arguments or any(options[name] for name in ("csv", "files", "colsep", "header", "null", "link")):
         raise click.UsageError("with --each-file the files are the arguments, so give no others, and no --input {}")
-    if any(options[name] for name in ("dry_run", "log", "halt", "is_open")):
+    prints_commands = options["dry_run"] and not options["reuse"]
+    if prints_commands or any(options[name] for name in ("log", "halt", "is_open")):
         raise click.UsageError(
-            "--each-file finds its files later, so it cannot go with --dry-run, --joblog, --halt or --open"
+            "--each-file finds its files later, so it cannot go with --joblog, --halt, --open, "
+            "or --dry-run without --reuse"
         )
 
 
