@@ -14,7 +14,8 @@ from depalma.client.api_call import ApiCall
 from depalma.client.background import start_thread
 from depalma.errors import DepalmaError, NoLeader
 from depalma.model import HostView, JobView, MasterView, TaskCounts, TaskView
-from depalma.model.progress import PROGRESS, percent_done
+from depalma.model.amounts import percent_done
+from depalma.model.progress import PROGRESS
 
 if TYPE_CHECKING:
     from depalma.client.http.connections import ConnectionPool

@@ -20,3 +20,8 @@ def size_text(size_bytes: float, *, short: bool = False) -> str:
 def counted(number: float, noun: str) -> str:
     """Returns a text such as `1 CPU`, `0.5 CPUs` or `3 tasks`."""
     return f"{number:.10g} {noun}" if number == 1 else f"{number:.10g} {noun}s"
+
+
+def percent_done(fraction: float) -> int:
+    """Returns a fraction of work in percent, rounded down, since 100 says that the work is done."""
+    return int(round(fraction * 100, 6))

@@ -100,11 +100,6 @@ class AttemptCurves(Struct, array_like=True, gc=False):
         self.positions[name] = [(reading.step, reading.progress) for reading in readings]
 
 
-def percent_done(fraction: float) -> int:
-    """Returns a fraction of work in percent, rounded down, since 100 says that the work is done."""
-    return int(round(fraction * 100, 6))
-
-
 class Progress(Struct, frozen=True):
     """How far a task or a job is, by what its tasks have reported."""
 
