@@ -66,7 +66,8 @@ def test_job_and_host_fields_of_the_contract(value: Callable[..., Any], a_job: s
     job = value("show", a_job)
     wanted = "id name user state priority tags group submitted_at started_at finished_at code_index tasks exit_code"
     assert set(wanted.split()) <= set(job)
-    assert set(job["tasks"]) == {"total", "queued", "running", "succeeded", "failed", "cancelled", "lost", "pruned"}
+    wanted = "total queued running succeeded failed cancelled lost pruned reused"
+    assert set(job["tasks"]) == set(wanted.split())
     task = value("show", f"{a_job}.1")
     wanted = "id job index state attempt host exit_code signal started_at finished_at code_index code_digest attempts"
     assert set(wanted.split()) <= set(task)

@@ -97,7 +97,7 @@ def test_train_go_on_sweep_and_clean_up(terminal, work):
     advice = terminal.run("du", code=2)
     assert re.search(r"^ann .*\d Ki?B", terminal.run(found("`(.*?)` shows what takes disk", advice)), re.MULTILINE)
     terminal.start(f"{found(r'`([a-z]+) JOB` frees', advice)} {sweep}")
-    terminal.see("to free")
+    terminal.see("Delete them for good?")
     terminal.press("y", "Enter")
     assert "removed the files" in terminal.finish()
 
