@@ -1,6 +1,6 @@
 """Views of the whole cluster, its hosts, its code and its past. [pure]
 
-Their field names are a promise (docs/api-views.md). Times are seconds since the epoch.
+Their field names are a promise (docs/reference/http-types.md). Times are seconds since the epoch.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Views of jobs whose size does not depend on the number of jobs or tasks. [pure]
 
-Their field names are a promise (docs/api-views.md). Times are seconds since the epoch.
+Their field names are a promise (docs/reference/http-types.md). Times are seconds since the epoch.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Views: what the HTTP interface returns and `-o json` prints. [pure]
 
-Their field names are a promise (docs/api.md). Times are seconds since the epoch.
+Their field names are a promise (docs/reference/http-types.md). Times are seconds since the epoch.
 """
 
 from __future__ import annotations
@@ -200,7 +200,10 @@ class TaskView(Struct, frozen=True, kw_only=True):
     error: str = ""
     reason: str = ""
     attempts: tuple[AttemptView, ...] = ()
-    error_code: str = ""  #: which limit ended it, and the like; see docs/api.md
+    #: what ended it, if not its own code: `memory_limit`, `cpu_time_limit`, `process_limit`, `output_limit`,
+    #: `scratch_limit`, `time_limit`, `gpu_memory_limit`, `gpu_idle`, `bad_inputs`, `bad_outputs`, `unreachable` (a
+    #: member of its gang) or `host_mismatch` (another Python)
+    error_code: str = ""
     outputs: Payload | None = None  #: the archive of its output files: GET /v1/blobs/DIGEST
     gpus: tuple[int, ...] = ()  #: those that it has while it is on a host
     gpu_share: float = 0.0  #: its part of that GPU, which others may share; 0 = it has them to itself

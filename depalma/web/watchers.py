@@ -276,7 +276,16 @@ async def _token(socket: web.WebSocketResponse) -> str:
 
 
 async def watch(api: Api, request: web.Request) -> web.StreamResponse:
-    """Serves a WebSocket of watched views: authenticates it by its first message, and says why it is closed."""
+    """Serves a WebSocket that keeps up to 200 GET routes up to date, with the permissions that they have when fetched.
+
+    Send `{"token": "…"}` first, then `{"watch": "/v1/jobs/42"}` or `{"unwatch": …}`. Each frame is a JSON array of
+    messages. Their `type` is `status` (every second), `value`, `patch` or `problem`. A patch is a list of operations:
+    `[keys, value]` sets the place to which `keys` leads, `[keys]` deletes it, and `[keys, start, count, items]`
+    replaces items of an array. Ignore patches for which you have no value.
+
+    A view is sent four times a second at most, and under load down to every 10 s. When the socket closes or is silent,
+    connect to another of the `masters` in the status. A `problem` without a path closes it, with 4000 + the status.
+    """
     socket = web.WebSocketResponse(max_msg_size=_MAX_MESSAGE_BYTES, heartbeat=60.0, timeout=0.5)
     if not socket.can_prepare(request):
         raise Problem("bad_field", f"{PATH} is a WebSocket; fetch a view's own path to read it once")

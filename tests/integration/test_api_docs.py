@@ -10,13 +10,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
-import msgspec
 import pytest
 
 from depalma import LocalCluster
-from depalma.web.app import ROUTES
 from tests.system.calm import STEADY
 
 PAGE = Path(__file__).parents[2] / "docs" / "api.md"
@@ -69,16 +66,6 @@ class Shell:
         self._process.communicate(timeout=10)
 
 
-def shape(value: Any) -> Any:
-    """Returns the value with its facts left out: names of fields, and types of the rest."""
-    if isinstance(value, dict):
-        return {key: shape(each) for key, each in value.items() if key not in ("detail", "load")}
-    if isinstance(value, list):
-        return [shape(value[0])] if value else []
-    # Numbers and texts may be missing in one run and there in another.
-    return "value"
-
-
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_session_runs_and_looks_as_shown(tmp_path: Path) -> None:
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
@@ -88,29 +75,4 @@ def test_the_session_runs_and_looks_as_shown(tmp_path: Path) -> None:
             shell.run(RETRYING_CURL)
             for command, shown in commands():
                 given = shell.run(f"M={cluster.masters[0]}" if command.startswith("M=") else command)
-                check(command, shown.splitlines(), given.splitlines())
-
-
-def check(command: str, shown: list[str], given: list[str]) -> None:
-    assert len(given) == len(shown), (command, given)
-    for one, other in zip(given, shown, strict=True):
-        if not other.startswith("{") or "head -c" in command:
-            continue
-        decoded = msgspec.json.decode(one)
-        if "# 4" not in command:
-            assert "title" not in decoded, (command, given)
-        if not other.endswith("…"):
-            assert shape(decoded) == shape(msgspec.json.decode(other)), command
-
-
-def test_the_page_shows_each_route() -> None:
-    text = PAGE.read_text() + PAGE.with_name("api-views.md").read_text()
-    missing = []
-    for route in ROUTES:
-        if route.path.startswith("/internal") or route.method == "HEAD":
-            continue
-        words = re.escape(re.sub(r"\{\w+\}", "*", route.path)).replace(r"\*", r"[^\s/`?]+")
-        if not re.search(words + r"(?![\w/])", text):
-            missing.append(f"{route.method} {route.path}")
-    # Shown with the beginning of the path left out.
-    assert [route for route in missing if not route.endswith(("/explain", "/logs", "/result"))] == []
+                assert re.fullmatch(".*".join(map(re.escape, shown.split("…"))), given), (command, given)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import wraps
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -54,6 +55,7 @@ def as_forgotten(api: Api, problem: Problem) -> Problem:
 def or_archived(live: Handler, archived: Callable[[Api, web.Request, Job], Awaitable[web.StreamResponse]]) -> Handler:
     """Returns a handler that calls `archived` with the archive's copy if `live` finds that the job is forgotten."""
 
+    @wraps(live)
     async def handler(api: Api, request: web.Request) -> web.StreamResponse:
         try:
             return await live(api, request)

@@ -18,7 +18,10 @@ MAX_PAGE = 10_000
 
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns a page of the audit log, oldest entries first unless `order` is `newest`."""
+    """Returns a page of the audit log, oldest entries first unless `order` is `newest`.
+
+    `action` is a part of its name. Pass the answer's `next` as `after` until it is null.
+    """
     until = query_moment(request, "until")
     query = AuditQuery(
         newest_first=query_choice(request, "order", ("oldest", "newest")) == "newest",

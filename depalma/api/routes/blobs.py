@@ -30,7 +30,7 @@ _ADMISSION = BodyDecoder(AdmissionRequest)
 
 
 async def put(api: Api, request: web.Request) -> web.StreamResponse:
-    """Stores a blob on a majority of masters."""
+    """Stores a blob under the SHA-256 of its bytes, and answers when a majority of masters has it on disk."""
     digest = digest_in(request)
     blobs, body = api.services.blobs, _chunks(api, request)
     if is_restricted(api.caller):

@@ -38,7 +38,11 @@ _COMMANDS: dict[str, Callable[[str, tuple[int, ...], float, str], AnyLogCommand]
 
 
 async def bulk(api: Api, request: web.Request) -> web.StreamResponse:
-    """Acts on all jobs of a search that the caller may control."""
+    """Acts on all jobs of a search that the caller may control.
+
+    Give the `newest` of the search that you have looked at, so that later jobs are left alone. The work is done in
+    parts. After a 503, repeat the request with the same key; no part is done twice.
+    """
     query_flag(request, "dry_run")  # A mistake in it is named before the search is made.
     wanted: BulkAction = await api.parsed(request, _BULK)
     if wrong := wanted.search.keys() - FIELDS:

@@ -47,6 +47,11 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
     """Begins or resumes the upload of a chunked blob, and replies with the chunks that are still missing.
 
     The body is the manifest, which lists the blob's chunks. The blob's size is counted towards the caller's quota.
+
+    `base` names an earlier version. A manifest is `DPM1`, and for each chunk its BLAKE3 hash (32 bytes) and size (4
+    bytes, little-endian, at most 4 MiB). The digest is the first 52 hexadecimal digits of the manifest's BLAKE3 hash,
+    followed by `b3b3b3b3b3b3`. Repeat a request whose answer is `pending`, and begin again here after
+    `upload_interrupted`.
     """
     digest, blobs = chunked_digest_in(request), api.services.blobs
     data = bytes(await api.bodies.receive(whole_body, request, MAX_MANIFEST_BYTES))
@@ -64,7 +69,7 @@ async def put_manifest(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def put_chunks(api: Api, request: web.Request) -> web.StreamResponse:
-    """Stores chunks of an upload."""
+    """Stores the chunks with these `numbers`, such as `0,1,5`, one after the other: at most 500, and 4 MiB."""
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
     data = await api.bodies.receive(whole_body, request, BATCH_BYTES)
     await api.services.blobs.uploads.write(digest, await _admitted_user(api, digest), numbers, data)
@@ -115,7 +120,12 @@ async def holder_to_write(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def holder_to_read(api: Api, request: web.Request) -> web.StreamResponse:
-    """Replies with a host or a follower from which the client can read a blob directly, so as to spare the leader."""
+    """Replies with a host or a follower from which the client can read a blob directly, so as to spare the leader.
+
+    The holder serves the path of the chunks at its `url`. If the answer has a `certificate`, trust only that, send the
+    `ticket` as the bearer token, and ask again within 20 s. Without a `url`, use the masters. `avoid` lists the names
+    of holders that have failed.
+    """
     digest, blobs, avoided = chunked_digest_in(request), api.services.blobs, _avoided(request)
 
     async def respond() -> web.StreamResponse:
@@ -146,7 +156,7 @@ async def get_manifest(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def get_chunks(api: Api, request: web.Request) -> web.StreamResponse:
-    """Sends the chunks with the requested numbers, concatenated."""
+    """Sends the chunks with the requested `numbers`, concatenated. The caller verifies their hashes."""
     digest, numbers = chunked_digest_in(request), parse_numbers(request.query.get("numbers", ""))
     return await _send(api, request, digest, lambda holder: holder.read(digest, numbers))
 

@@ -163,7 +163,7 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows an entry of the code log. With `until`, waits until every live host has applied it or failed at it."""
+    """Shows an entry of the code log. With `until=acknowledged`, waits until all live hosts have it or have failed."""
     index = integer(request.match_info["index"], "code index", least=1)
     _entry(api, index)
     if query_choice(request, "until", ("acknowledged",)):

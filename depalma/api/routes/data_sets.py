@@ -90,7 +90,10 @@ async def _add(api: Api, request: web.Request, wanted: DataSetToAdd) -> Applied:
 
 
 async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
-    """Adds the files of a job or a task as a data set, or as its next version."""
+    """Adds the files of a job or a task as a data set, or as its next version.
+
+    Repeat the request while the answer is `pending`.
+    """
     wanted: JobToAdd = await api.parsed(request, _ADD_JOB)
     name = request.match_info["name"]
     await _check_can_add(api, name)

@@ -60,7 +60,11 @@ _ATTACH = BodyDecoder(TerminalToAttach)
 
 
 async def start(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records an exec session in a running task, and returns the key with which the client connects to it."""
+    """Records an exec session in a running task, and returns the key with which the client connects to it.
+
+    The answer's `path` is a WebSocket that ends with its connection, and its `stream` one that can be resumed. An
+    `Idempotency-Key` must consist of letters and digits here.
+    """
     job = find_job(api, request.match_info["job"])
     wanted = _checked(await api.parsed(request, _EXEC))
     key = _key(request)
@@ -81,7 +85,12 @@ async def start(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records a tunnel to the ports of a task, and returns the key with which the client connects its stream."""
+    """Records a tunnel to the ports of a task, and returns the key with which the client connects its stream.
+
+    Each message is a kind (1 byte), a number that you choose for the connection (8 bytes), and a body. The kinds are 0
+    open (the port's name), 1 accepted, 2 data, 3 credit (4 bytes; each side starts with 64 KiB), 4 end of data, and 5
+    close (an error, or nothing).
+    """
     job = find_job(api, request.match_info["job"])
     wanted = await api.parsed(request, _TUNNEL)
     key = _key(request)
@@ -92,7 +101,11 @@ async def tunnel(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def attach(api: Api, request: web.Request) -> web.StreamResponse:
-    """Records a session on the terminal of a task, and returns the key with which the client connects its stream."""
+    """Records a session on the terminal of a task, and returns the key with which the client connects its stream.
+
+    The input of the byte 0xff and `detach` detaches. The exit code is 0 if the command has ended, 3 if you have
+    detached, and 4 if somebody else has attached.
+    """
     job = find_job(api, request.match_info["job"])
     wanted = await api.parsed(request, _ATTACH)
     _check_size(wanted)
@@ -158,9 +171,12 @@ def _checked(wanted: ExecToStart) -> ExecToStart:
 
 
 async def connect(api: Api, request: web.Request) -> web.StreamResponse:
-    """Serves the WebSocket of an exec session that was granted before, and relays between the user and the process.
+    """Serves the WebSocket of an exec session, and relays between the user and the process.
 
-    The key in the path works only once.
+    The key in the path works once, within 15 seconds. Each message is a msgpack array. The user sends
+    `["data", 0, BYTES]` (at most 32 KiB), `["end"]`, `["signal", "INT"]` and `["size", ROWS, COLUMNS]`. The task sends
+    `["data", 1, BYTES]`, with 2 for stderr, and at last `["over", EXIT_CODE, ERROR]`. Both confirm data with
+    `["credit", N]`, and at most 256 KiB may be unconfirmed. When the connection ends, the command is killed.
     """
     # Checked before the key is used up, so that a request without an upgrade does not cost the session.
     websocket = web.WebSocketResponse(

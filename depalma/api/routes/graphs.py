@@ -45,7 +45,7 @@ _GRAPH, _JOB = GraphDecoder(GraphToSubmit), BodyDecoder(JobSpec)
 
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
-    """Creates all jobs of a graph, or none."""
+    """Creates all jobs of a graph, or none. In their `after`, job -1 is the first of the graph, -2 the second."""
     request_id = idempotency_key(request)
     # A client that times out sends the graph again. The retry waits for the first request and takes its outcome, so a
     # large graph is not checked and replicated twice.

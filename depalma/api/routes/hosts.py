@@ -152,6 +152,7 @@ def _outliving(api: Api, host: Host) -> int:
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the hosts, each with its state and load."""
     return api.reply(request, HostList([view_of(api, host) for host in api.state.hosts.values()]))
 
 
@@ -165,7 +166,7 @@ def find_host(api: Api, name: str) -> Host:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a host; with `until`, waits until it is drained."""
+    """Shows a host. With `until=drained`, waits for that first, for up to `wait`."""
     name = request.match_info["host"]
     find_host(api, name)
     if query_choice(request, "until", ("drained",)):
@@ -203,6 +204,7 @@ async def groups(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def group(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a group, with its hosts and free slots."""
     name, by_group = request.match_info["group"], _hosts_by_group(api)
     if name not in by_group:
         names = ", ".join(list(by_group)[:20]) or "none"
@@ -211,7 +213,7 @@ async def group(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def load(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows the measured load of every host or of one; with `history`, also that of the last minutes."""
+    """Shows the measured load of every host or of one; with `history=5m`, also that of up to the last hour."""
     name, last = request.query.get("host"), request.query.get("history")
     last_s = None if last is None else duration_s(last, "history", most_s=HISTORY_S)
     hosts = list(api.state.hosts.values()) if name is None else [find_host(api, name)]
@@ -284,7 +286,7 @@ async def reset_owner(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def remove(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes a host. Without `force`, refuses a host with the last copy of some data, or with held checkpoints."""
+    """Removes a host. Without `force=1`, refuses one with tasks, the last copy of data, or held checkpoints."""
     name, by = request.match_info["host"], request.query.get("by", "")
     force = query_flag(request, "force")
     command = RemoveHost(idempotency_key(request), name, force, now(), by)
@@ -453,7 +455,10 @@ async def add_to_group(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def remove_group(api: Api, request: web.Request) -> web.StreamResponse:
-    """Removes hosts from a group, or the whole group."""
+    """Removes the `hosts` (with commas) from a group, or the whole group.
+
+    Without `force=1`, refuses to leave a group empty that queued jobs name.
+    """
     name, listed = request.match_info["group"], request.query.get("hosts")
     hosts = tuple(listed.split(",")) if listed is not None else ()
     applied = await api.execute(RemoveGroup(idempotency_key(request), name, hosts, query_flag(request, "force"), now()))

@@ -112,12 +112,14 @@ async def release(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def suspend(api: Api, request: web.Request) -> web.StreamResponse:
+    """Suspends jobs: the processes of their tasks stand still until the jobs are resumed."""
     wanted: JobsToSuspend = checked(await api.parsed(request, _SUSPEND))
     command = SuspendJobs(idempotency_key(request), wanted.jobs, now(), wanted.by, wanted.reason)
     return await _done(api, request, "suspend", command)
 
 
 async def resume(api: Api, request: web.Request) -> web.StreamResponse:
+    """Resumes suspended jobs."""
     wanted = checked(await api.parsed(request, _CONTROL))
     return await _done(api, request, "resume", ResumeJobs(idempotency_key(request), wanted.jobs, now(), wanted.by))
 
@@ -126,6 +128,8 @@ async def retry(api: Api, request: web.Request) -> web.StreamResponse:
     """Queues the failed tasks of jobs again, with any changes.
 
     A job that is still being cancelled is awaited briefly.
+
+    A cancelled job is refused (`job_cancelled`) unless `cancelled` is true.
     """
     wanted: JobsToRetry = checked(await api.parsed(request, _RETRY))
     _check_keeping(api, wanted)

@@ -38,7 +38,12 @@ _SHORT_PATTERN = 200
 
 
 async def jobs(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists jobs, newest first."""
+    """Lists jobs, newest first: unfinished ones and those that ended within the hour, or with `all=1` all.
+
+    `state` takes several states with commas, and `name` the wildcards `*`, `?` and `[…]`. `since` keeps the jobs that
+    ended then or later or are unfinished, and `until` those submitted before. Pass the answer's `next` as `before`
+    until it is null; a page may be empty without being the last.
+    """
     limit = query_integer(request, "limit", 100, least=1, most=MAX_PAGE)
     before = query_integer(request, "before", MAX_INTEGER)
     since, until = query_moment(request, "since"), query_moment(request, "until")
@@ -62,7 +67,10 @@ async def jobs(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def accounting(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns what jobs used, newest first: those that ended in a period, and on request unfinished ones too."""
+    """Returns what jobs used, newest first: those that ended between `since` and `until`.
+
+    `unfinished=1` adds unfinished ones. Filters and pages are those of `GET /v1/jobs`.
+    """
     limit = query_integer(request, "limit", MAX_ROWS, least=1, most=MAX_ROWS)
     before = query_integer(request, "before", MAX_INTEGER)
     since, until = query_moment(request, "since"), query_moment(request, "until")

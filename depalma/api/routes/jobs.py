@@ -100,6 +100,7 @@ async def _id_in_path(api: Api, request: web.Request) -> int:
 
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Submits a job. Its `kind` is `command`, with `argv` or `line`, or `function`."""
     return await submit_spec(api, request, await api.parsed(request, _SPEC))
 
 
@@ -134,7 +135,12 @@ async def create(api: Api, spec: JobSpec, request_id: str, session: str) -> tupl
 
 
 async def directory_for(api: Api, request: web.Request) -> web.StreamResponse:
-    """Asks the hosts that could run a job whether they share its `submit_directory`. Nothing is submitted."""
+    """Asks the hosts that could run a job whether they share its `submit_directory`. Nothing is submitted.
+
+    If the answer has `is_shared`, add its `hosts` to the `submit_directory`, and submit the job with that path as
+    `cwd`. Otherwise leave both out. A command needs no such request: submit it with the `submit_directory` and no
+    `cwd`.
+    """
     spec = permitted_spec(await api.parsed(request, _SPEC), api.caller, request)
     check_spec(spec)
     if spec.submit_directory is None or not spec.submit_directory.path.startswith("/"):
@@ -200,7 +206,7 @@ async def try_spec(
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a job; with `until`, waits until it has started or ended."""
+    """Shows a job. With `until=started` or `until=final`, waits for that first, for up to `wait`."""
     job_id = find_job(api, request.match_info["job"]).id
     until = query_choice(request, "until", ("final", "started"))
     if until:
@@ -231,7 +237,7 @@ async def show_archived(api: Api, request: web.Request, job: Job) -> web.StreamR
 
 
 async def add_tasks(api: Api, request: web.Request) -> web.StreamResponse:
-    """Adds tasks to an open job."""
+    """Adds tasks to an open job. Their `arguments` are packed as by `depalma.items.pack`."""
     job_id = await _id_in_path(api, request)
     added: TasksToAdd = await api.parsed(request, _ADD)
     first, version = await add_to(api, job_id, added, idempotency_key(request))

@@ -46,7 +46,13 @@ async def folders(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def read(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns a piece of the list of the files that an ended attempt has left on its host, or of their bytes."""
+    """Returns a piece of the list of the files that an ended attempt has left on its host, or of their bytes.
+
+    `part=index` is a JSON list of files with `path` and `link` (both percent-encoded), `size_bytes`, `executable`,
+    `mode`, `modified_ns`, `same_file` (the path of an earlier hard link), `is_directory` and `problem`; empty values
+    are left out. `part=bytes` has their bytes, one file after the other. Ask with `offset` until the answer has
+    `Depalma-Ended: true`.
+    """
     job, index = find_task(api, request.match_info["task"])
     task = task_view(api.state, job, index)
     stream = LEFT_INDEX if query_choice(request, "part", ("index", "bytes"), "index") == "index" else LEFT_BYTES
@@ -58,7 +64,11 @@ async def read(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def read_live(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the list of the files that a running attempt has written, or a piece of one file."""
+    """Returns the list of the files that a running attempt has written, or with `path` a piece of one file.
+
+    The list and the pieces are those of `left-files`. The headers `Depalma-Size` and `Depalma-Modified-Ns` show whether
+    the file has changed between two pieces.
+    """
     job, index = find_task(api, request.match_info["task"])
     task = task_view(api.state, job, index)
     number, offset = query_integer(request, "attempt", task.attempt), query_integer(request, "offset", 0)

@@ -47,7 +47,12 @@ class OutputPiece(NamedTuple):
 
 
 async def logs(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns output of an attempt from an offset on."""
+    """Returns output of an attempt (by default the last) from `offset` on. With `wait`, waits for more.
+
+    `stream` is `stdout`, `stderr` or `both`. Go on at the header `Depalma-Next-Offset` until `Depalma-Ended` is `true`.
+    `Depalma-Attempt` says whose output it is, and `Depalma-Note` always means a gap. If the output comes from the
+    masters, who keep the last 64 KiB of each stream, `Depalma-Kept` is the offset of its first byte.
+    """
     job, index = find_task(api, request.match_info["task"])
     stream = query_choice(request, "stream", STREAMS, "stdout")
     number = query_integer(request, "attempt", 0)

@@ -17,6 +17,7 @@ from depalma.model.views import BackupView
 
 
 async def metrics(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the metrics of this master, in the text format of Prometheus."""
     services = api.services
     rates = services.rates
     replica, state = services.replica, api.state

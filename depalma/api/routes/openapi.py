@@ -91,6 +91,7 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
 
 
 async def openapi(api: Api, request: web.Request) -> web.StreamResponse:
+    """Returns the OpenAPI 3.1 document of these routes."""
     return api.reply(request, document(api.routes))
 
 

@@ -336,7 +336,13 @@ def _size_bytes(result: TaskResult) -> int:
 
 
 async def stream(api: Api, request: web.Request) -> web.StreamResponse:
-    """Streams results as frames until the client disconnects, or, without `follow`, until it has all."""
+    """Streams results as frames until the client disconnects, or, without `follow`, until it has all.
+
+    A frame is a length (4 bytes, little-endian) and so many bytes of msgpack, a `ResultBatch`; length 0 is a
+    keep-alive. A job's `cursor` counts its results in order of completion. After a broken stream, go on at the leader
+    with the last cursors, and you get each result once. Jobs that are submitted with the stream's `session` in the
+    header `Depalma-Session` join it; those of a graph do so if the answer has `Depalma-Streamed`.
+    """
     wanted: ResultsRequest = await api.parsed(request, _REQUEST)
     if len(wanted.session) > MAX_KEY_CHARACTERS or not wanted.session.isprintable():
         raise bad_field("session", wanted.session, f"up to {MAX_KEY_CHARACTERS} printable characters")

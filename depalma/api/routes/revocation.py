@@ -26,7 +26,10 @@ _LATELY_S = 7 * 86_400.0
 
 
 async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
-    """Revokes a host, and replaces the agents' common token unless it is certain that the host never had it."""
+    """Revokes a host, and replaces the agents' common token unless it is certain that the host never had it.
+
+    With `force=1`, it may be a host that was removed before.
+    """
     name, state = request.match_info["host"], api.state
     host, force = state.hosts.get(name), query_flag(request, "force")
     is_known = host is not None or name in state.removed or name in state.revocations.hosts

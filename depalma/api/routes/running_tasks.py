@@ -36,7 +36,7 @@ _REQUEUE, _SIGNAL = BodyDecoder(TasksToRequeue), BodyDecoder(SignalToSend)
 
 
 async def requeue(api: Api, request: web.Request) -> web.StreamResponse:
-    """Ends running tasks and queues them again."""
+    """Ends running tasks and queues them again, at no cost in retries."""
     wanted: TasksToRequeue = await api.parsed(request, _REQUEUE)
     job = _job_with(api, request, wanted.tasks or ())
     applied = await api.execute(RequeueTasks(idempotency_key(request), job.id, wanted.tasks, now(), wanted.by))

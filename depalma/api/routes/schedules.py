@@ -86,6 +86,7 @@ async def listing(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a schedule, with its next time and its last job."""
     return api.reply(request, _view(api, request, _find(api, request.match_info["schedule"])))
 
 

@@ -65,11 +65,13 @@ async def change(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def set_limit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Limits how many tasks of a `tag`, a `user` or a `group` run at once."""
     wanted: LimitToSet = await api.parsed(request, _LIMIT)
     return await _limit(api, request, wanted.limit)
 
 
 async def remove_limit(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes the limit of a tag, a user or a group."""
     return await _limit(api, request, None)
 
 
@@ -90,6 +92,7 @@ async def set_quota(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def remove_quota(api: Api, request: web.Request) -> web.StreamResponse:
+    """Removes the quota of a tag, a user or a group."""
     return await _quota(api, request, None, None)
 
 

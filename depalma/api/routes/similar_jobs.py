@@ -102,7 +102,10 @@ _NOT_COPIED = {option.field: option.default for option in OPTIONS.values() if no
 
 
 async def submit(api: Api, request: web.Request) -> web.StreamResponse:
-    """Creates a job like another one."""
+    """Submits a copy of a job, with `changes` of any of its fields.
+
+    `env` is merged with the job's. `after`, `hold` and `start_at` are not copied.
+    """
     copy = await _copy(api, request)
     spec, edited = copy.spec, await _edited_script(api, copy)
     if (answer := await previewed(api, request, partial(_preview, api, request, copy), "submit")) is not None:

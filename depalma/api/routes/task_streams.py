@@ -38,7 +38,16 @@ TICKETS: web.AppKey[dict[str, Ticket]] = web.AppKey("tickets")
 
 
 async def connect_user(api: Api, request: web.Request) -> web.StreamResponse:
-    """Serves a user's end of a stream: checks the permission, has the agent connect too, and relays between the two."""
+    """Serves a user's end of a stream: checks the permission, has the agent connect too, and relays between the two.
+
+    After a cut, connect to the same path on the leader: 503 means ask again, and 404 that the stream has ended. The
+    host waits for `patience_s` (60, at most 3,600); with `direct=1` only for 8 s after a connection that was closed.
+
+    Each frame begins with its kind (1 byte) and the bytes of messages sent and received so far (8 bytes each,
+    big-endian). Kind 0 begins a connection, first from the host; then send again what it has not received. Kind 1
+    carries a message; those of an exec session may have 256 KiB here, and 2 MiB may be unconfirmed. Send kind 2, an
+    acknowledgement, every 2 s. Kind 3 ends the stream with a reason, and is answered by the same kind.
+    """
     patience_s = query_integer(request, "patience_s", COMMAND_PATIENCE_S, least=1, most=MAX_PATIENCE_S)
     is_direct = query_flag(request, "direct")
     await api.services.barrier()  # a leader that was deposed may not know of a revocation

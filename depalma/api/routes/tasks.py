@@ -52,7 +52,7 @@ def _index(job: Job, text: str) -> int:
 
 
 async def of_job(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists tasks of a job, by index."""
+    """Lists the tasks of a job by index, those `after` an index, or those in a `state` (several with commas)."""
     return await of_archived(api, request, find_job(api, request.match_info["job"]))
 
 
@@ -97,7 +97,7 @@ def _with_outage(api: Api, job: Job, view: TaskView) -> TaskView:
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows a task; with `until`, waits until it has ended."""
+    """Shows a task with its attempts. With `until=final`, waits for its end first, for up to `wait`."""
     job, index = find_task(api, request.match_info["task"])
     if query_choice(request, "until", ("final",)):
 
@@ -138,7 +138,11 @@ async def why_archived(api: Api, request: web.Request, job: Job) -> web.StreamRe
 
 
 async def result(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the bytes of a task's result. If it was only on a host and is lost, the task is run again."""
+    """Returns the bytes of a task's result. If it was only on a host and is lost, the task is run again.
+
+    The result of a function is a pickle, so load it only if you trust the code that ran. The header `Depalma-State` has
+    the task's state.
+    """
     job, index = find_task(api, request.match_info["task"])
     done = job.outcome(index)
     if done is None:

@@ -178,7 +178,7 @@ def _preview_of_removal(api: Api, user: User) -> Preview:
 
 
 async def revoke(api: Api, request: web.Request) -> web.StreamResponse:
-    """Revokes one token of a user, or all."""
+    """Revokes the token of a user that has this `id`, or all of them."""
     name, token_id = request.match_info["user"], request.query.get("id")
     if not _is_in_charge(api, name):
         raise refusal("you may revoke only your own tokens; ask an administrator")

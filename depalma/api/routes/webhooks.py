@@ -80,10 +80,12 @@ def _check_kinds(kinds: Sequence[str] | None) -> None:
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the webhooks."""
     return api.reply(request, WebhookList([_view(api, each) for each in api.state.webhooks.by_name.values()]))
 
 
 async def show(api: Api, request: web.Request) -> web.StreamResponse:
+    """Shows a webhook, and how far its deliveries have got."""
     return api.reply(request, _view(api, _find(api, request.match_info["webhook"])))
 
 

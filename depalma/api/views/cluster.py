@@ -107,7 +107,10 @@ async def summary(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns a page of the hosts that match, and how many do."""
+    """Returns a page of the hosts that match, and how many do.
+
+    `sort` is `name`, `state`, `slots`, `running`, `cpu` or `memory`.
+    """
     query, page, load_of = request.query, page_of(request), api.services.sessions.load_of
     sorts: dict[str, Callable[[Host], Any]] = {
         "state": lambda host: host.shown_state,

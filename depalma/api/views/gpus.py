@@ -50,6 +50,7 @@ def _view(api: Api, status: GpuStatus) -> GpuView:
 
 
 async def listing(api: Api, request: web.Request) -> web.StreamResponse:
+    """Lists the GPUs, each with its state and the tasks that hold it."""
     page, state = page_of(request), query_choice(request, "state", get_args(GpuState))
     host, model = text_of(request.query, "host"), text_of(request.query, "model")[:MAX_NAME]
     found = await in_slices(_statuses(api, [find_host(api, host)] if host else list(api.state.hosts.values())))

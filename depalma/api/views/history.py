@@ -90,7 +90,11 @@ def _finest_step_s(at: float) -> int:
 
 
 async def bins(api: Api, request: web.Request) -> web.StreamResponse:
-    """Shows the counts of tasks and hosts over a period in bins of time, with the period's leaders and events."""
+    """Shows the counts of tasks and hosts over a period in bins of time, with the period's leaders and events.
+
+    The history is kept for a year or `archive_days`, and up to 256 MiB. Counts are by the second for 2 days, by 32 s
+    for 60 days, and then by 1,024 s, so older peaks are lower bounds.
+    """
     until = number_of(request.query, "until", now())
     since = number_of(request.query, "since", max(0.0, until - number_of(request.query, "last_s", 3600.0, "seconds")))
     most = query_integer(request, "bins", 300, least=2, most=4_000)
@@ -118,7 +122,10 @@ async def bins(api: Api, request: web.Request) -> web.StreamResponse:
 
 
 async def marks(api: Api, request: web.Request) -> web.StreamResponse:
-    """Lists what happened to hosts, masters and the code, newest first."""
+    """Lists what happened to hosts, masters and the code, newest first.
+
+    `kind` is a prefix, such as `host.lost` or `leader.`, and `without` leaves out one kind.
+    """
     query, limit, term_now = request.query, query_integer(request, "limit", 50, least=1, most=1_000), _term_now(api)
     since, until = number_of(query, "since", 0.0), number_of(query, "until", LAST_MOMENT)
     host, kind, without = text_of(query, "host"), text_of(query, "kind"), text_of(query, "without")

@@ -54,7 +54,7 @@ async def usage(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
 
 @with_job
 async def failures(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Shows the failed tasks of a job, grouped by their message."""
+    """Shows the 20 largest groups of a job's failed tasks, by their message. Ask again while `pending` is not 0."""
     cache = await request.app[CACHES].of_job(job)
     groups = []
     async with cache.grouping:

@@ -67,7 +67,13 @@ def search_of(api: Api, query: Mapping[str, str]) -> JobSearch:
 
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns a page of the jobs that match, and how many do."""
+    """Returns a page of the jobs that match, and how many do.
+
+    `q` keeps the jobs with all its words in their id, name, user, tags or command, and `host` those with tasks there
+    now. `since` and `until` limit the time of submission. `archive=1` adds the newest 200,000 archived jobs that fit
+    period, user and tag. `sort` is `id`, `name`, `user`, `state`, `priority`, `tasks`, `started`, `finished` or a
+    reported value; a minus before it reverses the order.
+    """
     wanted, states, page = search_of(api, request.query), states_of(request.query, STATES), page_of(request)
     sort = text_of(request.query, "sort", is_name=False) if "sort" in request.query else "-id"
     newest, caches, archive = api.state.next_job - 1, request.app[CACHES], api.services.archive

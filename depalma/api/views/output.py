@@ -32,7 +32,10 @@ def _reader(api: Api, request: web.Request) -> OutputReader:
 
 
 async def window(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the lines from `offset` on, those up to `before`, or the last ones."""
+    """Returns the lines from `offset` on, those up to `before`, or the last ones.
+
+    `stream` is `stdout`, `stderr` or `both`. A window has at most `limit` bytes and 2,000 lines.
+    """
     limit = query_integer(request, "limit", 32 * 1024, least=16, most=MAX_LOG_BYTES)
     offset, before = query_integer(request, "offset", -1), query_integer(request, "before", MAX_INTEGER)
     if offset >= 0 and "before" in request.query:
@@ -83,7 +86,10 @@ def _runs_within(runs: Iterable[int], skipped: int, size_bytes: int) -> Iterator
 
 
 async def search(api: Api, request: web.Request) -> web.StreamResponse:
-    """Returns the next lines of an attempt's output that contain a text, and the offset at which to search on."""
+    """Returns the next lines of an attempt's output that contain a text, and the offset at which to search on.
+
+    `q` is plain text. The case of ASCII letters is ignored unless `case=1`.
+    """
     case, limit = query_flag(request, "case"), query_integer(request, "limit", 100, least=1, most=1_000)
     offset, reader = query_integer(request, "offset", 0), _reader(api, request)
     text = text_of(request.query, "q", is_name=False)

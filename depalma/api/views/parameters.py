@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import wraps
 
 from aiohttp import web
 
@@ -66,6 +67,7 @@ def sort_of(query: Mapping[str, str], allowed: Collection[str], default: str) ->
 def with_job(handler: Callable[[Api, web.Request, Job], Awaitable[web.StreamResponse]]) -> Handler:
     """Decorates a handler so that it gets the job in the path, from the state or else from the archive."""
 
+    @wraps(handler)
     async def live(api: Api, request: web.Request) -> web.StreamResponse:
         return await handler(api, request, find_job(api, request.match_info["job"]))
 

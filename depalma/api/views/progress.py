@@ -39,7 +39,7 @@ _MAX_ATTEMPTS = 100
 
 @with_job
 async def sweep(api: Api, request: web.Request, job: Job) -> web.StreamResponse:
-    """Lists the tasks that have reported, or all tasks, sorted by one of their values."""
+    """Lists the tasks that have reported, or with `all=1` all tasks, sorted by a value such as `sort=-loss`."""
     ranked = await ranked_page(api, request, [job.id], page_of(request))
     return api.reply(request, Sweep(ranked.names, ranked.total, ranked.offset, list(ranked.tasks)))
 
@@ -49,6 +49,8 @@ async def curves(api: Api, request: web.Request, job: Job) -> web.StreamResponse
     """Shows the curves of some tasks: the values that they reported, and their CPU and memory, over time.
 
     The curves come from the tasks' hosts, or else from the archive.
+
+    `tasks=0,3` names up to 20 tasks. Without `name`, the answer has the curves of the first 16 names.
     """
     name = text_of(request.query, "name", is_name=False)
     views = [_with_own_attempts(api, job, index) for index in await _wanted_tasks(api, request, job)]

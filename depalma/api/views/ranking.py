@@ -292,7 +292,10 @@ async def ranked_page(
 
 
 async def rank(api: Api, request: web.Request) -> web.StreamResponse:
-    """Ranks the tasks of several jobs in one table."""
+    """Ranks the tasks of several jobs in one table, as in `jobs=42,50-57&sort=-loss`.
+
+    `all=1` adds the tasks that have not reported, and `also=max:acc` adds that value.
+    """
     offset = query_integer(request, "offset", 0)
     page = slice(offset, offset + query_integer(request, "limit", 50, least=1, most=MAX_RANKED_ROWS))
     jobs = _job_ids(request.query.get("jobs", ""))

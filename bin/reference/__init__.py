@@ -1,0 +1,1 @@
+"""Makes the generated pages of docs/reference/; see bin/make_reference.py."""
