@@ -3,7 +3,7 @@
 The user can be slow, leave, or send anything, and none of that may cost the agent its memory or disturb the task. So
 flow control is by credits between the two ends, and the masters pass the bytes on unread. A port on each host for
 direct connections was rejected, since every workstation would need another certificate and firewall rule
-(docs/adr/0017).
+(docs/adr/0050).
 
 The monitor starts and ends the processes; the other ends of their pipes or terminals are here. No more is read from
 them than the user has room for, so a process that prints without end waits, as it would for a slow pipe.
