@@ -1,4 +1,4 @@
-"""The scenarios, registered under their ids in docs/chaos.md."""
+"""The scenarios, registered under their ids in chaos/README.md."""
 
 from chaos.scenarios import (
     agents,
