@@ -1,6 +1,6 @@
 """Tasks of any number of jobs side by side, and their order by a reported value. [pure]
 
-docs/reference/progress.md has the rules for users.
+docs/progress.md has the rules for users.
 """
 
 from __future__ import annotations

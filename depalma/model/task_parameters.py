@@ -1,6 +1,10 @@
 """Finds the named parameters of a task in its command and its argument: `--lr {1}` makes `lr`. [pure]
 
-docs/reference/map.md lists the rules.
+- `--lr 1`, `--lr=1`, `lr=1` and `LR=1` make `lr`. After a single dash, only a number is a value.
+- An option without a value is `true`. Several values of one option are joined: `--lr 1 2` makes `1 2`.
+- `--lr $RATE` makes none, since only the task's shell knows the value. Nor does `echo loss=5`, which is a report.
+- A Python call with `lr=0.1`, `{"lr": 0.1}` or `Config(lr=0.1)` makes `lr`.
+- The names of a header win over those of options.
 """
 
 from __future__ import annotations

@@ -16,8 +16,8 @@ from tests.support.separate_hosts import separate_hosts
 from tests.support.slurm_programs import PROGRAMS, recorded_answers
 
 pytestmark = pytest.mark.timeout(600)
-REFUSED = Differences("slurm.md", "What is refused")
-OTHERS = Differences("slurm.md", "Other differences")
+REFUSED = Differences("slurm-differences.md", "What is refused")
+OTHERS = Differences("slurm-differences.md", "Other differences")
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Reads the words `name=number` of reported lines (docs/reference/progress.md). [pure]"""
+"""Reads the words `name=number` of reported lines (docs/progress.md). [pure]"""
 
 from __future__ import annotations
 

@@ -163,7 +163,7 @@ def _names(table: str) -> list[str]:
     return [entry.rpartition(":")[2].rstrip("=?") for entry in table.split()]
 
 
-#: The options that cannot change a result. They alone are accepted without effect; docs/slurm.md gives the reasons.
+#: The options that cannot change a result. They alone are accepted without effect (docs/slurm-differences.md).
 _WITHOUT_EFFECT = """S:core-spec= cores-per-socket= hint= B:extra-node-info= gpu-bind= gres-flags= mem-bind=
     ntasks-per-core= ntasks-per-socket= sockets-per-node= thread-spec= threads-per-core= tres-bind= cpu-bind= cpu_bind=
     contiguous network= segment= spread-job switches= consolidate-segments spread-segments stepmgr

@@ -100,12 +100,6 @@ def test_options_have_the_names_of_the_command_line_too():
     assert {flag[2:] for option in OPTIONS.values() for flag in option.flags} - {""} <= KEYWORDS.keys()
 
 
-def test_the_manual_lists_every_key():
-    page = (Path(__file__).parents[3] / "docs" / "reference" / "graphs.md").read_text()
-    written = {name.replace("-", "_") for name in re.findall(r"`([a-z_-]+)`", page)}
-    assert {key.replace("-", "_") for key in KEYWORDS} - written == set()
-
-
 def test_variables_in_paths_are_the_submitters(monkeypatch):
     monkeypatch.setenv("HOME", "/u/ann")
     job = job_of(

@@ -44,7 +44,7 @@ def compared(command):
 
 
 def without_effect(command):
-    section = (DOCS / "slurm.md").read_text().split("### Options without an effect\n")[1].split("\n#")[0]
+    section = (DOCS / "slurm-differences.md").read_text().split("## Options without an effect\n")[1]
     rows = re.findall(r"(?m)^\|(.*?)\|(.*?)\|", section)
     of_command = (options for commands, options in rows if re.search(command.replace("step", "step|srun"), commands))
     return set(re.findall(r"--([\w-]+)", "".join(of_command)))
