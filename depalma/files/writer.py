@@ -1,4 +1,4 @@
-"""Creates the files of archives, of trees and of copies, by the rules in docs/reference/files.md.
+"""Creates the files of archives, of trees and of copies, by the rules in docs/files.md.
 
 Nothing is ever written outside of the directory, whatever names it is given: each name is checked, and symbolic links
 are made only after all files and directories, so no path leads through one. walker.py is the other end.

@@ -1,6 +1,6 @@
 """GPUs as devices: what a card is, which cards a job accepts, and what tasks use of them. [pure]
 
-docs/reference/gpus.md has the rules for users.
+docs/gpus.md has the rules for users.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What a container image requires of NVIDIA's driver, and whether a driver meets that. [pure]
 
 The variables are those of NVIDIA's container toolkit, and the expressions those of libnvidia-container's `dsl.c`.
-docs/reference/images.md has the rules for users.
+docs/images.md has the rules for users.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Which files of a directory are not sent: `.gitignore`, and `.depalmaignore`, which has the same syntax. [pure]
 
-`pathspec` does the matching. docs/code.md lists where the result differs from Git's.
+`pathspec` does the matching. The result differs from Git's in these points:
+- Blanks at the start of a line are dropped.
+- `?` and `[…]` match one character, where Git matches one byte.
+- Inside `[…]` a backslash is an ordinary character, and `[!…]` also matches a slash.
+- A named class such as `[[:digit:]]`, a reversed range, a backslash at the end and a lone `!` are errors.
 """
 
 from __future__ import annotations

@@ -190,7 +190,7 @@ def under_crun(case: Case, layout: str, bundle: Path) -> dict[str, Any]:
 
 def documented_differences() -> dict[str, list[str]]:
     """Returns the rows of the manual's table, each with what its second cell has in backticks."""
-    page = (Path(__file__).parents[2] / "docs/reference/images.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/images.md").read_text()
     section = page.partition("## Differences from `docker run`")[2].partition("\n## ")[0]
     rows = re.findall(r"(?m)^\| (.+?) \| (.+?) \|", section)[1:]
     return {name: re.findall("`(.+?)`", cell) for name, cell in rows}

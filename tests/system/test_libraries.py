@@ -48,7 +48,8 @@ def joblib(client):
 
 
 def test_the_page_prints_what_it_says(python, client, tmp_path):
-    program = "\n".join(blocks("python")[:-1])
+    # The last block is a test, and that of DepalmaCluster is a sketch; test_like_dask.py runs such clusters.
+    program = "\n".join(block for block in blocks("python")[:-1] if "DepalmaCluster" not in block)
     (tmp_path / "page.py").write_text(program)
 
     assert python("page.py").stdout.splitlines() == re.findall(r"print\(.*  # (.*)", program)

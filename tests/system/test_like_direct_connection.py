@@ -188,7 +188,7 @@ def client(lab) -> Iterator[Client]:
 
 @pytest.fixture(scope="module")
 def differences() -> Differences:
-    return Differences("reference/interactive.md", "Differences from a direct connection")
+    return Differences("interactive.md", "Differences from a direct connection")
 
 
 @contextmanager

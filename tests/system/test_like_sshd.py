@@ -143,7 +143,7 @@ def sshd(lab, wait_until) -> Iterator[Server]:
 
 @pytest.fixture(scope="module")
 def differences() -> Differences:
-    return Differences("reference/interactive.md", "Differences from sshd")
+    return Differences("ssh.md", "Differences from sshd")
 
 
 @pytest.mark.parametrize("program", PROGRAMS)

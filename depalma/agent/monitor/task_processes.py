@@ -12,7 +12,7 @@ from depalma.agent.monitor import process_tree
 _SHELLS = frozenset(["sh", "ash", "bash", "busybox", "dash", "fish", "ksh", "ksh93", "mksh", "tcsh", "zsh"])
 #: Programs that start another one and end when that one has ended. Given a signal, they would pass it on, so that it
 #: arrives twice, or cut the time to save short: torchrun kills its workers after 30 s. The kernel cannot tell them from
-#: a training that has child processes, so they are known by name. docs/reference/checkpoints.md lists them.
+#: a training that has child processes, so they are known by name.
 _LAUNCHERS = frozenset(
     [
         "uv", "pixi", "pdm", "conda", "mamba", "micromamba", "time", "timeout", "flock", "srun",

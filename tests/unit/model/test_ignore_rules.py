@@ -1,4 +1,4 @@
-"""Patterns of an ignore file mean what they mean to Git, except where docs/code.md says otherwise."""
+"""Patterns of an ignore file mean what they mean to Git, except where ignore_rules.py says otherwise."""
 
 from __future__ import annotations
 
