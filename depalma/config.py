@@ -1,6 +1,7 @@
-"""Reads and checks the cluster file: masters, hosts and settings (docs/configuration.md lists them all).
+"""Reads and checks the cluster file: masters, hosts and settings.
 
-Unknown keys are errors. Messages name the file, the field, the value and what is allowed.
+Unknown keys are errors. Messages name the file, the field, the value and what is allowed. The comments of the fields
+are written for administrators, since bin/make_configuration_page.py makes docs/configuration.md of them.
 """
 
 from __future__ import annotations
@@ -52,12 +53,12 @@ _UNSTATED_HISTORY_DAYS = math.nextafter(30.0, math.inf)
 class MasterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """One master replica."""
 
-    id: str
-    host: str
-    port: int = 7070  #: API, agents, web UI, metrics
-    raft_port: int = 7071
-    dir: str
-    ssh: str = ""  #: how `ssh` reaches its machine; empty = host
+    id: str  #: its name: up to 63 letters, digits, `.`, `_` and `-`
+    host: str  #: the name or address by which agents, clients and the other masters reach it
+    port: int = 7070  #: its public port, for the API, agents, the web UI and metrics
+    raft_port: int = 7071  #: the port on which only the other masters talk to it
+    dir: str  #: its directory. Use a local disk: every write is synced here before it is acknowledged
+    ssh: str = ""  #: how `ssh` reaches its machine: `ann@head`, `ssh://ann@head:2222` or an alias; empty = `host`
 
     @property
     def directory(self) -> Path:
@@ -68,18 +69,21 @@ class MasterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 class HostConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """One workstation. Defaults are not written, since the previous release refuses a file with a new key."""
 
-    name: str
-    host: str = ""  #: address, for starting it over ssh
-    slots: int = 0  #: tasks at once; 0 = as many as the machine has CPUs
-    groups: tuple[str, ...] = ()
-    labels: dict[str, str] = {}
-    priority: int = 0
-    gpus: int = 0
-    dir: str = ""  #: the agent's directory; empty = ~/.local/state/depalma/agent-NAME
-    owner: OwnerPolicy = OwnerPolicy()  #: when tasks may run there, and what happens to them when its owner needs it
-    ssh: str = ""  #: how `ssh` reaches its machine; empty = host
-    resources: dict[str, int] = {}  #: amounts of custom resources, such as licences
-    allow_no_sandbox: bool = False  #: it takes jobs of personal tokens even if it has no sandbox
+    name: str  #: its name, in the same alphabet as a master's `id`
+    host: str = ""  #: its address, which only `cluster up` needs
+    slots: int = 0  #: how many tasks run at once; 0 = as many as the agent has CPUs
+    groups: tuple[str, ...] = ()  #: the groups that it belongs to; `--group` sends a job there
+    labels: dict[str, str] = {}  #: free `key: value` pairs that jobs can ask for
+    priority: int = 0  #: hosts with a higher number get work first
+    gpus: int = 0  #: the most GPUs that it offers; 0 = all that its agent finds
+    #: the agent's directory, all of which must be on one file system; empty = `~/.local/state/depalma/agent-NAME`,
+    #: which must be on a local disk
+    dir: str = ""
+    owner: OwnerPolicy = OwnerPolicy()  #: when tasks may run there, and what happens when its owner returns
+    ssh: str = ""  #: how `ssh` reaches its machine; empty = `host`
+    resources: dict[str, int] = {}  #: other countable resources, such as `{licence: 2}`
+    #: it takes jobs of personal tokens even without a sandbox; see docs/operations/isolation.md
+    allow_no_sandbox: bool = False
 
     @property
     def directory(self) -> Path:
@@ -90,51 +94,83 @@ class HostConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, 
 class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The settings of a cluster; the defaults suit a local network."""
 
-    lease_s: float = 10.0  #: an agent without contact to a leader for this long kills its tasks and stops
-    lease_margin: float = 0.25  #: a leader requeues a host's tasks after lease_s * (1 + lease_margin)
-    survive_share: float = 0.25  #: a task may go on without a leader for this share of the time that it has run
-    survive_max_s: float = 1800.0  #: and for at most this long, unless its job says otherwise
-    heartbeat_s: float = 0.0  #: interval of agents' heartbeats; 0 = a tenth of lease_s
+    #: an agent that has heard no leader for this long kills its tasks, except long ones; see docs/outages.md. A shorter
+    #: lease restarts lost work sooner, but lets brief network failures kill running work. An agent keeps the lease with
+    #: which it started
+    lease_s: float = 10.0
+    #: masters move the work of a silent agent after `lease_s * (1 + lease_margin)`; the margin allows for clocks that
+    #: run at different rates
+    lease_margin: float = 0.25
+    survive_share: float = 0.25  #: a task goes on without a leader for this share of the time that it has run
+    survive_max_s: float = 1800.0  #: and at most for this long, unless its job has `--survive`
+    heartbeat_s: float = 0.0  #: the interval of agents' heartbeats, from 0.05 to a third of `lease_s`; 0 = a tenth
+    #: the election timeout is random between these two rising numbers, from 0.1 to 30. Raise them for slow networks
     election_s: tuple[float, float] = (0.3, 0.6)
-    history_days: float = _UNSTATED_HISTORY_DAYS  #: finished jobs are kept this long; see `results_last`
-    history_jobs: int = 100_000  #: and at most this many
-    archive_days: float = 100_000.0  #: each master's archive keeps them this long after their end; 0 = no archive
-    archive_bytes: int = 2 * 1024 * 1024 * 1024  #: size limit of the archive
-    open_job_idle_s: float = 86_400.0  #: an open job (an executor's) without work for this long is closed
-    max_body_bytes: int = 8 * 1024 * 1024  #: of an API request; blobs are streamed and have their own limit
-    max_blob_bytes: int = 2 * 1024 * 1024 * 1024  #: the largest blob that masters keep; larger ones go to hosts
-    master_data_bytes: int = 0  #: what large blobs may take on a master; 0 = a quarter of its disk
-    host_data_bytes: int = 0  #: what blobs, data sets and environments may take on a host; 0 = a quarter of its disk
+    #: finished jobs stay this long in the masters' memory. Unless the file states this setting, those with outputs, a
+    #: checkpoint or returned values stay while there is room; see docs/operations/storage.md
+    history_days: float = _UNSTATED_HISTORY_DAYS
+    #: and at most this many, besides those with `--keep`. While no majority of masters can archive them, up to a fifth
+    #: more stay
+    history_jobs: int = 100_000
+    #: the archive keeps older jobs, without results and output, this long after their end, up to 100000; 0 = no archive
+    archive_days: float = 100_000.0
+    #: and at most this much, at least 1 MiB. The oldest go first, and curves take up to half
+    archive_bytes: int = 2 * 1024 * 1024 * 1024
+    #: an open job, such as an executor's, is closed when it has been idle for this long
+    open_job_idle_s: float = 86_400.0
+    max_body_bytes: int = 8 * 1024 * 1024  #: the largest body of an API request, except for blobs
+    max_blob_bytes: int = 2 * 1024 * 1024 * 1024  #: the largest blob that masters keep; larger ones are kept on hosts
+    #: what blobs of 1 MiB or more may take on each master; further ones are kept on hosts. 0 = a quarter of the
+    #: leader's disk
+    master_data_bytes: int = 0
+    #: what blobs, data sets, environments and users' homes may take on each host; 0 = a quarter of its disk
+    host_data_bytes: int = 0
     copies: int = 2  #: how many hosts keep a blob that the masters do not have
-    others: str = "list"  #: change, read or list: what users may do with other users' jobs
-    on_cut_off: str = "rejoin"  #: exit or rejoin: what an agent does after it lost contact and killed its tasks
-    snapshot_every_entries: int = 20_000
-    output_limit_bytes: int = 256 * 1024 * 1024  #: captured output of one attempt and stream; more is cut
-    output_keep_days: float = 30.0  #: captured output stays on its host this long
-    output_keep_bytes: int = 10 * 1024**3  #: and at most this much on each host
-    output_keep_tag_days: dict[str, float] = {}  #: tag → how long the output of its jobs stays instead
-    code_lag_s: float = 5.0  #: a host that is behind the code log for this long is shown as lagging
-    code_kick_s: float = 300.0  #: and after this long it gets no tasks until it has caught up
-    environments_kept: int = 3  #: unused Python environments that an agent keeps
-    blob_grace_s: float = 600.0  #: large values that nothing references are kept this long
-    api_tls: str | bool = "auto"  #: auto, off, allow, prefer, on: whether the masters' API uses TLS
-    run_as: str = "agent"  #: `agent` or `person`: under whose account tasks run
-    shared_folders: tuple[str, ...] = ()  #: in the home directory of the agent's account, and not hidden from tasks
-    smtp: str = ""  #: HOST[:PORT] of a mail server that relays for the masters; empty = no mail
+    #: `list`, `read` or `change`: what users may do with the jobs and data sets of others; see docs/operations/users.md
+    others: str = "list"
+    on_cut_off: str = "rejoin"  #: `rejoin` or `exit`: what an agent does after it has lost contact and killed its tasks
+    snapshot_every_entries: int = 20_000  #: log entries between two snapshots of a master
+    #: captured output of an attempt, for each of stdout and stderr; of more, the beginning and the end are kept
+    output_limit_bytes: int = 256 * 1024 * 1024
+    #: captured output and the files that tasks leave stay on their host this long, up to 36500
+    output_keep_days: float = 30.0
+    #: and at most this much on each host, apart from named and fresh files. What would expire first is removed first
+    output_keep_bytes: int = 10 * 1024**3
+    #: replaces `output_keep_days` for jobs with these tags, as in `{audit: 365, scratch: 1}`. The longest match counts
+    output_keep_tag_days: dict[str, float] = {}
+    #: a host that makes no progress in the code log for this long is `lagging`; from 0.1 to `code_kick_s`
+    code_lag_s: float = 5.0
+    code_kick_s: float = 300.0  #: after this long it is `kicked`, and gets no tasks until it has caught up
+    environments_kept: int = 3  #: how many unused environments of `code add --requirements` an agent keeps
+    blob_grace_s: float = 600.0  #: a blob that nothing names is deleted after this long, but never before three leases
+    #: `auto`, `off`, `allow`, `prefer` or `on`: whether the masters' API speaks TLS; see
+    #: docs/operations/certificates.md
+    api_tls: str | bool = "auto"
+    run_as: str = "agent"  #: `agent` or `person`: under whose account tasks run; see docs/operations/isolation.md
+    #: directories in the home of the agent's account that users' tasks may use, and any that tasks in an image are to
+    #: see. Each begins with `/` or `~/`
+    shared_folders: tuple[str, ...] = ()
+    smtp: str = ""  #: `HOST` or `HOST:PORT` of the server that takes mail about jobs; empty = no mail
     smtp_tls: bool = True  #: whether mail needs STARTTLS and a valid certificate; otherwise it goes in plain text
-    mail_from: str = ""  #: the sender; its domain is also that of recipients without one
-    slurm: dict[str, str] = {}  #: `partition=gpu` or `qos` → the options of `submit` that this directive means
-    health: str = ""  #: a command of the shell on each host; one where it fails gets no work
-    health_folders: tuple[str, ...] = ()  #: mounts without which a host gets no work
-    health_interval_s: float = 30.0  #: how often these are checked, and how long that may take
-    backup_every_s: float = 3600.0  #: each master saves a backup this often; 0 = never
-    backup_dir: str = ""  #: a second place for them, on the masters' machines; empty = none
+    #: the sender of that mail, whose domain is also that of recipients without one; empty = `depalma@` and the leader's
+    #: host name
+    mail_from: str = ""
+    #: for a directive such as `partition=gpu`, the options of `submit` that it means in this lab; see docs/slurm.md
+    slurm: dict[str, str] = {}
+    health: str = ""  #: a shell command; a host on which it fails gets no work. See docs/operations/health.md
+    #: mounts that must answer, and not be empty, on every host. Each begins with `/` or `~/`
+    health_folders: tuple[str, ...] = ()
+    health_interval_s: float = 30.0  #: how often hosts are checked, and how long a check may take
+    backup_every_s: float = 3600.0  #: each master saves a backup this often, at most once a second; 0 = never
+    #: a second place for backups, which exists on the masters' machines and begins with `/` or `~/`; see
+    #: docs/operations/backup.md
+    backup_dir: str = ""
     backup_days: int = 7  #: one backup of each of so many days is kept, besides the newest three
     backup_bytes: int = 4 * 1024**3  #: what the older backups may add to the size of the newest
     backup_secrets: bool = True  #: whether backups hold the master's tokens and keys, and the variables of jobs
-    hide_gpus: bool | None = (
-        None  #: tasks that ask for no GPU see none; None = in clusters that began with 0.4 or later
-    )
+    #: whether tasks that ask for no GPU see none. Unset, it is on, except in clusters that began before 0.4; `doctor`
+    #: says which holds
+    hide_gpus: bool | None = None
 
     def __post_init__(self) -> None:
         """Accepts booleans for `api_tls`, as YAML reads the words on and off as true and false."""
@@ -168,11 +204,12 @@ class Settings(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class ClusterConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The contents of the cluster file."""
 
-    cluster: str = "depalma"
+    cluster: str = "depalma"  #: the cluster's name, which its certificates contain
+    #: 1, 3 or 5 masters. They found the cluster, and can be changed later; see docs/operations/masters.md
     masters: tuple[MasterConfig, ...]
-    hosts: tuple[HostConfig, ...] = ()
-    secrets: str = "./secrets"
-    settings: Settings = Settings()
+    hosts: tuple[HostConfig, ...] = ()  #: the first workstations; more can be added while the cluster runs
+    secrets: str = "./secrets"  #: the directory of secrets, relative to this file; see docs/operations/install.md
+    settings: Settings = Settings()  #: what holds for the whole cluster
 
     @property
     def scheme(self) -> str:
@@ -348,6 +385,8 @@ def _address_problem(host: str, ssh: str, *, required: bool) -> str:
 
 #: The allowed ranges of settings that do not depend on others.
 LIMITS: dict[str, tuple[float, float]] = {
+    "lease_s": (0.5, 3600),
+    "lease_margin": (0.15, 10),
     "survive_share": (0, 100),
     "survive_max_s": (0, 30 * 86_400),
     "history_days": (0, 100_000),
@@ -398,10 +437,6 @@ def _settings_problem(settings: Settings) -> str:
         return f"settings.backup_every_s: {settings.backup_every_s} given; allowed: 0 (never), or 1 to 1000000000"
     if settings.backup_dir and not (settings.backup_dir.startswith(("/", "~/")) and settings.backup_dir.isprintable()):
         return f"settings.backup_dir: {settings.backup_dir!r} given; allowed: a path that begins with / or ~/"
-    if not 0.5 <= settings.lease_s <= 3600:
-        return f"settings.lease_s: {settings.lease_s} given; allowed: 0.5 to 3600"
-    if not 0.15 <= settings.lease_margin <= 10:
-        return f"settings.lease_margin: {settings.lease_margin} given; allowed: 0.15 to 10"
     if settings.heartbeat_s and not 0.05 <= settings.heartbeat_s <= settings.lease_s / 3:
         allowed = "0 (a tenth of lease_s), or 0.05 to a third of lease_s"
         return f"settings.heartbeat_s: {settings.heartbeat_s} given; allowed: {allowed}"

@@ -28,15 +28,19 @@ class OwnerPolicy(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     All of the first four conditions must hold. The steps are counted from the owner's return; None = it is not taken.
     """
 
-    idle_s: float = 0.0  #: no input and no login for this long; 0 = does not matter
-    cpu_percent: float = 0.0  #: most that all programs but ours use of all processors together; 0 = does not matter
-    gpu_percent: float = 0.0  #: most that they use of a GPU; 0 = does not matter
-    hours: str = ""  #: `mon-fri 18:00-08:00, sat-sun`, in the machine's own time; empty = always
-    lower_s: float | None = 0.0  #: then tasks run at the lowest priority
-    suspend_s: float | None = 5.0  #: then they are suspended
-    warn_s: float | None = 300.0  #: then they are resumed with a SIGTERM
-    requeue_s: float | None = 330.0  #: then they are killed, and run elsewhere
-    requeue_all: bool = False  #: also those that are not restartable; they end as lost
+    idle_s: float = 0.0  #: the time without input or login that tasks wait for, up to 30 days; 0 = not checked
+    #: the most that other programs may use of all CPUs together, averaged over 5 s; 0 = not checked. Their use must
+    #: fall to 80 % of this for 30 s before tasks run again
+    cpu_percent: float = 0.0
+    gpu_percent: float = 0.0  #: the same for the busiest NVIDIA GPU
+    #: when tasks may run, in the machine's local time: days, times or both, as in `mon-fri 18:00-08:00, sat-sun`. A
+    #: range that ends before it begins ends on the next day. Empty = always
+    hours: str = ""
+    lower_s: float | None = 0.0  #: tasks get the lowest CPU and disk priority
+    suspend_s: float | None = 5.0  #: tasks are suspended
+    warn_s: float | None = 300.0  #: restartable tasks resume and get SIGTERM, to save their work; needs `requeue_s`
+    requeue_s: float | None = 330.0  #: what is left of them is killed and runs elsewhere
+    requeue_all: bool = False  #: the last two steps also apply to tasks that are not restartable, which end as `lost`
 
     @property
     def watches(self) -> bool:
