@@ -16,7 +16,7 @@ from chaos.waiting import wait_until
 from depalma.ctl.session import listens
 from tests.support.one_master import free_port
 
-MANUAL = Path(__file__).parents[1] / "docs" / "operations" / "proxy.md"
+MANUAL = Path(__file__).parents[1] / "docs" / "operations" / "networks.md"
 _CONFIGURATION = """
 daemon off;
 master_process off;

@@ -16,7 +16,7 @@ from chaos.trial import Trial
 from depalma.state.snapshot.new_cluster import NUMBERS_JUMP
 from tests.support import client_promises
 
-#: limit for the recovery by docs/operations/troubleshooting.md until the cluster accepts writes
+#: limit for the recovery by docs/operations/restore.md until the cluster accepts writes
 WRITABLE_S = 60.0
 READS = ("read", "task")
 #: Several times as many as the hosts run at once, so that some of them begin in the commands that are lost.
