@@ -26,52 +26,36 @@ markdown_extensions:
 
 plugins:
   - search
-  - mkdocstrings:
-      handlers:
-        python:
-          options:
-            extensions: [docs/_site/python_reference.py]
-            docstring_style: null
-            filters: ["!^_"]
-            inherited_members: true
-            members_order: source
-            merge_init_into_class: true
-            separate_signature: true
-            line_length: 80
-            show_bases: false
-            show_labels: false
-            show_overloads: false
-            show_root_heading: true
-            show_root_full_path: false
-            show_signature_annotations: true
-            show_source: false
-            signature_crossrefs: true
 
 nav:
-  - Home: index.md
-  - Tutorial: tutorial.md
-  - How-to:
-      - Run work:
+  - Start:
+      - index.md
+      - tutorial.md
+  - Run work:
+      - Jobs:
           - guide.md
-          - projects.md
-          - images.md
+          - reference/tasks.md
           - map.md
           - jobs/pipelines.md
           - jobs/reuse.md
           - jobs/failures.md
           - changing-jobs.md
           - jobs/stopping.md
+          - placement.md
+      - Files and software:
           - files.md
           - data.md
           - hugging-face.md
-          - checkpoints.md
-          - interactive.md
-          - gpus.md
-          - placement.md
-          - several-hosts.md
+          - projects.md
+          - images.md
           - code.md
-          - Examples to copy: source/examples/README.md
-      - Watch work:
+      - Long and large jobs:
+          - checkpoints.md
+          - gpus.md
+          - several-hosts.md
+          - interactive.md
+          - ssh.md
+      - Watching:
           - jobs/watching.md
           - progress.md
           - pruning.md
@@ -79,60 +63,53 @@ nav:
           - accounting.md
           - mail.md
           - webhooks.md
-      - Use Python:
-          - python.md
-          - python/executors.md
-          - python/futures.md
-          - python/code-and-data.md
-          - python/libraries.md
-      - Come from other tools:
-          - coming-from.md
-      - Run a cluster:
-          - operations.md
+      - Examples to copy: source/examples/README.md
+  - Python:
+      - python.md
+      - python/executors.md
+      - python/futures.md
+      - python/code-and-data.md
+      - python/workers.md
+      - python/models.md
+      - python/libraries.md
+  - Coming from others:
+      - coming-from.md
+      - slurm.md
+      - slurm-differences.md
+  - Run a cluster:
+      - operations.md
+      - Set up:
           - operations/install.md
-          - operations/joining.md
           - operations/boot.md
-          - operations/selftest.md
+          - operations/networks.md
+          - operations/masters.md
+      - Hosts:
           - operations/hosts.md
           - operations/workstations.md
-          - operations/users.md
-          - operations/masters.md
-          - operations/networks.md
-          - operations/proxy.md
-          - operations/certificates.md
-          - operations/revocation.md
-          - operations/monitoring.md
-          - operations/capacity.md
-          - operations/storage.md
-          - operations/environments.md
           - operations/health.md
-          - operations/upgrades.md
+          - operations/environments.md
+      - Users:
+          - operations/users.md
+          - operations/isolation.md
+          - operations/certificates.md
+      - Keep it running:
+          - operations/storage.md
+          - operations/capacity.md
           - operations/backup.md
+          - operations/monitoring.md
+          - operations/upgrades.md
+      - When something is wrong:
           - operations/troubleshooting.md
+          - operations/restore.md
+          - operations/revocation.md
   - Reference:
-      - Jobs:
-          - reference/tasks.md
-          - reference/job-control.md
-          - reference/map.md
-          - reference/graphs.md
-          - reference/files.md
-          - reference/projects.md
-          - reference/images.md
-          - reference/data.md
-          - reference/checkpoints.md
-          - reference/gpus.md
-          - reference/interactive.md
-          - reference/progress.md
-          - reference/placement.md
       - Command line:
           - cli.md
           - values.md
-          - slurm.md
       - Python:
           - reference/client.md
           - reference/options.md
           - reference/jobs.md
-          - reference/functions.md
           - reference/in-a-task.md
           - reference/asyncio.md
           - reference/local-cluster.md
@@ -140,22 +117,15 @@ nav:
           - reference/errors.md
       - HTTP:
           - api.md
-          - api-views.md
+          - reference/http.md
+          - reference/http-types.md
           - reference/permissions.md
-      - Cluster:
-          - configuration.md
-          - reference/installation.md
-          - reference/users.md
-          - reference/storage.md
-          - reference/backup.md
-          - scale.md
-          - source/CHANGELOG.md
-  - Explanation:
+      - configuration.md
+      - source/CHANGELOG.md
+  - Understand:
       - architecture.md
       - outages.md
-      - python/workers.md
-      - Load a model once: python/models.md
-      - operations/isolation.md
       - chaos.md
+      - scale.md
       - adr/README.md
       - source/CONTRIBUTING.md
