@@ -57,6 +57,7 @@ from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.host.sleep_inhibitor import keep_awake
 from depalma.agent.hub.feature import HubFeature
 from depalma.agent.idle_tasks import IdleTasks
+from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.feature import ImageFeature
 from depalma.agent.images.host_images import HostImages
 from depalma.agent.images.runtime import ImageRuntime
@@ -65,7 +66,6 @@ from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.launch.basics import Basics
 from depalma.agent.leader_finder import LeaderFinder, headers_of
 from depalma.agent.leader_queries import LeaderQueries
-from depalma.agent.leftovers.attempt_notes import AttemptNotes
 from depalma.agent.leftovers.retention import OutputRetention
 from depalma.agent.leftovers.user_files import UserFiles
 from depalma.agent.monitor import messages as msg
@@ -87,6 +87,7 @@ from depalma.agent.sandboxes.homes import Homes
 from depalma.agent.sandboxes.layout import Sandboxes
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.scratch.attempt_inputs import AttemptInputs
+from depalma.agent.scratch.attempt_notes import AttemptNotes
 from depalma.agent.scratch.feature import FilesFeature
 from depalma.agent.scratch.staging import StagingDirectory
 from depalma.agent.scratch.task_data import TaskData
@@ -208,7 +209,7 @@ class Agent:
         settings = self._settings
         self._journal = ReportStore(ReportJournal(self._root / "reports"), self._reserve, self._tell_unwritten)
         self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
-        sandboxes = Sandboxes(self._root, self._config, self._file)
+        sandboxes = Sandboxes(self._root, self._config, self._file, ImageDirectory(self._root))
         self._link = MonitorRouter(sandboxes, self._from_monitor, self._monitor_died)
         self._runner = Runner(
             self._root,

@@ -38,7 +38,6 @@ from depalma.agent.inheritance import Inheritance
 from depalma.agent.launch.basics import host_variables
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import PLANNING_ERRORS, LaunchPlan
-from depalma.agent.leftovers.interrupted_attempts import InterruptedAttempts
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.channel import Message
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest
@@ -48,6 +47,7 @@ from depalma.agent.monitor.task_limits import NOTHING, TaskLimits, encode
 from depalma.agent.sandboxes.layout import inherited_variables
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.sandboxes.task_directories import TaskDirectories, TaskDirectory
+from depalma.agent.scratch.interrupted_attempts import InterruptedAttempts
 from depalma.agent.scratch.scratch_meter import ScratchDirectories, ScratchMeter
 from depalma.agent.scratch.staging import name_of as name_of_attempt
 from depalma.agent.workers import forkserver

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from depalma.agent.projects import pythons
+from depalma.agent.environments import pythons
 
 
 def other_python() -> tuple[str, str]:

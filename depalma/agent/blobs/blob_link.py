@@ -11,8 +11,8 @@ from functools import partial
 import aiohttp
 import msgspec
 
+from depalma.agent.blobs import note_orders
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
-from depalma.agent.checkpoints import note_orders
 from depalma.agent.leftovers.job_packer import JobPacker
 from depalma.agent.leftovers.user_files import UserFiles
 from depalma.back_off import pauses

@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 
-from depalma.agent.checkpoints.note_files import NoteFiles
+from depalma.agent.blobs.note_files import NoteFiles
 from depalma.agent.core.agent_core import AgentCore
 from depalma.model.restores import highest_of_each_task
 

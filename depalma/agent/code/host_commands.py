@@ -9,12 +9,12 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from depalma.agent.directory.untrusted_files import tail
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.messages import LEASE_OVER, ProcessExit, SpawnRequest
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.agent.monitor_link import MonitorLink
 from depalma.agent.sandboxes.layout import inherited_variables
-from depalma.agent.sandboxes.untrusted_files import tail
 from depalma.errors import DepalmaError
 
 #: The ids under which the monitor knows the variables of these programs, outside and inside sandboxes. The runner uses

@@ -14,12 +14,12 @@ from pathlib import Path
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.code.host_commands import HostCommands
+from depalma.agent.environments.directory import EnvironmentDirectory
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.installation import ImageInstallation
 from depalma.agent.images.look_ups import ImageLookUps
 from depalma.agent.images.orders import ARCHIVE
 from depalma.agent.images.runtime import ImageRuntime
-from depalma.agent.projects.directory import EnvironmentDirectory
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.model import protocol
 from depalma.model.environments import user_of

@@ -16,6 +16,9 @@ import msgspec
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.code.host_commands import HostCommandResult, HostCommands
+from depalma.agent.directory.untrusted_files import open_regular
+from depalma.agent.environments.directory import EXIT_CODES
+from depalma.agent.environments.network_variables import network_variables, withheld_variables
 from depalma.agent.images import tools
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.launcher import CANNOT_ENTER, HOST
@@ -23,10 +26,7 @@ from depalma.agent.images.orders import ORDER, PROGRESS, ROOT, UnpackOrder
 from depalma.agent.images.package_settings import DEFAULT_INDEX, NO_INDEX
 from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX, UPPER
-from depalma.agent.projects.directory import EXIT_CODES
-from depalma.agent.projects.network_variables import network_variables, withheld_variables
 from depalma.agent.sandboxes.task_directories import TaskDirectories
-from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.errors import DepalmaError
 from depalma.model.environments import FailureKind, user_of
 from depalma.model.images import Layer, layer_name, packages_layer_name, python_problem

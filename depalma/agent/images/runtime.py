@@ -7,12 +7,12 @@ import platform
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+from depalma.agent.environments.directory import runtime_directory
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR
 from depalma.agent.images import tools
 from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.images.launcher import Launch
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX
-from depalma.agent.projects.directory import runtime_directory
 from depalma.model.environments import image_key
 from depalma.model.images import Image, PlatformImage
 from depalma.model.jobs import JobSpec

@@ -15,8 +15,8 @@ import sysconfig
 from pathlib import Path
 
 import depalma
+from depalma.agent.environments.lent_packages import lent_packages, replace_link
 from depalma.agent.images.launcher import HOST, TOOLS
-from depalma.agent.projects.runtime import lent_packages, replace_link
 from depalma.files.package_files import uv_program
 from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 

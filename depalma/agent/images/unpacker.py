@@ -22,13 +22,13 @@ if __name__ == "__main__":  # Started by file name: the package is found above t
 
 import msgspec
 
+from depalma.agent.environments.directory import EXIT_CODES
 from depalma.agent.images.launcher import TOOLS
 from depalma.agent.images.layers import unpack_layer
 from depalma.agent.images.merging import MergedLayers
 from depalma.agent.images.orders import ARCHIVE, ORDER, PROGRESS, ROOT, SIZE, UnpackOrder
 from depalma.agent.images.python_start import ADDED_MODULES, PROJECT_PATH
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
-from depalma.agent.projects.directory import EXIT_CODES
 from depalma.images.errors import ImageError, TransferFailed
 from depalma.images.manifests import pieces_of, verified
 from depalma.images.registry import Registry

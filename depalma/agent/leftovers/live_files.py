@@ -10,9 +10,9 @@ import msgspec
 from msgspec.structs import replace
 
 from depalma.agent.directory.agent_directory import opened_directory
+from depalma.agent.directory.untrusted_files import open_regular
 from depalma.agent.leftovers import leftover_files
 from depalma.agent.monitor import mounts
-from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.agent.scratch import scratch_walk
 from depalma.files import task_files
 from depalma.files.walker import Found

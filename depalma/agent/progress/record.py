@@ -7,7 +7,7 @@ from math import isfinite, nan
 
 from msgspec import Struct, field
 
-from depalma.agent.gpus.use import GpuRecord
+from depalma.agent.progress.gpu_use import GpuRecord
 from depalma.agent.progress.rungs import RungRecord
 from depalma.agent.progress.words import words_in
 from depalma.model.in_task import MAX_NAME_BYTES

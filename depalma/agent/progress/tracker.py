@@ -21,10 +21,10 @@ from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import ANNOUNCE_AFTER_S, AgentCore
 from depalma.agent.core.warning_text import as_warning
-from depalma.agent.gpus.use import GpuRecord
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.task_limits import cpu_time_of, resident_bytes_of
 from depalma.agent.progress import files
+from depalma.agent.progress.gpu_use import GpuRecord
 from depalma.agent.progress.record import AttemptRecord
 from depalma.agent.progress.rungs import RungRecord
 from depalma.agent.runner import Runner

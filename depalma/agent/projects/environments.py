@@ -23,11 +23,8 @@ from depalma.agent.code.host_commands import HostCommandResult, HostCommands, In
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.directory.disk_space import shortage
-from depalma.agent.host.host_facts import printable
-from depalma.agent.images.host_images import HostImages
-from depalma.agent.images.installation import NotInstalled
-from depalma.agent.projects import pythons
-from depalma.agent.projects.directory import (
+from depalma.agent.environments import pythons
+from depalma.agent.environments.directory import (
     BROUGHT,
     DESCRIPTION,
     EXIT_CODES,
@@ -36,8 +33,11 @@ from depalma.agent.projects.directory import (
     runtime_directory,
     users_with_files,
 )
+from depalma.agent.environments.network_variables import network_variables, without_logins
+from depalma.agent.host.host_facts import printable
+from depalma.agent.images.host_images import HostImages
+from depalma.agent.images.installation import NotInstalled
 from depalma.agent.projects.needs import EnvironmentNeed
-from depalma.agent.projects.network_variables import network_variables, without_logins
 from depalma.agent.sandboxes.task_directories import TaskDirectories
 from depalma.errors import DepalmaError
 from depalma.files.package_downloads import is_reachable

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import msgspec
 
+from depalma.agent.environments.directory import EnvironmentDirectory
 from depalma.agent.images.python_start import PROJECT_PATH
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import IMPORT_VARIABLES, Source
 from depalma.agent.monitor.attempt_packages import PIP_DIRECTORY, PIP_PYTHON
 from depalma.agent.projects import activation
-from depalma.agent.projects.directory import EnvironmentDirectory
 from depalma.agent.projects.needs import EnvironmentNeed, ProjectSnapshotNeed
 from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.workers.messages import CALLER_PYTHON

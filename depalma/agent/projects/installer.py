@@ -29,10 +29,17 @@ if __name__ == "__main__":  # Started by file name: the package is found above t
 import msgspec
 
 from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.agent.environments.directory import (
+    ACTIVATION,
+    BROUGHT,
+    DESCRIPTION,
+    EXIT_CODES,
+    FILE_LIST,
+    FROM_OTHER_HOST,
+)
+from depalma.agent.environments.pythons import directories_with
 from depalma.agent.launch.variables import Variables
 from depalma.agent.projects import activation
-from depalma.agent.projects.directory import ACTIVATION, BROUGHT, DESCRIPTION, EXIT_CODES, FILE_LIST, FROM_OTHER_HOST
-from depalma.agent.projects.pythons import directories_with
 from depalma.files import package_downloads, package_files
 from depalma.files.package_builds import build_wheel, locked_requirements
 from depalma.files.package_files import PackageFile, PackageProblem, Target, Unreachable, run_tool, uv_program

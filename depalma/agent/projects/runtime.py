@@ -12,18 +12,14 @@ import importlib.util
 import logging
 import os
 import shlex
-import sys
 from pathlib import Path
 
+from depalma.agent.environments.directory import runtime_directory
+from depalma.agent.environments.lent_packages import lent_packages, replace_link
 from depalma.agent.monitor.attempt_packages import PIP_DIRECTORY_NAME, PIP_PYTHON
-from depalma.agent.projects.directory import runtime_directory
 
 log = logging.getLogger(__name__)
 
-#: The packages that a worker imports. They run on every version of Python.
-_FOR_ANY_PYTHON = ("depalma", "cloudpickle")
-#: What a task needs besides, to submit jobs. They serve only projects with the agent's version of Python.
-_FOR_THIS_PYTHON = ("msgspec", "blake3", "pyfastcdc", "pathspec", "typing_extensions", "urllib3")
 #: From 3.15 on, Python complains at each start if the directory that is lent to it does not exist.
 _COMPLAINING_PYTHONS = tuple(f"python3.{minor}{flags}" for minor in range(15, 21) for flags in ("", "t"))
 
@@ -56,27 +52,6 @@ class ProjectRuntime:
                 (directory / name).write_text(f'#!/bin/sh\nexec {shlex.quote(interpreter)} "$@"\n')
                 (directory / name).chmod(0o755)
         return str(directory)
-
-
-def lent_packages() -> dict[str, str]:
-    """Returns where the agent has the packages that it lends, by the relative paths of their links."""
-    version = f"{sys.version_info.major}.{sys.version_info.minor}{sys.abiflags}"
-    found = {}
-    for site, names in (("site-packages", _FOR_ANY_PYTHON), (f"python{version}/site-packages", _FOR_THIS_PYTHON)):
-        for spec in map(importlib.util.find_spec, names):
-            if spec is not None and spec.origin is not None:
-                package = os.path.dirname(spec.origin) if spec.submodule_search_locations else spec.origin
-                found[f"{site}/{os.path.basename(package)}"] = package
-    return found
-
-
-def replace_link(path: Path, target: str) -> None:
-    """Creates or replaces a symbolic link atomically, as commands of an earlier agent may use it. Errors: OSError."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    new = path.with_name(".new")
-    new.unlink(missing_ok=True)
-    new.symlink_to(target)
-    new.rename(path)
 
 
 def _provide_pip(directory: Path) -> None:

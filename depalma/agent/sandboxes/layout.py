@@ -9,17 +9,17 @@ import pwd
 import re
 import sys
 from pathlib import Path
+from typing import Protocol
 
 import depalma
-from depalma.agent.images.directory import ImageDirectory
+from depalma.agent.directory.untrusted_files import tail
+from depalma.agent.environments.directory import EnvironmentDirectory, runtime_directory
+from depalma.agent.environments.pythons import uv_pythons
 from depalma.agent.monitor import sandbox
 from depalma.agent.monitor.messages import SpawnRequest
 from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
 from depalma.agent.monitor.program import MONITOR_PROGRAM
 from depalma.agent.monitor.spawner import SANDBOX
-from depalma.agent.projects.directory import EnvironmentDirectory, runtime_directory
-from depalma.agent.projects.pythons import uv_pythons
-from depalma.agent.sandboxes.untrusted_files import tail
 from depalma.config import ClusterConfig, secrets_folder
 
 #: The agent's variables that users' tasks inherit: where software is, and how it behaves. Any other may be a key.
@@ -40,11 +40,22 @@ def contexts_directory() -> Path:
     return Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")) / "depalma"
 
 
+class ImageRoots(Protocol):
+    """Where the unpacked images of each user are."""
+
+    def create(self, user: str) -> None:
+        """Makes the user's directory, unless it exists. Errors: OSError."""
+
+    def roots_of(self, user: str) -> Path:
+        """Returns the user's directory."""
+
+
 class Sandboxes:
     """Describes the sandboxes of the agent with the directory `root` and the cluster file `file`."""
 
-    def __init__(self, root: Path, config: ClusterConfig, file: Path) -> None:
+    def __init__(self, root: Path, config: ClusterConfig, file: Path, images: ImageRoots) -> None:
         self._root = root
+        self._images = images
         self._config = config
         self._file = file.absolute()
 
@@ -54,11 +65,10 @@ class Sandboxes:
         """
         settings, own = self._config.settings, self._root / "people" / user
         trees, environments = self._root / "trees" / user, EnvironmentDirectory(self._root, user)
-        images = ImageDirectory(self._root)
         with contextlib.suppress(OSError):  # A sandbox shows only what exists when it starts.
             trees.mkdir(mode=0o700, parents=True, exist_ok=True)
             environments.create()
-            images.create(user)
+            self._images.create(user)
         paths: list[tuple[Path | str, str]] = [
             *((path, READ) for path in (*_software(), str(self._file))),
             *((path, HIDDEN) for path in _homes()),
@@ -66,7 +76,10 @@ class Sandboxes:
             *((path, HIDDEN) for path in self._secrets()),
             *([(settings.backup_dir, sandbox.HIDDEN_AFAR)] if settings.backup_dir else []),
             *((path, READ) for path in (self._root / "code", trees, own / "given")),
-            *((path, READ) for path in (runtime_directory(self._root), environments.given, images.roots_of(user))),
+            *(
+                (path, READ)
+                for path in (runtime_directory(self._root), environments.given, self._images.roots_of(user))
+            ),
             *((path, OWN) for path in (own / "work", own / "home", environments.own)),
         ]
         variables = {name: os.environ[name] for name in ("USER", "LOGNAME", "SHELL") if name in os.environ}

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from depalma.agent.gpus.readings import CardReading
-from depalma.agent.gpus.use import GpuRecord
 from depalma.agent.gpus.variables import CUDA, gpu_variables, selected
+from depalma.agent.progress.gpu_use import GpuRecord
 from depalma.model import JobSpec
 from depalma.model.cards import CardUse, GpuUse
 from depalma.model.protocol import Assignment

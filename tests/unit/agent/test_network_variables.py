@@ -1,6 +1,6 @@
 """An agent's logins for proxies and indexes stay out of installations, and out of their errors."""
 
-from depalma.agent.projects.network_variables import network_variables, without_logins
+from depalma.agent.environments.network_variables import network_variables, without_logins
 
 
 def test_a_login_is_neither_passed_on_nor_quoted(monkeypatch):

@@ -12,10 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from depalma import __version__
-from depalma.agent.blobs import blob_cache
+from depalma.agent.blobs import blob_cache, note_orders
 from depalma.agent.blobs.blob_cache import BlobCache
 from depalma.agent.blobs.blob_transfer import BlobTransfer
-from depalma.agent.checkpoints import note_orders
 from depalma.blobs.data_locations import DataLocations
 from depalma.blobs.host_links import HostLink
 from depalma.files.chunking import manifest_of
@@ -164,7 +163,7 @@ async def test_notes_without_archives_do_not_pile_up(host: BlobTransfer) -> None
 
 
 async def test_tasks_that_commit_the_same_bytes_do_not_crowd_out_the_one_that_made_them(host, monkeypatch):
-    monkeypatch.setattr("depalma.agent.checkpoints.note_files._MOST_OF_ONE_BLOB", 3)
+    monkeypatch.setattr("depalma.agent.blobs.note_files._MOST_OF_ONE_BLOB", 3)
     await add(host, b"weights", version=4)
     (first,) = host.cache.notes
     for job in range(2, 7):

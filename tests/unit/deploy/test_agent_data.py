@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from depalma.agent.checkpoints.note_files import NoteFiles
+from depalma.agent.blobs.note_files import NoteFiles
 from depalma.agent.directory.agent_directory import lock_directory
 from depalma.deploy.agent_data import take_over
 from depalma.model.restores import CommitNote

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from depalma.agent.environments.directory import ACTIVATION, EnvironmentDirectory
 from depalma.agent.projects import activation
-from depalma.agent.projects.directory import ACTIVATION, EnvironmentDirectory
 from depalma.agent.projects.feature import ProjectFeature
 from depalma.files.package_files import PackageProblem
 from depalma.model.jobs import JobSpec, Payload, Project

@@ -15,8 +15,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from depalma.agent.projects import installer, pythons
-from depalma.agent.projects.directory import (
+from depalma.agent.environments import pythons
+from depalma.agent.environments.directory import (
     BROUGHT,
     DESCRIPTION,
     EXIT_CODES,
@@ -24,6 +24,7 @@ from depalma.agent.projects.directory import (
     FROM_OTHER_HOST,
     EnvironmentDirectory,
 )
+from depalma.agent.projects import installer
 from depalma.model.projects import Environment
 from tests.support.package_server import PackageServer, lock_of, serving, tar_of
 from tests.support.pythons import other_python

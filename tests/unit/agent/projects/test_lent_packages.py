@@ -4,8 +4,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from depalma.agent.projects.directory import runtime_directory
-from depalma.agent.projects.runtime import ProjectRuntime, lent_packages, replace_link
+from depalma.agent.environments.directory import runtime_directory
+from depalma.agent.environments.lent_packages import lent_packages, replace_link
+from depalma.agent.projects.runtime import ProjectRuntime
 
 
 def test_a_task_can_name_an_image_for_its_jobs(tmp_path):

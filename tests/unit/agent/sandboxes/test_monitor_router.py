@@ -13,6 +13,7 @@ import pytest
 
 from depalma import config
 from depalma.agent.directory.agent_directory import lock_directory
+from depalma.agent.images.directory import ImageDirectory
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.messages import ProcessExit, SpawnRequest, decode_to_monitor, encode
 from depalma.agent.sandboxes import monitor_router
@@ -26,7 +27,12 @@ class Agent:
     def __init__(self, root: Path) -> None:
         self.heard: list[Any] = []
         self.directories = TaskDirectories(root)
-        sandboxes = Sandboxes(root, config.parse("masters: [{id: m1, host: m1, dir: /nowhere}]"), root / "cluster.yaml")
+        sandboxes = Sandboxes(
+            root,
+            config.parse("masters: [{id: m1, host: m1, dir: /nowhere}]"),
+            root / "cluster.yaml",
+            ImageDirectory(root),
+        )
         self.router = MonitorRouter(sandboxes, lambda heard: self.heard.extend(map(encode, heard)), lambda: None)
 
     def say(self, *message: Any) -> None:

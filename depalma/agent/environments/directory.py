@@ -24,15 +24,15 @@ from pathlib import Path
 from typing import BinaryIO
 
 from depalma.agent.directory.agent_directory import move, opened_directory, remove_recursively
+from depalma.agent.directory.untrusted_files import open_regular
 from depalma.agent.host.boot import boot_id
 from depalma.agent.monitor.namespaces import call
-from depalma.agent.sandboxes.untrusted_files import open_regular
 from depalma.files.durable import replace_file
 from depalma.model.environments import FailureKind
 
 #: In an environment: the files that it was made of, a line `DIRECTORY/NAME` for each, below `files/`.
 FILE_LIST = ".depalma-files"
-#: In a conda environment: the variables that its activation sets (activation.py).
+#: In a conda environment: the variables that its activation sets (projects/activation.py).
 ACTIVATION = ".depalma-activation"
 #: In `given/DIGEST/`: the `Environment`, a directory with the client's files, and an archive with another host's.
 DESCRIPTION, BROUGHT, FROM_OTHER_HOST = "environment.json", "brought", "packages.tar"
@@ -44,7 +44,7 @@ _MAX_LIST_BYTES = 4 << 20
 
 
 def runtime_directory(root: Path) -> Path:
-    """Returns the directory that lends parts of Depalma to all environments (runtime.py)."""
+    """Returns the directory that lends parts of Depalma to all environments (projects/runtime.py)."""
     return root / "environments" / ".runtime"
 
 

@@ -1,0 +1,1 @@
+"""What the environments of projects and those of images share on a host."""
