@@ -23,7 +23,7 @@ from chaos.mounts import private_mounts
 from chaos.scenarios.agents import SURVIVE_S
 from chaos.scenarios.registry import scenario
 from chaos.trial import Trial
-from depalma.agent.host.kernel_counters import cpu_ticks_below
+from depalma.agent.host.load_meter import cpu_ticks_below
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.clock import boottime
 from depalma.client.client import Client

@@ -17,7 +17,6 @@ import aiohttp
 import msgspec
 
 import depalma
-from depalma.agent import known_masters
 from depalma.agent.blobs.blob_link import BlobLink
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.checkpoints.committer import Committer
@@ -45,12 +44,12 @@ from depalma.agent.gangs.rendezvous import Rendezvous
 from depalma.agent.gpus.feature import GpuFeature
 from depalma.agent.gpus.meter import GpuMeter
 from depalma.agent.gpus.watch import GpuWatch
-from depalma.agent.host import allotment, owner_activity
+from depalma.agent.host import owner_activity
 from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
 from depalma.agent.host.hanging_tasks import HangingTasks
 from depalma.agent.host.health_checks import HealthChecks
-from depalma.agent.host.host_facts import facts, python_version, with_limits
+from depalma.agent.host.host_facts import allotted_cpus, facts, python_version, with_limits
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
 from depalma.agent.host.load_meter import LoadMeter
 from depalma.agent.host.owner_watch import OwnerWatch
@@ -64,7 +63,7 @@ from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.images.user_warnings import ImageWarnings
 from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.launch.basics import Basics
-from depalma.agent.leader_finder import LeaderFinder, headers_of
+from depalma.agent.leader_finder import LeaderFinder, headers_of, read_known_masters, write_known_masters
 from depalma.agent.leader_queries import LeaderQueries
 from depalma.agent.leftovers.retention import OutputRetention
 from depalma.agent.leftovers.user_files import UserFiles
@@ -148,7 +147,7 @@ class Agent:
         self._settings = config.settings
         self._host = host
         self._token = token
-        slots = host.slots or allotment.cpus()
+        slots = host.slots or allotted_cpus()
         self._root = host.directory.absolute()
         self._facts = facts(slots, host.gpus, host.host)
         self._core = AgentCore(slots=slots, python=python_version(), incarnation=secrets.token_hex(8))
@@ -250,8 +249,8 @@ class Agent:
             [self._config.url(master) for master in self._config.masters],
             self._host.name,
             trust=self._trust,
-            learned=known_masters.read(self._root),
-            on_learned=partial(known_masters.write, self._root),
+            learned=read_known_masters(self._root),
+            on_learned=partial(write_known_masters, self._root),
             election_s=election_s,
         )
         self._session = LeaderSession(

@@ -8,11 +8,14 @@ leader is silent the others are asked too, so that a frozen leader costs little 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import logging
+import os
 import random
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 import aiohttp
 import msgspec
@@ -35,6 +38,7 @@ _TRY_S, _LONG_TRIES = 2.0, 10
 #: The election timeout for which the pauses are meant.
 ELECTION_S = 0.3
 _COMPLAIN_AFTER_S = 2.0
+_KNOWN_MASTERS_FILE = "masters"
 
 
 class _Renewed(msgspec.Struct):
@@ -215,3 +219,21 @@ class LeaderFinder:
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
             self._problems[url] = str(error) or type(error).__name__
             return None, ""
+
+
+# ------------------------------------------------------------
+# Keeps the masters that a leader has named in the agent's directory: its cluster file may be out of date.
+
+
+def read_known_masters(directory: Path) -> list[str]:
+    """Returns the stored base URLs of the masters; none if there is no file."""
+    with contextlib.suppress(FileNotFoundError):
+        return (directory / _KNOWN_MASTERS_FILE).read_text().split()
+    return []
+
+
+def write_known_masters(directory: Path, urls: Iterable[str]) -> None:
+    """Stores the base URLs of the masters atomically. Errors: OSError."""
+    temporary = directory / f".{_KNOWN_MASTERS_FILE}.new"
+    temporary.write_text("".join(f"{url}\n" for url in urls))
+    os.replace(temporary, directory / _KNOWN_MASTERS_FILE)

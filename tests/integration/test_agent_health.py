@@ -16,8 +16,7 @@ import pytest
 from depalma.agent.directory.agent_directory import ReportJournal
 from depalma.agent.directory.disk_space import Ballast
 from depalma.agent.directory.report_store import ReportStore
-from depalma.agent.host.check_program import CheckProgram
-from depalma.agent.host.health_checks import directory_check
+from depalma.agent.host.health_checks import CheckProgram, directory_check
 from depalma.model import JobSpec, Report
 from depalma.model.protocol import Assignment
 from tests.support.fake_leader import AgentProcess, FakeLeader, wait_until

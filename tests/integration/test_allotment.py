@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.host import allotment
+from depalma.agent.host import host_facts
 from depalma.agent.monitor.cgroups import own_places
 
 MIB = 1 << 20
@@ -39,8 +39,8 @@ def test_the_limits_of_an_outer_group_count(tmp_path, monkeypatch, files):
     (tmp_path / "inner").mkdir()
     for name, text in (files | {"cgroup.procs": "", "inner/cgroup.procs": "", "inner/cpu.max": "max 100000"}).items():
         (tmp_path / name).write_text(f"{text}\n")
-    monkeypatch.setattr(allotment, "own_places", lambda: {"v2": str(tmp_path / "inner")})
-    assert (allotment.cpus(), allotment.memory_bytes()) == (1, 300 * MIB)
+    monkeypatch.setattr(host_facts, "own_places", lambda: {"v2": str(tmp_path / "inner")})
+    assert (host_facts.allotted_cpus(), host_facts.allotted_memory_bytes()) == (1, 300 * MIB)
 
 
 def test_a_real_limit_of_memory_counts():

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from depalma.agent.blobs.note_files import NoteFiles
-from depalma.agent.host.boot import boot_id
+from depalma.agent.monitor.clock import boot_id
 from depalma.blob_files.chunked_files import RESUMABLE_IF_FULL_S, ChunkedFiles, Reuse, budget_of, manifest_path
 from depalma.blob_files.errors import NoRoom, UnknownBlob
 from depalma.blob_files.read_leases import ReadLeases

@@ -39,7 +39,7 @@ from msgspec import Struct
 from depalma.agent.blobs.blob_cache import Derived
 from depalma.agent.blobs.blob_transfer import BlobTransfer
 from depalma.agent.directory.agent_directory import remove_recursively
-from depalma.agent.host.boot import boot_id
+from depalma.agent.monitor.clock import boot_id
 from depalma.blob_files.shared_tasks import SharedTasks
 from depalma.errors import ArchiveError
 from depalma.files.tree_unpacking import UnpackedTree

@@ -22,7 +22,7 @@ from pathlib import Path
 import msgspec
 
 from depalma.agent.directory.agent_directory import remove_recursively
-from depalma.agent.host.boot import boot_id
+from depalma.agent.monitor.clock import boot_id
 from depalma.files.archive import MODULE_MEMBER, unpack
 from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest, tree_digests
 

@@ -25,7 +25,7 @@ from typing import BinaryIO
 
 from depalma.agent.directory.agent_directory import move, opened_directory, remove_recursively
 from depalma.agent.directory.untrusted_files import open_regular
-from depalma.agent.host.boot import boot_id
+from depalma.agent.monitor.clock import boot_id
 from depalma.agent.monitor.namespaces import call
 from depalma.files.durable import replace_file
 from depalma.model.environments import FailureKind

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.core.needs import RendezvousNeed
-from depalma.agent.host.addresses import interfaces
+from depalma.agent.gangs.rendezvous import interfaces
 from depalma.agent.launch.feature import Feature, Preparer
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import Source

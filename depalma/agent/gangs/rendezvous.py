@@ -6,14 +6,16 @@ import asyncio
 import contextlib
 import logging
 import os
+import socket
 from collections.abc import Callable, Sequence
+from ipaddress import ip_address
 
+import psutil
 from msgspec.structs import replace
 
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.needs import RendezvousNeed
-from depalma.agent.host.addresses import offered_addresses
 from depalma.agent.ports.free_ports import free_port
 from depalma.model.arrays import MAX_HOSTS
 from depalma.model.protocol import AskMember, FromAgent, MemberState, RendezvousOffer, RendezvousStep
@@ -27,6 +29,8 @@ PROBE_S = 10.0
 _AGAIN_S = 1.0
 #: Outcomes that the member's program has not caused.
 _FORCED = ("moved", "lost", "timed_out")
+#: Each address that fails may cost the whole time limit of a probe.
+_MOST_OFFERED = 6
 
 
 class Rendezvous:
@@ -99,7 +103,7 @@ class Rendezvous:
         # Probes use a port of their own. On the program's port, TIME_WAIT would prevent binding for a minute.
         port, endpoints = free_port(), []
         is_probed = attempt.job.spec.hosts > 1  # A lone member only finds out which addresses it can bind.
-        for address in offered_addresses(self._preferred_addresses()):
+        for address in _offered_addresses(self._preferred_addresses()):
             try:
                 server = await asyncio.start_server(greet, address, port, backlog=MAX_HOSTS, start_serving=is_probed)
             except OSError as error:
@@ -145,3 +149,25 @@ async def _try(endpoint: Endpoint, greeting: bytes) -> str:
     except OSError as error:
         return os.strerror(error.errno).lower() if error.errno else str(error)
     return "another program answers there"
+
+
+# ------------------------------------------------------------
+# The network addresses of this host.
+
+
+def interfaces() -> dict[str, str]:
+    """Returns the interface of each address."""
+    return {
+        entry.address: name
+        for name, entries in psutil.net_if_addrs().items()
+        for entry in entries
+        if entry.family in (socket.AF_INET, socket.AF_INET6)
+    }
+
+
+def _offered_addresses(preferred: Sequence[str]) -> list[str]:
+    """Returns where other hosts may reach this one: those of `preferred` that it has, then IPv4, then IPv6."""
+    own = interfaces()
+    others = [each for each in own if not (ip_address(each).is_loopback or ip_address(each).is_link_local)]
+    ordered = [each for each in preferred if each in own] + sorted(others, key=lambda each: ip_address(each).version)
+    return list(dict.fromkeys(ordered))[:_MOST_OFFERED]

@@ -7,9 +7,11 @@ needs them. This works without a leader too, by the last policy that one has sen
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+import os
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -19,9 +21,10 @@ import msgspec
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
 from depalma.agent.core.owner_steps import OWNER
-from depalma.agent.host import file_watch, owner_activity
+from depalma.agent.host import owner_activity
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.clock import boottime
+from depalma.agent.monitor.namespaces import call
 from depalma.agent.pace import rest, until_wakeup_s
 from depalma.files.pause_file import FILE, PauseFile
 from depalma.model.owner_policy import HostPause, OwnerPolicy
@@ -32,6 +35,7 @@ log = logging.getLogger(__name__)
 _PAUSE_S = 0.1
 _LOOK_S = 0.5
 _GPU_S = 5.0
+_WRITTEN, _MOVED, _CREATED, _DELETED = 0x8, 0xC0, 0x100, 0x200
 
 
 class OwnerWatch:
@@ -79,7 +83,7 @@ class OwnerWatch:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._repeat(_LOOK_S, self._read_desktop))
             group.create_task(self._repeat(_GPU_S, self._read_gpu))
-            with file_watch.watching(self._root / FILE, self._wake.set) as is_told:
+            with watching(self._root / FILE, self._wake.set) as is_told:
                 while True:
                     self._wake.clear()
                     await self.look()
@@ -151,3 +155,30 @@ class OwnerWatch:
         self._gpu_percent = (
             await asyncio.to_thread(owner_activity.foreign_gpu_percent) if self._policy.gpu_percent else None
         )
+
+
+@contextlib.contextmanager
+def watching(file: Path, on_change: Callable[[], None]) -> Iterator[bool]:
+    """Calls `on_change` when a file changes, and yields whether the inotify watch could be set up.
+
+    That can fail, since an account has few watches. Changes that other machines make in a shared directory are not
+    seen.
+    """
+
+    def read() -> None:
+        if os.fsencode(file.name) + b"\0" in os.read(fd, 65536):
+            on_change()
+
+    loop = asyncio.get_running_loop()
+    with contextlib.ExitStack() as stack:
+        try:
+            fd = call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+            stack.callback(os.close, fd)
+            call("inotify_add_watch", fd, os.fsencode(file.parent), _WRITTEN | _MOVED | _CREATED | _DELETED)
+            loop.add_reader(fd, read)
+            stack.callback(loop.remove_reader, fd)
+            works = True
+        except OSError as error:
+            log.debug("%s cannot be watched: %s", file, error)
+            works = False
+        yield works

@@ -13,16 +13,43 @@ from pathlib import Path
 from depalma import config as cluster_file
 from depalma.agent.directory.place import check_place
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR
-from depalma.agent.host import joining, systemd_unit
+from depalma.agent.host import joining
 from depalma.config import HostConfig
 from depalma.errors import ConfigError
 from depalma.joining import JoinString
 from depalma.service import autostart, control, installation, status, systemd, tools
 from depalma.service.directory import Definition, ServiceDirectory, clusters_directory, write
+from depalma.service.installation import agent_unit
+from depalma.service.systemd import quoted
 
 #: Of a user's shell only these go to the agent, and so to everybody's tasks.
 _PASSED_ON = ("PATH", "LANG", "PYTHONPATH", "LD_LIBRARY_PATH", CUDA, ROCR, HIP)
 _START_S = 2.0
+_UNIT = """\
+# Written by `depalma-agent install --user`; run it again after a change of place or name.
+[Unit]
+Description=Depalma agent {name}
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart={command}
+WorkingDirectory=%h
+UMask=0077
+Restart=on-failure
+RestartSec=2
+# Wrong configuration, refused by the cluster, the directory is in use: starting again changes nothing.
+RestartPreventExitStatus=2 3 5
+# SIGTERM to the agent alone, which ends its tasks in order. What is left when it is gone is killed,
+# so after a crash ExecStop first lets the monitor tell the masters.
+KillMode=mixed
+ExecStop={stop}
+TimeoutStopSec=60
+# The agent makes control groups for its tasks.
+Delegate=yes
+
+[Install]
+WantedBy=default.target
+"""
 
 
 def main(words: Sequence[str]) -> int:
@@ -69,8 +96,8 @@ def _install(argv: Sequence[str]) -> int:
 
 def _plain_unit(config: Path, host: str, *, to_stdout: bool) -> None:
     """Prints, or writes without starting it, a systemd unit that runs the agent without Depalma's supervisor."""
-    text = systemd_unit.unit_text(sys.executable, config, host)
-    file = systemd_unit.units_directory() / systemd_unit.unit_name(host)
+    text = unit_text(sys.executable, config, host)
+    file = _units_directory() / unit_name(host)
     if Path(sys.executable).is_relative_to(clusters_directory().with_name("env")):
         _say("warning: this unit stays with one release of `cluster up`, which installs units that follow upgrades")
     if to_stdout:
@@ -155,3 +182,25 @@ def _uninstall(argv: Sequence[str]) -> int:
 
 def _say(text: str) -> None:
     print(text, file=sys.stderr)  # noqa: T201
+
+
+# ------------------------------------------------------------
+# A plain systemd unit for an agent, without a supervisor: for those who manage their units themselves.
+
+
+def unit_name(host: str) -> str:
+    """Returns the name of the unit."""
+    return agent_unit(host)
+
+
+def unit_text(python: str, config: Path, host: str) -> str:
+    """Returns the unit: `config` is absolute."""
+    words = [python, "-P", "-m", "depalma.remote", "--config", str(config), "--name", host]
+    stop = [python, "-P", "-m", "depalma.agent.host.await_monitor", host]
+    return _UNIT.format(name=host, command=" ".join(map(quoted, words)), stop=" ".join(map(quoted, stop)))
+
+
+def _units_directory() -> Path:
+    """Returns where systemd looks for the user's own units."""
+    base = os.environ.get("XDG_CONFIG_HOME") or ""
+    return (Path(base) if os.path.isabs(base) else Path.home() / ".config") / "systemd" / "user"

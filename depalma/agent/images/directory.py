@@ -18,8 +18,8 @@ import secrets
 from pathlib import Path
 
 from depalma.agent.directory.agent_directory import move
-from depalma.agent.host.boot import boot_id
 from depalma.agent.images.orders import SIZE
+from depalma.agent.monitor.clock import boot_id
 from depalma.agent.monitor.namespaces import call
 from depalma.files.durable import replace_file
 from depalma.model.environments import user_of

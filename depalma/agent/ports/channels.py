@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import ipaddress
 import os
 import socket
+import struct
 
 from depalma.agent.core.events import LocalAttempt
-from depalma.agent.ports.listeners import is_listening
 from depalma.model.ports import port_number
 from depalma.streams import tcp
 from depalma.streams.channels import LAST_ANSWERS_S, Channel, Channels
@@ -22,6 +23,7 @@ _CONNECT_S = 60.0
 #: The socket of a dead server delivers its remaining data at once, so one that stays silent for so many polls belongs
 #: to a program outside the task. Polls are counted, not timed, as the agent may have been stopped itself.
 _SILENT_LOOKS, _LOOK_S = 100, 0.05
+_LISTEN = "0A"
 
 
 async def serve(attempt: LocalAttempt, channel: Channel, *, is_guest: bool) -> None:
@@ -38,7 +40,7 @@ async def serve(attempt: LocalAttempt, channel: Channel, *, is_guest: bool) -> N
     if port is None:
         channel.close(f"{task} has no port {channel.target[:40]!r}")
         return
-    if channel.only_asks and await asyncio.to_thread(is_listening, port):
+    if channel.only_asks and await asyncio.to_thread(_is_listening, port):
         channel.accept()  # A server that takes one connection only would have spent it on this question.
         return
     where = f"port {channel.target} (localhost:{port})" if channel.target in attempt.ports else f"localhost:{port}"
@@ -92,3 +94,25 @@ async def _connect_to(family: int, address: str, port: int) -> socket.socket:
         connection.close()
         raise
     return connection
+
+
+def _is_listening(port: int) -> bool:
+    """Returns whether the tables show a server on this port of localhost. Only a connection can prove that none is."""
+    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
+        with contextlib.suppress(OSError), open(table, encoding="ascii") as lines:
+            next(lines, None)
+            for line in lines:
+                _, local, _, state, *_ = line.split()
+                if state != _LISTEN:  # Listeners come first, and a busy host has many more lines.
+                    break
+                address, _, number = local.partition(":")
+                if int(number, 16) == port and _takes_localhost(address):
+                    return True
+    return False
+
+
+def _takes_localhost(digits: str) -> bool:
+    """Returns whether an address in the hexadecimal form of /proc/net/tcp is localhost or the wildcard."""
+    words = (int(digits[start : start + 8], 16) for start in range(0, len(digits), 8))
+    address = ipaddress.ip_address(b"".join(struct.pack("=I", word) for word in words))
+    return address.is_unspecified or str(address) in ("127.0.0.1", "::1")

@@ -13,7 +13,7 @@ from depalma.agent import pace
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import OwnerChanged
 from depalma.agent.host import owner_watch
-from depalma.agent.host.file_watch import watching
+from depalma.agent.host.owner_watch import watching
 from depalma.agent.monitor.alarm import Alarm
 from depalma.agent.monitor.clock import boottime
 from depalma.files import pause_file

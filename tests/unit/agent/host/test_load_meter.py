@@ -18,7 +18,7 @@ import psutil
 import pytest
 
 from chaos.waiting import TooLate
-from depalma.agent.host import kernel_counters
+from depalma.agent.host import load_meter
 from depalma.agent.host.load_meter import LoadMeter
 
 TICKS = os.sysconf("SC_CLK_TCK")
@@ -54,22 +54,22 @@ def burner() -> Iterator[subprocess.Popen[str]]:
 
 
 def test_the_kernels_files_say_what_others_read_in_them() -> None:
-    busy, ticks = kernel_counters.cpu_ticks()
+    busy, ticks = load_meter.cpu_ticks()
     times = psutil.cpu_times()
-    busy_after, ticks_after = kernel_counters.cpu_ticks()
+    busy_after, ticks_after = load_meter.cpu_ticks()
     # Between the two, whenever this process was paused; the times of idle CPUs are not exact, and may even go back.
     assert ticks / TICKS - 5 <= sum(times[:8]) <= ticks_after / TICKS + 5
     idle, idle_after = (ticks - busy) / TICKS, (ticks_after - busy_after) / TICKS
     assert idle - 5 <= times.idle + times.iowait <= idle_after + 5
-    memory = kernel_counters.memory_bytes()
+    memory = load_meter.memory_bytes()
     assert memory[b"MemTotal"] == psutil.virtual_memory().total
     assert memory[b"SwapTotal"] == psutil.swap_memory().total
-    assert kernel_counters.room_bytes("/")[0] == shutil.disk_usage("/").total
+    assert load_meter.room_bytes("/")[0] == shutil.disk_usage("/").total
     near = pytest.approx  # others write meanwhile
     wait_until(
-        lambda: kernel_counters.room_bytes("/")[1] == near(shutil.disk_usage("/").free, abs=2**30), "the same free room"
+        lambda: load_meter.room_bytes("/")[1] == near(shutil.disk_usage("/").free, abs=2**30), "the same free room"
     )
-    assert kernel_counters.room_bytes("/nowhere") == (0, 0)
+    assert load_meter.room_bytes("/nowhere") == (0, 0)
 
 
 def test_of_disks_and_interfaces_only_hardware_counts() -> None:
@@ -78,7 +78,7 @@ def test_of_disks_and_interfaces_only_hardware_counts() -> None:
         real = [disks[name] for name in disks if Path(f"/sys/block/{name}/device").exists()]
         return sum(disk.read_bytes for disk in real), sum(disk.write_bytes for disk in real)
 
-    before, now, after = read_and_written(), kernel_counters.disk_bytes(), read_and_written()
+    before, now, after = read_and_written(), load_meter.disk_bytes(), read_and_written()
     assert before[0] <= now[0] <= after[0]
     assert before[1] <= now[1] <= after[1]
 
@@ -89,7 +89,7 @@ def test_the_loopback_is_no_network() -> None:
 
 
 def counted_of_a_local_transfer(size: int) -> int:
-    before = sum(kernel_counters.network_bytes())
+    before = sum(load_meter.network_bytes())
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as near:
         far, _ = server.accept()
         sender = threading.Thread(target=near.sendall, args=(bytes(size),))
@@ -99,7 +99,7 @@ def counted_of_a_local_transfer(size: int) -> int:
             while left:
                 left -= len(far.recv(1 << 20))
         sender.join()
-    return sum(kernel_counters.network_bytes()) - before
+    return sum(load_meter.network_bytes()) - before
 
 
 def test_the_time_of_processes_that_are_gone_counts(burner: subprocess.Popen[str]) -> None:
@@ -107,9 +107,9 @@ def test_the_time_of_processes_that_are_gone_counts(burner: subprocess.Popen[str
     said_s = float(burner.stdout.readline())
     # Below it there is nothing any more, but it has waited for a child that burnt 0.3 s; its own is not below it.
     assert said_s >= 0.25
-    assert kernel_counters.cpu_ticks_below(burner.pid) == pytest.approx(said_s * TICKS, abs=2)
-    assert kernel_counters.cpu_ticks_below(os.getpid()) >= 0.55 * TICKS
-    assert kernel_counters.cpu_ticks_below(2**22 + 1) == 0
+    assert load_meter.cpu_ticks_below(burner.pid) == pytest.approx(said_s * TICKS, abs=2)
+    assert load_meter.cpu_ticks_below(os.getpid()) >= 0.55 * TICKS
+    assert load_meter.cpu_ticks_below(2**22 + 1) == 0
 
 
 def test_a_host_that_was_paused_is_looked_at_again_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,7 +121,7 @@ def test_a_host_that_was_paused_is_looked_at_again_at_once(tmp_path: Path, monke
         looked.append(pid)
         return 0
 
-    monkeypatch.setattr(kernel_counters, "cpu_ticks_below", after_a_stop)
+    monkeypatch.setattr(load_meter, "cpu_ticks_below", after_a_stop)
     meter = LoadMeter(str(tmp_path), lambda: 1)
     wait_until(lambda: meter.sample() or len(looked) > 1, "second look", timeout_s=15.0)
 
@@ -136,8 +136,8 @@ def test_what_tasks_used_while_a_look_was_paused_is_not_foreign(
         now += stops.pop(0)
         return now
 
-    monkeypatch.setattr(kernel_counters, "cpu_ticks", lambda: (now, 2 * now))
-    monkeypatch.setattr(kernel_counters, "cpu_ticks_below", below)
+    monkeypatch.setattr(load_meter, "cpu_ticks", lambda: (now, 2 * now))
+    monkeypatch.setattr(load_meter, "cpu_ticks_below", below)
     meter = LoadMeter(str(tmp_path), lambda: 1)
     monkeypatch.setattr(meter._tasks._daemons, "used", lambda: SimpleNamespace(daemons=0))
     while stops:

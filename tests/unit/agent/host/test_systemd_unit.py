@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from depalma import remote
-from depalma.agent.host import systemd_unit
+from depalma.agent.host import service_commands
 from tests.support.certificates import throwaway_secrets
 
 CLUSTER = "masters: [{id: m1, host: 10.0.0.1, dir: /m1}]\n"
@@ -66,8 +66,8 @@ def test_nothing_is_written_for_a_host_that_cannot_be(
 def test_systemd_understands_it_with_any_path(tmp_path: Path) -> None:
     odd = tmp_path / 'a b%h"$HOME'
     odd.mkdir()
-    file = tmp_path / systemd_unit.unit_name("h1")
-    file.write_text(systemd_unit.unit_text(shutil.which("python3") or "/usr/bin/python3", odd / "lab.yaml", "h1"))
+    file = tmp_path / service_commands.unit_name("h1")
+    file.write_text(service_commands.unit_text(shutil.which("python3") or "/usr/bin/python3", odd / "lab.yaml", "h1"))
 
     done = subprocess.run(["systemd-analyze", "verify", str(file)], capture_output=True, text=True, check=False)
 

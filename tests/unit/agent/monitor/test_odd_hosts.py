@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.agent.host import systemd_unit
+from depalma.agent.host import service_commands
 from depalma.agent.monitor.cgroups import ControlGroups, own_places
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="it needs root")
@@ -106,7 +106,7 @@ def test_oomd_finds_each_task_in_a_group_of_its_own_and_spares_the_monitor(monit
 
 def test_systemd_waits_for_the_monitor_of_an_agent_that_crashed(monitor) -> None:
     (monitor.root / "host").write_text(host := f"h{os.getpid()}")
-    unit = systemd_unit.unit_text(sys.executable, Path("/cluster.yaml"), host)
+    unit = service_commands.unit_text(sys.executable, Path("/cluster.yaml"), host)
     (stop,) = [shlex.split(line.partition("=")[2]) for line in unit.splitlines() if line.startswith("ExecStop=")]
     subprocess.run(stop, env={**os.environ, "MAINPID": "1"}, check=True)  # an agent that lives gets its SIGTERM at once
     with subprocess.Popen(stop, stderr=subprocess.PIPE) as waiting:
