@@ -57,10 +57,9 @@ from depalma.agent.host.sleep_inhibitor import keep_awake
 from depalma.agent.hub.feature import HubFeature
 from depalma.agent.idle_tasks import IdleTasks
 from depalma.agent.images.directory import ImageDirectory
-from depalma.agent.images.feature import ImageFeature
+from depalma.agent.images.feature import ImageFeature, ImageWarnings
 from depalma.agent.images.host_images import HostImages
 from depalma.agent.images.runtime import ImageRuntime
-from depalma.agent.images.user_warnings import ImageWarnings
 from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
 from depalma.agent.launch.basics import Basics
 from depalma.agent.leader_finder import LeaderFinder, headers_of, read_known_masters, write_known_masters

@@ -19,10 +19,9 @@ from depalma.client.http.transport import JSON, Request
 from depalma.client.image_packages import packages_of
 from depalma.client.project.request import ProjectRequest
 from depalma.client.routes import blobs as blob_routes
-from depalma.images.document_cache import DocumentCache
 from depalma.images.errors import AccessDenied, ImageError, NotAtOrigin, TransferFailed
 from depalma.images.manifests import ImageOrigin
-from depalma.images.registry import Registry
+from depalma.images.registry import DocumentCache, Registry
 from depalma.model.amounts import counted, size_text
 from depalma.model.attachments import AttachmentsMissing
 from depalma.model.images import Image, ImageAnswer, ImageQuestion, Layer, fingerprint

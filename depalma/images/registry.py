@@ -6,20 +6,20 @@ import glob
 import os
 import re
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import cached_property, partial
 from http import HTTPStatus
+from pathlib import Path
 from urllib.parse import urlencode
 
 from msgspec import Struct
 
 from depalma.files.http_downloads import TIMEOUT_S, BadStatus, Headers, RequestFailed, Response, Session
-from depalma.images.document_cache import DocumentCache
 from depalma.images.errors import AccessDenied, ImageError, NotAtOrigin, NotCached, Throttled, TransferFailed
 from depalma.images.logins import TOKEN_USER, Login, find_login
 from depalma.images.manifests import ImageOrigin, Kind, Pieces, decode, digest_of, whole
-from depalma.images.references import DOCKER_HUB, DOCKER_HUB_SERVER, parse_reference
-from depalma.model.images import DIGEST, Layer
+from depalma.images.references import DOCKER_HUB, DOCKER_HUB_SERVER, Reference, parse_reference
+from depalma.model.images import DIGEST, Layer, fingerprint
 
 _MANIFEST_TYPES = (
     "application/vnd.oci.image.index.v1+json",
@@ -40,6 +40,8 @@ _DENIALS = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 _MAX_TOKENS_PER_REQUEST, _MAX_PAUSES_PER_REQUEST = 2, 7
 #: Each new token begins the back-off anew, which must not keep a user waiting for a registry that is down.
 _MAX_PAUSES_IN_OUTAGE = 1
+_MAX_BYTES = 64 << 20
+_MAX_DOCUMENTS = 3000
 
 
 class _Token(Struct):
@@ -256,3 +258,41 @@ def _authorities(registry: str) -> list[str]:
     """Returns the files with the authorities that Docker and Podman trust for a registry."""
     directories = (os.path.expanduser(f"{directory}/certs.d/{registry}") for directory in _CERTIFICATE_DIRECTORIES)
     return [path for directory in directories for path in glob.glob(f"{glob.escape(directory)}/*.crt")]
+
+
+class DocumentCache:
+    """A cache of documents by repository and digest, so none is ever stale. An error of the disk is a cache miss.
+
+    Docker Hub counts each manifest as a pull.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def get(self, reference: Reference, digest: str) -> bytes | None:
+        """Returns a cached document if it matches its digest, and marks it as recently used; otherwise None."""
+        path = self._path(reference, digest)
+        with suppress(OSError):
+            data = path.read_bytes()
+            if digest_of(data) == digest:
+                os.utime(path)
+                return data
+        return None
+
+    def put(self, reference: Reference, data: bytes) -> None:
+        """Stores a document, and evicts the least recently used ones if the cache is full."""
+        with suppress(OSError):
+            for directory in (self._directory.parent, self._directory):  # `parents` alone would ignore the mode.
+                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._path(reference, digest_of(data)).write_bytes(data)
+            newest_first = sorted(os.scandir(self._directory), key=lambda entry: -entry.stat().st_mtime_ns)
+            total_bytes = 0
+            for number, entry in enumerate(newest_first):
+                total_bytes += entry.stat().st_size
+                if number >= _MAX_DOCUMENTS or total_bytes > _MAX_BYTES:
+                    os.unlink(entry)
+
+    def _path(self, reference: Reference, digest: str) -> Path:
+        """Returns the file in which the document with this digest is cached for the image's repository."""
+        # Access is granted by repository, so a digest that another repository names must not find the document.
+        return self._directory / fingerprint(reference.registry, reference.repository, digest)

@@ -19,12 +19,11 @@ import trustme
 
 from depalma.client.project.request import request_of
 from depalma.images.archives import open_archive
-from depalma.images.document_cache import DocumentCache
 from depalma.images.errors import ImageError
 from depalma.images.logins import Login, find_login
 from depalma.images.manifests import digest_of
 from depalma.images.references import parse_reference
-from depalma.images.registry import Registry
+from depalma.images.registry import DocumentCache, Registry
 from depalma.model.images import MAX_LAYER_BYTES, Layer
 from tests.support.images import member, tar_of
 
@@ -264,7 +263,7 @@ def test_an_identity_token_is_exchanged(hub, tmp_path):
 
 
 def test_cached_documents_are_verified_bounded_and_of_one_repository(tmp_path, monkeypatch):
-    monkeypatch.setattr("depalma.images.document_cache._MAX_BYTES", 2)
+    monkeypatch.setattr("depalma.images.registry._MAX_BYTES", 2)
     cache, debian = DocumentCache(tmp_path / "cache"), parse_reference("debian")
     for document in (b"1", b"2"):
         cache.put(debian, document)

@@ -194,7 +194,10 @@ class HealthChecks:
 
 
 class CheckProgram:
-    """A shell command. The monitor does not start it, since it has to run without a lease and without a disk."""
+    """A shell command that checks something of the host, and that may hang for ever.
+
+    The monitor does not start it, since it has to run without a lease and without a disk.
+    """
 
     def __init__(self, command: str, environment: Mapping[str, str], timeout_s: float) -> None:
         self._command = command

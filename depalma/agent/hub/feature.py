@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from depalma.agent.hub import prepared_data
+from depalma.agent.hub.cache import datasets_variables
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan
 from depalma.agent.launch.variables import Source
@@ -34,6 +34,6 @@ class HubFeature(Feature):
         inherited = inherited_variables() if plan.user and not plan.has_own_root else plan.variables.inherited
         given = {**inherited, **plan.variables.resolve(Source.JOB)}
         plan.variables.set(Source.TASK, {name: cache for name in _OTHER_CACHE_VARIABLES if name in given})
-        plan.variables.set(Source.TASK, prepared_data.variables(repositories, given))
+        plan.variables.set(Source.TASK, datasets_variables(repositories, given))
         # Online, the library would ask the hub about each file, and would download a newer commit than the pinned one.
         plan.variables.set(Source.DEFAULT, {"HF_HUB_OFFLINE": "1"})

@@ -4,7 +4,7 @@
 images/layers/NAME/      an unpacked layer (layers.py); it appears when it is complete
 images/roots/USER/KEY/   the file system of an image, as hard links into its layers
 images/ready/KEY         the image is complete; the file lists its layers, and its time is the last use
-images/documents/        the manifests and configurations of public images (look_ups.py)
+images/documents/        the manifests and configurations of public images (host_images.py)
 images/work/, locks/     for installations that are under way
 images/form-2            the roots were made in the present way; a new number has them made anew from their layers
 images/unsynced          the boot during which files were written that may not be on the disk yet
@@ -17,12 +17,20 @@ import contextlib
 import secrets
 from pathlib import Path
 
+from msgspec import Struct
+
 from depalma.agent.directory.agent_directory import move
-from depalma.agent.images.orders import SIZE
 from depalma.agent.monitor.clock import boot_id
 from depalma.agent.monitor.namespaces import call
 from depalma.files.durable import replace_file
 from depalma.model.environments import user_of
+from depalma.model.images import Layer
+
+#: In the work directory: an `UnpackOrder`, the percentage that is done, and the finished file system.
+#: An archive that needs no download is there too, under the name of its layer.
+ORDER, PROGRESS, ROOT = "order.json", "progress", "root"
+#: In the directory of a layer: its archive, and how many bytes the directory takes.
+ARCHIVE, SIZE = "archive", "size"
 
 
 class ImageDirectory:
@@ -91,3 +99,13 @@ class ImageDirectory:
         """Moves a file or directory to the agent's trash, if it exists."""
         with contextlib.suppress(FileNotFoundError):
             move(str(path), f"{self._trash}/image.{secrets.token_hex(8)}")
+
+
+class UnpackOrder(Struct, frozen=True):
+    """The image that the unpacker is to make. The agent writes it to the work directory of an installation."""
+
+    reference: str
+    layers_directory: str
+    locks_directory: str
+    #: each layer with its name, the lowest first; the one with added packages has no digest
+    layers: list[tuple[str, Layer]]

@@ -1,13 +1,15 @@
-"""Turns the processes of a job with an image into those of the launcher."""
+"""Turns the processes of a job with an image into those of the launcher, and warns of an old driver."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import msgspec
 
+from depalma.agent.attempt_listener import AttemptListener
+from depalma.agent.core import events as ev
 from depalma.agent.images import tools
 from depalma.agent.images.launcher import DRIVER, TOOLS
 from depalma.agent.images.runtime import ImageRuntime, entry_point_of, for_this_host, variables_of
@@ -15,6 +17,7 @@ from depalma.agent.launch.basics import AGENT_PYTHON
 from depalma.agent.launch.feature import Feature
 from depalma.agent.launch.plan import LaunchPlan, Process, Role
 from depalma.agent.launch.variables import Source
+from depalma.model.driver_requirements import compatibility_warning
 from depalma.model.images import IMAGE_COMMAND, Image, outside_prefix
 from depalma.model.job_paths import OutsideImage
 from depalma.model.jobs import JobSpec, has_staged_files, may_get_gpus
@@ -22,6 +25,8 @@ from depalma.model.nesting import JOB_IMAGE
 from depalma.model.ports import NOTEBOOK_TAG
 from depalma.model.submit_directory import starts_beside_files
 from depalma.model.typed_commands import names_shell
+
+_TOPIC = "older driver"
 
 
 class ImageFeature(Feature):
@@ -109,3 +114,28 @@ def _image_command(spec: JobSpec, image: Image) -> Sequence[str]:
     if not command and not entry_point_of(spec, image):
         raise ValueError(f"the image {image.reference} has no command of its own; give one after --")
     return command
+
+
+class ImageWarnings(AttemptListener):
+    """Warns each attempt whose card has an older driver than the CUDA of its image. `deliver` goes to the core."""
+
+    def __init__(self, deliver: Callable[[ev.AnyEvent], None]) -> None:
+        self._deliver = deliver
+
+    async def started(self, attempt: ev.LocalAttempt) -> None:
+        """Shows the warning while the attempt runs."""
+        if text := _warning(attempt):
+            self._deliver(ev.WarnUser(attempt.ref, _TOPIC, text))
+
+    def ended(self, attempts: dict[ev.LocalAttempt, float]) -> None:
+        """Adds the warning to attempts that ended too soon for `started`, as on a failing import."""
+        for attempt in attempts:
+            if text := _warning(attempt):
+                attempt.warnings[_TOPIC] = text
+
+
+def _warning(attempt: ev.LocalAttempt) -> str:
+    spec = attempt.job.spec
+    if spec.image is None or not (cards := attempt.argument.cards) or cards[0].driver is None:
+        return ""
+    return compatibility_warning(spec.image, spec.env, cards[0].driver)

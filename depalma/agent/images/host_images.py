@@ -10,24 +10,31 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from depalma.agent.blobs.blob_transfer import BlobTransfer, BlobUnavailable
 from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.environments.directory import EnvironmentDirectory
-from depalma.agent.images.directory import ImageDirectory
+from depalma.agent.host.host_facts import printable
+from depalma.agent.images.directory import ARCHIVE, ImageDirectory
 from depalma.agent.images.installation import ImageInstallation
-from depalma.agent.images.look_ups import ImageLookUps
-from depalma.agent.images.orders import ARCHIVE
 from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.sandboxes.task_directories import TaskDirectories
+from depalma.images.errors import ImageError, NotCached, Throttled
+from depalma.images.references import Reference, parse_reference
+from depalma.images.registry import DocumentCache, Registry
 from depalma.model import protocol
 from depalma.model.environments import user_of
+from depalma.model.protocol import AskImage, PinnedImage
 
 log = logging.getLogger(__name__)
 
 #: The layers of an interrupted installation stay for so long, so that a second try finds them.
 _SETTLE_S = 600.0
+#: Together, these stay well below the time for which the leader waits for an answer.
+_TIMEOUT_S, _PATIENCE_S = 5.0, 10.0
 
 
 class HostImages:
@@ -153,3 +160,49 @@ class HostImages:
                 await asyncio.to_thread(self._directory.sync)
             except OSError as error:
                 log.warning("the images cannot be written to the disk: %s", error)
+
+
+class ImageLookUps:
+    """Looks up images for the leader.
+
+    It answers from a cache, once the registry has confirmed the digest and that anybody may have the image. No login is
+    used: those of the agent's account are not for its users.
+    """
+
+    def __init__(self, cache_directory: Path) -> None:
+        self._cache = DocumentCache(cache_directory)
+        #: By repository and digest, so that a slow mirror does not hold up other sources of the same image.
+        self._locks: WeakValueDictionary[Reference, asyncio.Lock] = WeakValueDictionary()
+
+    async def answer(self, question: AskImage) -> PinnedImage:
+        """Returns the image, or why this host does not get it."""
+        try:
+            registry = Registry(
+                question.reference,
+                timeout_s=_TIMEOUT_S,
+                patience_s=_PATIENCE_S,
+                cache=self._cache,
+                may_pull=question.may_pull,
+            )
+            digest = await asyncio.to_thread(_confirmed_digest, registry)
+            pinned = parse_reference(question.reference)._replace(version=digest)
+            async with self._locks.setdefault(pinned, asyncio.Lock()):  # Submissions that come at once share a pull.
+                image = await asyncio.to_thread(registry.describe, digest, question.machines)
+        except ImageError as error:
+            return PinnedImage(
+                question.request,
+                None,
+                printable(str(error)),
+                is_throttled=isinstance(error, Throttled),
+                needs_pull=isinstance(error, NotCached),
+            )
+        return PinnedImage(question.request, image)
+
+
+def _confirmed_digest(registry: Registry) -> str:
+    """Returns the digest of the image, after the registry has confirmed that it is available without a login."""
+    digest = registry.pin()
+    if registry.is_named_by_digest:  # Then `pin` has asked nothing, but the image may have become private.
+        with suppress(Throttled):  # All that the cache holds was public when it came.
+            registry.check_manifest(digest)
+    return digest

@@ -20,9 +20,8 @@ from depalma.agent.directory.untrusted_files import open_regular
 from depalma.agent.environments.directory import EXIT_CODES
 from depalma.agent.environments.network_variables import network_variables, withheld_variables
 from depalma.agent.images import tools
-from depalma.agent.images.directory import ImageDirectory
+from depalma.agent.images.directory import ORDER, PROGRESS, ROOT, ImageDirectory, UnpackOrder
 from depalma.agent.images.launcher import CANNOT_ENTER, HOST
-from depalma.agent.images.orders import ORDER, PROGRESS, ROOT, UnpackOrder
 from depalma.agent.images.package_settings import DEFAULT_INDEX, NO_INDEX
 from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.monitor.image_roots import ROOT_SUFFIX, UPPER

@@ -23,7 +23,6 @@ from typing import NamedTuple, NoReturn
 
 from depalma.agent.images.entry_point import write_starter
 from depalma.agent.images.etc_files import EtcFiles, home_of
-from depalma.agent.images.namesakes import first_namesake
 from depalma.agent.images.python_start import PROJECT_PATH
 from depalma.agent.images.written_places import is_in_image, is_lasting_home, protect_root
 from depalma.agent.monitor import namespaces, scratch_links
@@ -51,6 +50,7 @@ CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
 _SHARED_MEMORY = "/dev/shm"
 _JOIN_WITHIN_S, _JOIN_PAUSE_S = 10.0, 0.02
+_PIECE_BYTES = 1 << 20
 
 
 class Launch(NamedTuple):
@@ -248,7 +248,7 @@ def _check_start_in_image(launch: Launch, variables: dict[str, str], of_host: st
     remedy = "to start among them, give the whole command with --entrypoint ''"
     of_project = variables.get(PROJECT_PATH, scratch).split(":")
     for of_job in filter(os.path.isdir, dict.fromkeys((of_host, *of_project))):
-        if path := first_namesake(of_job, ".", checkpoint):
+        if path := _first_namesake(of_job, ".", checkpoint):
             _fail(
                 _CANNOT_START,
                 f"the task would start in the image's {directory}, which has another {path} than the job's files; "
@@ -323,3 +323,32 @@ def main(command: list[str]) -> NoReturn:
         _fail(_NOT_FOUND, f"{command[0]}: command not found in the image")
     except OSError as error:
         _fail(_CANNOT_START, f"{command[0]}: {error.strerror}")
+
+
+def _first_namesake(of_job: str, of_image: str, checkpoint: str) -> str:
+    """Returns a relative path under which both directories have a file, with different contents. Errors: OSError.
+
+    It is empty if there is none. The search enters only the directories that both have, and leaves out the real path
+    `checkpoint`, which the task writes.
+
+    Labs build images from their own repositories, and go on editing. A task that starts in the image would then run the
+    old `train.py`, and succeed.
+    """
+    paths = sorted(set(os.listdir(of_job)) - {".depalma"})
+    for path in paths:  # The list grows meanwhile.
+        ours, theirs = f"{of_job}/{path}", f"{of_image}/{path}"
+        if os.path.isdir(theirs) and os.path.isdir(ours):
+            may_loop = os.path.islink(ours) and os.path.islink(theirs)
+            if not may_loop and os.path.realpath(ours) != checkpoint:
+                paths += (f"{path}/{name}" for name in sorted(os.listdir(ours)))
+        elif os.path.isfile(theirs) and os.path.isfile(ours) and not _are_equal(ours, theirs):
+            return path
+    return ""
+
+
+def _are_equal(first: str, second: str) -> bool:
+    """Is like `filecmp.cmp`, whose import would delay every start."""
+    if os.path.getsize(first) != os.path.getsize(second):
+        return False
+    with open(first, "rb") as one, open(second, "rb") as other:
+        return all(piece == other.read(_PIECE_BYTES) for piece in iter(lambda: one.read(_PIECE_BYTES), b""))

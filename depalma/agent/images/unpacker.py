@@ -1,6 +1,6 @@
 """The program that downloads, verifies and unpacks the layers of an image, and merges them.
 
-It is started in the work directory of an installation (orders.py). It runs no code of the image, so it needs no
+It is started in the work directory of an installation (directory.py). It runs no code of the image, so it needs no
 sandbox. Only the reason of a failure is printed, and the exit code says of which kind the failure is.
 """
 
@@ -23,10 +23,10 @@ if __name__ == "__main__":  # Started by file name: the package is found above t
 import msgspec
 
 from depalma.agent.environments.directory import EXIT_CODES
+from depalma.agent.images.directory import ARCHIVE, ORDER, PROGRESS, ROOT, SIZE, UnpackOrder
 from depalma.agent.images.launcher import TOOLS
 from depalma.agent.images.layers import unpack_layer
 from depalma.agent.images.merging import MergedLayers
-from depalma.agent.images.orders import ARCHIVE, ORDER, PROGRESS, ROOT, SIZE, UnpackOrder
 from depalma.agent.images.python_start import ADDED_MODULES, PROJECT_PATH
 from depalma.agent.monitor.image_roots import OWN_DIRECTORY
 from depalma.images.errors import ImageError, TransferFailed

@@ -97,7 +97,10 @@ async def _connect_to(family: int, address: str, port: int) -> socket.socket:
 
 
 def _is_listening(port: int) -> bool:
-    """Returns whether the tables show a server on this port of localhost. Only a connection can prove that none is."""
+    """Returns whether the kernel's tables show a server on this port of localhost.
+
+    The server does not notice this look. Only a connection can prove that there is none.
+    """
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         with contextlib.suppress(OSError), open(table, encoding="ascii") as lines:
             next(lines, None)

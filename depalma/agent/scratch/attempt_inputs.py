@@ -15,8 +15,7 @@ from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.needs import Need
 from depalma.agent.host.host_facts import printable
-from depalma.agent.hub.cache import HubVerifier
-from depalma.agent.hub.prepared_data import confusion_problem
+from depalma.agent.hub.cache import HubVerifier, confusion_problem
 from depalma.agent.projects.needs import ProjectSnapshotNeed
 from depalma.agent.scratch.feature import read_argument
 from depalma.agent.scratch.fetch_faults import fault_of

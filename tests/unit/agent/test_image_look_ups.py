@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from depalma.agent.images.look_ups import ImageLookUps
+from depalma.agent.images.host_images import ImageLookUps
 from depalma.images.manifests import digest_of
 from depalma.model.protocol import AskImage
 
@@ -46,7 +46,7 @@ def registry():
 
 @pytest.fixture
 def look_up(registry, tmp_path, monkeypatch):
-    monkeypatch.setattr("depalma.agent.images.look_ups._TIMEOUT_S", 60)
+    monkeypatch.setattr("depalma.agent.images.host_images._TIMEOUT_S", 60)
     look_ups = ImageLookUps(tmp_path / "documents")
     return lambda name: look_ups.answer(AskImage(1, f"127.0.0.1:{registry.server_port}/{name}", ("x86_64",)))
 

@@ -15,8 +15,8 @@ from depalma.agent.checkpoints.feature import CheckpointFeature
 from depalma.agent.core.worker_key import THREAD_VARIABLES, WorkerKey
 from depalma.agent.gangs.feature import GangFeature
 from depalma.agent.gpus.feature import GpuFeature
+from depalma.agent.hub.cache import confusion_problem
 from depalma.agent.hub.feature import HubFeature
-from depalma.agent.hub.prepared_data import confusion_problem
 from depalma.agent.launch.variables import Source, Variables
 from depalma.agent.monitor import submit_directory
 from depalma.agent.monitor.fork_exec import SpawnError
