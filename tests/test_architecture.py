@@ -36,7 +36,7 @@ HOMES = {
     "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py", "integrations/dask_processes.py"),
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
-    "yaml": ("files/yaml_files.py", "files/yaml_limits.py", "client/context_file.py", "ctl/", "local/"),
+    "yaml": ("files/yaml_files.py", "client/context_file.py", "ctl/", "local/"),
     "cloudpickle": ("client/", "agent/", "shipping/", "integrations/dask_"),
     "cryptography": (
         "ctl/slurm/step_identity.py",

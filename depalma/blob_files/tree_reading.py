@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 
 from depalma.blob_files.pulling import Holder
-from depalma.files.tree_index import TreeIndex as TreeIndex
 from depalma.files.trees import Tree
+from depalma.files.trees import TreeIndex as TreeIndex
 from depalma.model.manifests import Chunk, Manifest
 
 

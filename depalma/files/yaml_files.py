@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import cache
 from pathlib import Path
@@ -18,7 +19,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddic
 import yaml
 
 from depalma.errors import ConfigError
-from depalma.files import whole_files, yaml_limits
+from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.quantities import Ambiguous, parse_duration, parse_size
 from depalma.model.times import parse_moment
@@ -28,6 +29,12 @@ _TAG = "tag:yaml.org,2002:"
 _GUESSES = frozenset(_TAG + name for name in ("str", "int", "float", "bool", "null", "timestamp", "value", "merge"))
 _DAY_S = 86_400.0
 _Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+#: Levels of lists and mappings, with aliases written out. PyYAML's C code recurses, and crashes when the stack is full.
+_MAX_DEPTH = 200
+#: What all aliases together may repeat. Keys count as values.
+MAX_REPEATED_VALUES = 2_000_000
+_MAX_REPEATED_CHARACTERS = 64_000_000
+_TOO_DEEP = f"lists and mappings are nested more than {_MAX_DEPTH} deep, counting those that aliases repeat"
 
 
 def load(path: Path, shape: object, most_entries: Mapping[str, int] | None = None) -> Any:
@@ -53,7 +60,7 @@ def parse(text: str, shape: object, *, where: str, most_entries: Mapping[str, in
     Errors: ConfigError whose message begins with `where`.
     """
     try:
-        yaml_limits.check(yaml.parse(text, Loader=_Loader), most_entries or {})
+        _check_limits(yaml.parse(text, Loader=_Loader), most_entries or {})
         root = yaml.compose(text, Loader=_Loader)
         return None if root is None else _value(root, shape, "")
     except ConfigError as error:
@@ -169,3 +176,71 @@ def _number(node: yaml.ScalarNode, field: str, *, whole: bool) -> Any:
 def _guess(node: yaml.Node) -> Any:
     """Returns the value that YAML itself makes of a node."""
     return yaml.constructor.SafeConstructor().construct_document(node)
+
+
+@dataclass(slots=True)
+class _Size:
+    """The size of a value, with its aliases written out."""
+
+    values: int = 0
+    characters: int = 0
+    depth: int = 0
+    children: int = 0  #: A mapping has two for each entry.
+
+    def add(self, child: _Size) -> None:
+        self.values += child.values
+        self.characters += child.characters
+        self.depth = max(self.depth, child.depth + 1)
+        self.children += 1
+
+
+def _check_limits(events: Iterable[yaml.Event], most_entries: Mapping[str, int]) -> None:
+    """Refuses YAML that would take too much time or memory, in one pass over the parser's events before it is built.
+
+    `most_entries` limits the mappings under keys of the top level.
+    Errors: ConfigError, which names the line and the limit; those of the parser.
+
+    An alias repeats a value, with all the aliases in it, so forty short lines can stand for a million million values.
+    """
+    anchors: dict[str | None, _Size] = {}
+    repeated, key = _Size(), ""
+    unfinished = [_Size()]  # the stream, the top level, and so on
+    for event in events:
+        if isinstance(event, yaml.ScalarEvent):
+            size = anchors[event.anchor] = _Size(1, len(event.value))
+            if len(unfinished) == 2:
+                key = event.value
+        elif isinstance(event, yaml.CollectionStartEvent):
+            if len(unfinished) > _MAX_DEPTH:
+                raise _refusal(event, _TOO_DEEP)
+            anchors[event.anchor] = _Size(1, depth=1)
+            unfinished.append(anchors[event.anchor])
+            continue
+        elif isinstance(event, yaml.CollectionEndEvent):
+            size = unfinished.pop()
+        elif isinstance(event, yaml.AliasEvent):
+            size = anchors.get(event.anchor, _Size())  # The composer refuses an unknown one.
+            _repeat(event, size, unfinished, repeated)
+        else:
+            continue
+        unfinished[-1].add(size)
+        if len(unfinished) == 3 and key in most_entries and unfinished[2].children > 2 * most_entries[key]:
+            most = most_entries[key]
+            raise _refusal(event, f"{key}: more than {most:,} given; allowed: up to {most:,} in one file")
+
+
+def _repeat(alias: yaml.AliasEvent, size: _Size, unfinished: list[_Size], repeated: _Size) -> None:
+    """Adds the size of an alias to `repeated`. Errors: ConfigError."""
+    if any(size is outer for outer in unfinished):
+        raise _refusal(alias, f"the alias *{alias.anchor} stands within the value that it repeats")
+    if len(unfinished) - 1 + size.depth > _MAX_DEPTH:
+        raise _refusal(alias, _TOO_DEEP)
+    repeated.add(size)
+    if repeated.values > MAX_REPEATED_VALUES or repeated.characters > _MAX_REPEATED_CHARACTERS:
+        limits = f"{MAX_REPEATED_VALUES:,} values and {_MAX_REPEATED_CHARACTERS:,} characters"
+        raise _refusal(alias, f"aliases and merges repeat too much; allowed: up to {limits} in one file")
+
+
+def _refusal(event: yaml.Event, why: str) -> ConfigError:
+    assert event.start_mark is not None
+    return ConfigError(f"line {event.start_mark.line + 1}: {why}")

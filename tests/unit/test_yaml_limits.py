@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from depalma.client.graphs import GraphError, GraphFile, JobGraph, specs_of
 from depalma.errors import ConfigError
-from depalma.files import yaml_files, yaml_limits
+from depalma.files import yaml_files
 from depalma.model.graph_size import MAX_GRAPH
 
 
@@ -102,9 +102,9 @@ def test_a_document_is_read_as_yaml_says_up_to_the_limit_and_refused_beyond(
     nodes = list(written_out(yaml.compose(text)))
     repeated = len(nodes) - len(set(nodes))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(yaml_limits, "MAX_REPEATED_VALUES", repeated)
+        patch.setattr(yaml_files, "MAX_REPEATED_VALUES", repeated)
         assert yaml_files.parse(text, dict[str, Tree], where="file") == meaning
-        patch.setattr(yaml_limits, "MAX_REPEATED_VALUES", repeated - 1)
+        patch.setattr(yaml_files, "MAX_REPEATED_VALUES", repeated - 1)
         if repeated:
             with pytest.raises(ConfigError, match="repeat too much"):
                 yaml_files.parse(text, Any, where="file")

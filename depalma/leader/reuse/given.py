@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.files import names
-from depalma.files.tree_index import TreeIndex
+from depalma.files.trees import TreeIndex
 from depalma.leader.context import LeaderContext
 from depalma.leader.file_tasks import tree_index
 from depalma.leader.job_outputs import attempt_outputs_for, job_outputs_for
