@@ -80,9 +80,8 @@ from depalma.agent.projects.environments import ProjectEnvironments
 from depalma.agent.projects.feature import ProjectFeature
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
-from depalma.agent.sandboxes.account_risks import keys_in_reach
 from depalma.agent.sandboxes.homes import Homes
-from depalma.agent.sandboxes.layout import Sandboxes
+from depalma.agent.sandboxes.layout import Sandboxes, keys_in_reach
 from depalma.agent.sandboxes.monitor_router import MonitorRouter
 from depalma.agent.scratch.attempt_inputs import AttemptInputs
 from depalma.agent.scratch.attempt_notes import AttemptNotes

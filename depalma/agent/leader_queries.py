@@ -20,8 +20,7 @@ from depalma.agent.leftovers import leftover_files, live_files
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.output_limit import beginning_bytes
 from depalma.agent.monitor_link import MonitorLink
-from depalma.agent.output.output_search import search_output
-from depalma.agent.output.saved_output import SavedOutput
+from depalma.agent.output.saved_output import SavedOutput, search_output
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler
 from depalma.agent.scratch.staging import StagingDirectory

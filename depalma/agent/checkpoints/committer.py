@@ -16,13 +16,13 @@ from msgspec.structs import replace
 
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.checkpoints.directory import CheckpointDirectory, Listing, NotReady
-from depalma.agent.checkpoints.open_files import open_for_writing
 from depalma.agent.checkpoints.version_store import VersionStore
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.events import AWAITS_ROOM, DROPPED_FILES, LocalAttempt, WarnUser
 from depalma.agent.host.host_facts import printable
 from depalma.agent.monitor.image_changes import ImageChanges
 from depalma.agent.monitor.kept_files import KeptFiles
+from depalma.agent.monitor.written_files import open_for_writing
 from depalma.agent.progress.tracker import ProgressTracker
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import Sampler

@@ -21,11 +21,11 @@ from typing import Any
 import msgspec
 
 from depalma.agent.core import events as ev
-from depalma.agent.core import outcomes, outliving_commands, owner_steps, warnings
+from depalma.agent.core import outcomes, outliving_commands, owner_rules, warnings
 from depalma.agent.core.events import Action, AnyEvent, LocalAttempt, LocalJob
 from depalma.agent.core.leases import AgentLeases
 from depalma.agent.core.needs import BlobNeed, CodeNeed, Need, needs_of_attempt, needs_of_job
-from depalma.agent.core.owner_steps import OWNER
+from depalma.agent.core.owner_rules import OWNER
 from depalma.agent.core.slot_executors import SlotExecutor, SlotExecutors, learn_duration
 from depalma.agent.core.warning_text import as_warning
 from depalma.agent.core.worker_key import WorkerKey
@@ -989,15 +989,15 @@ class AgentCore:
                 self._end(attempt, "returned", self._closed)
             self._replace(self.executors.kept.values())
         if event.suspend and not before.suspend:
-            for call in owner_steps.calls_to_move(self.executors, now):
+            for call in owner_rules.calls_to_move(self.executors, now):
                 self._end(call, "moved", self._closed)
-        self._actions += owner_steps.lower_and_suspend(before, event, self.executors, now)
+        self._actions += owner_rules.lower_and_suspend(before, event, self.executors, now)
         self._end_for_owner(now)
         self._finish_event(now)
 
     def _end_for_owner(self, now: float) -> None:
         """Evicts the attempts that have to make way for the machine's owner, so that they run elsewhere."""
-        for attempt, lead_s in owner_steps.evictions(self.owner, self.attempts.values()):
+        for attempt, lead_s in owner_rules.evictions(self.owner, self.attempts.values()):
             self._evict(attempt, "moved", self._closed, lead_s, now)
 
     # ------------------------------------------------------------ time

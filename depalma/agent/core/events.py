@@ -408,7 +408,7 @@ class LocalAttempt:
         self.loss = ""  #: files that it has written are known to be dropped or cut, so it fails with this error
         self.exited_ago_s = 0.0  #: how long after its exit the monitor has told of it; the runner sets it
         self.undisturbed_until_s = 0.0  #: it is known to have been neither warned nor stopped before this time
-        self.exit_version = ""  #: once it has ended: the origin of the version that it leaves, if any (`exits.py`)
+        self.exit_version = ""  #: once it has ended: the origin of the version that it leaves, if any
         self.has_planned_version = argument.has_planned_version  #: by a commit or an interval, as far as is known
 
     @property

@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from signal import SIGKILL, SIGTERM, Signals
 
 import msgspec
+from msgspec.structs import replace
 
 from depalma.agent.core import events as ev
-from depalma.agent.core import exits, warnings
+from depalma.agent.core import warnings
 from depalma.agent.core.events import LocalAttempt
 from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.files.globs import matches
 from depalma.model import Report, faults
+from depalma.model.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
+from depalma.model.exception_lines import exception_in
 from depalma.model.faults import Fault
 from depalma.model.reports import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"
 #: What the error code of a process says about its host. Before the upload, only lost output gives `bad_outputs`.
 _FAULTS = {STUCK: Fault(faults.HANGING), "bad_outputs": Fault(faults.LOST_OUTPUT)}
+#: The limits that the cluster enforces by a signal. A full scratch directory may have cut any file, though.
+_KILLING_LIMITS = ("memory_limit", "cpu_time_limit", "process_limit", "output_limit")
 
 
 def _forced_code(attempt: LocalAttempt) -> str:
@@ -55,7 +61,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
         report = msgspec.structs.replace(report, fault=_FAULTS[report.error_code])
     # A task may handle SIGTERM and end well. But a function that returned before its worker got it was in time.
     was_signalled = worker_stops or not attempt.job.is_function or attempt.polls or attempt.notice is not None
-    attempt.exit_version, problem = exits.version_at_exit(attempt, report)
+    attempt.exit_version, problem = _version_at_exit(attempt, report)
     if attempt.is_being_ended and was_signalled and not _has_ended_its_gang(attempt, report):
         code, error = _forced_code(attempt), attempt.reason
         if report.error_code == STUCK:
@@ -74,7 +80,7 @@ def of_exit(attempt: LocalAttempt, report: Report, *, worker_stops: bool) -> Rep
         return msgspec.structs.replace(
             report, outcome="failed", error=attempt.loss, error_code="bad_outputs", exception=None, result=None
         )
-    return exits.without_version(report, problem) if problem and was_signalled else report
+    return _without_version(report, problem) if problem and was_signalled else report
 
 
 def cut_outputs_error(cut_files: Sequence[str], outputs: Sequence[str]) -> str:
@@ -106,8 +112,8 @@ def died_with_worker(attempt: LocalAttempt, event: ev.WorkerEnded, age_s: float)
         error_code=_forced_code(attempt) or (event.error_code if event.error_code in ERROR_CODES else ""),
     )
     own_end = msgspec.structs.replace(report, error=event.reason, error_code=event.error_code)
-    attempt.exit_version, problem = exits.version_at_exit(attempt, own_end)
-    return exits.without_version(report, problem) if problem else report
+    attempt.exit_version, problem = _version_at_exit(attempt, own_end)
+    return _without_version(report, problem) if problem else report
 
 
 def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> Report:
@@ -115,7 +121,7 @@ def after_upload(attempt: LocalAttempt, report: Report, event: ev.Uploaded) -> R
     if event.result is not None:
         report = msgspec.structs.replace(report, result=event.result)
     if attempt.exit_version:
-        report = exits.after_version(attempt, report, event.checkpoint_problem)
+        report = _after_version(attempt, report, event.checkpoint_problem)
     if event.error:
         report = msgspec.structs.replace(
             report, outcome="failed", error=event.error, exception=None, error_code=event.error_code, result=None
@@ -138,3 +144,67 @@ def with_notes(attempt: LocalAttempt, report: Report) -> Report:
     if attempt.warnings:
         report = msgspec.structs.replace(report, warnings=tuple(attempt.warnings.values()))
     return report
+
+
+# ------------------------------------------------------------
+# What the end of an attempt means for its checkpoint (docs/adr/0073).
+#
+# Nothing here judges files. A bad version is harmless, since the task goes back from it (state/resumption.py).
+
+
+def _version_at_exit(attempt: LocalAttempt, report: Report) -> tuple[str, str]:
+    """Returns the origin of the version that an attempt leaves, or else why a save that it was asked for is dropped.
+
+    Both may be empty. `report` is the process's own outcome.
+    """
+    spec = attempt.job.spec
+    if not spec.checkpoint or attempt.forced_outcome == "lost":
+        return "", ""
+    code = report.exit_code if attempt.system_exit is None else attempt.system_exit
+    if not report.error_code and (report.outcome == "succeeded" or code in (0, spec.checkpoint_exit_code or 0)):
+        # Members of a gang finish at different times, and a final state does not go with that of an evicted member.
+        is_alone = spec.gang and not spec.hosts and not attempt.is_being_ended
+        return "" if is_alone else EXIT, ""
+    if attempt.follows_rank_0:  # However it has ended, it must not cost what rank 0 saves.
+        return SIGNAL, ""
+    is_killed_by_limit = report.error_code in _KILLING_LIMITS
+    if not (attempt.is_being_ended or is_killed_by_limit) or "scratch_limit" in (attempt.limit_code, report.error_code):
+        return "", ""
+    if not attempt.has_planned_version:
+        return SIGNAL, ""
+    if report.signal == SIGKILL and attempt.grace_s and not report.error_code:
+        return "", "it was killed before it had ended (see --grace and --signal)"
+    if is_killed_by_limit or _has_died_of_its_signal(attempt, report):
+        return "", ""  # It has not tried to save.
+    if report.signal:
+        return "", f"it died of signal {report.signal} after its warning"
+    if code is not None and not report.error_code:
+        return "", f"it exited with {code} after its warning, not with 0"
+    return "", f"it failed after its warning, with {report.error_code or exception_in(report.error) or 'an error'}"
+
+
+def _has_died_of_its_signal(attempt: LocalAttempt, report: Report) -> bool:
+    """Returns whether a task had no handler for the signal that it was sent."""
+    warning = Signals[f"SIG{attempt.job.spec.warn_signal.rpartition(':')[2] or 'TERM'}"]
+    return attempt.was_terminated or report.signal in (SIGTERM, SIGKILL, warning)
+
+
+def _without_version(report: Report, problem: str) -> Report:
+    """Returns the report of an attempt whose last state was not kept. Such an attempt has not succeeded."""
+    error, first_problem = with_checkpoint_problem(report.error, problem), report.checkpoint_problem or problem
+    report = replace(report, error=error, exception=None, checkpoint_problem=first_problem)
+    if report.outcome == "succeeded":  # The result is dropped, or it would be taken for the exception of the call.
+        return replace(report, outcome="failed", error_code="bad_outputs", result=None)
+    return report
+
+
+def _after_version(attempt: LocalAttempt, report: Report, problem: str) -> Report:
+    """Returns the report of an attempt whose last state has become a version, or (`problem`) has not."""
+    if problem:
+        # After the checkpoint exit code this stays a failure, or the same work would be done again for ever.
+        return _without_version(report, problem)
+    wants_to_go_on = report.exit_code and report.exit_code == attempt.job.spec.checkpoint_exit_code
+    if attempt.is_being_ended or attempt.exit_version != EXIT or not wants_to_go_on:
+        return report
+    error = f"exit code {report.exit_code}: it goes on from its checkpoint"
+    return replace(report, outcome="moved", error=error, exception=None)

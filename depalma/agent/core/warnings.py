@@ -1,4 +1,4 @@
-"""When an attempt is warned that it will be ended. `exits.py` says what its exit means afterwards. [pure]
+"""When an attempt is warned that it will be ended. `outcomes.py` says what its exit means afterwards. [pure]
 
 An attempt is warned ahead if its job names a signal, or if it has asked `should_stop()`. For all others the SIGTERM
 that ends them is the only warning.

@@ -10,7 +10,7 @@ output/JOB/TASK.ATTEMPT.order       see agent/monitor/output_order.py
 output/JOB/TASK.ATTEMPT.files/      see agent/leftovers/leftover_files.py
 output/JOB/tags output/gone         see agent/leftovers/retention.py
 running/                            see agent/scratch/interrupted_attempts.py
-worker-exits/                       see agent/workers/exit_records.py
+worker-exits/                       see agent/workers/orderly_exits.py
 spool/ scratch/ trash/              of the slots and of the workers (see agent/monitor/spawner.py)
 blobs/cache/ blobs/out/             fetched arguments and functions; results to be uploaded
 blobs/packing/                      see agent/leftovers/job_packer.py

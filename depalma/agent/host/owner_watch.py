@@ -19,8 +19,7 @@ from pathlib import Path
 import msgspec
 
 from depalma.agent.core.events import OwnerChanged
-from depalma.agent.core.owner_rules import OwnerReading, OwnerRules
-from depalma.agent.core.owner_steps import OWNER
+from depalma.agent.core.owner_rules import OWNER, OwnerReading, OwnerRules
 from depalma.agent.host import owner_activity
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor.clock import boottime

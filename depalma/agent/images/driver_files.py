@@ -122,8 +122,8 @@ def _compatibility_directory(host_library: str, python: str) -> str:
 
     The image must be the root. `host_library` is a name such as `libcuda.so.550.54.15`. Errors: OSError.
 
-    They support only some cards and driver branches. On others they make CUDA fail even where the host's own library
-    would work, so they are tried before they are used.
+    Such forward compatibility libraries let a newer CUDA run on an older driver, but only with some cards and driver
+    branches. On others they make CUDA fail even where the host's own library would work, so they are tried first.
     """
     for directory in _DIRECTORIES:
         names = []

@@ -22,8 +22,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from depalma.agent.monitor import last_filters, output_pipes, process_tree, sandbox, task_signals
 from depalma.agent.monitor import messages as msg
+from depalma.agent.monitor import output_pipes, process_tree, sandbox, task_processes, task_signals
 from depalma.agent.monitor.cgroups import ControlGroups, TaskGroup
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
@@ -507,7 +507,7 @@ class Monitor:
         if not command.lingers_since_s:
             command.lingers_since_s, command.ended_at = boottime(), time.time()
         waited_s = boottime() - command.lingers_since_s
-        return last_filters.are_finishing(command.orphans, waited_s, lambda: written_files(command))
+        return task_processes.filters_are_finishing(command.orphans, waited_s, lambda: written_files(command))
 
     def _awaits_programs(self, process: SpawnedProcess) -> bool:
         """Returns whether a worker has exited in order, but programs that it has started are still at work.

@@ -1,7 +1,7 @@
 """Labels the spools of each slot with the attempt that writes them. Standard library only.
 
 A user's monitor dies together with her tasks. The agent then needs the labels to keep their output
-(`agent/sandboxes/leftover_output.py`).
+(`agent/sandboxes/task_directories.py`).
 """
 
 from __future__ import annotations

@@ -36,3 +36,11 @@ def _writable(pid: int) -> Iterator[str]:
         _, permissions, *_, path = line.split(maxsplit=5)
         if "w" in permissions and "s" in permissions:
             yield path
+
+
+def open_for_writing(pids: Iterable[int], scratch: str, directory: str) -> str:
+    """Returns the name of a file in a task's checkpoint `directory` that is open for writing, if any. Blocks."""
+    # An image or a sandbox may have other links at the start of the path than the host.
+    *_, above, name = os.path.realpath(scratch).split("/")
+    mark = f"/{above}/{name}/{directory}/"
+    return next((path.partition(mark)[2] for path in written_by(pids) if mark in path), "")

@@ -7,6 +7,7 @@ the files. It only ever grows at its end, so its offsets can be followed like th
 
 from __future__ import annotations
 
+import time
 from bisect import bisect_right
 from collections.abc import Iterator
 from functools import lru_cache
@@ -16,13 +17,17 @@ from typing import NamedTuple
 from depalma.agent.directory.agent_directory import read_slice
 from depalma.agent.monitor.output_limit import gap_in
 from depalma.agent.monitor.output_order import ENDING, MAX_TURNS, TURN
-from depalma.model import AttemptRef
+from depalma.model import AttemptRef, output_lines
 
 _TURNS_AT_ONCE = 4096
 #: Line feeds are counted in blocks of this size, and each block only once.
 _BLOCK_BYTES = 1024 * 1024
 #: Beyond this offset the first count would take seconds, so lines have no numbers there.
 _MAX_COUNTED_BYTES = 1024 * _BLOCK_BYTES
+#: A piece fits the processor's cache.
+_PIECE_BYTES = 256 * 1024
+#: A search tells after this time how far it came.
+_SEARCH_S = 0.1
 
 
 class Position(NamedTuple):
@@ -167,3 +172,20 @@ def _line_feeds_in_block(attempt: AttemptRef, path: Path, block: int) -> int:
     `attempt` is only part of the cache's key, because one attempt after another writes to a slot's path.
     """
     return _read(path, block * _BLOCK_BYTES, _BLOCK_BYTES).count(b"\n")
+
+
+def search_output(output: SavedOutput, offset: int, wanted: output_lines.Search) -> tuple[list[tuple[int, str]], int]:
+    """Returns the next matching lines, and the offset at which to go on.
+
+    It stops after `_SEARCH_S`. Errors: OSError.
+    """
+    text, case, most = wanted
+    hits: list[tuple[int, str]] = []
+    deadline = time.monotonic() + _SEARCH_S
+    while True:
+        data = output.read(offset, _PIECE_BYTES).data
+        last = len(data) < _PIECE_BYTES
+        found, offset = output_lines.search(data, offset, (text, case, most - len(hits)), last=last)
+        hits += found
+        if last or len(hits) >= most or time.monotonic() > deadline:
+            return hits, offset

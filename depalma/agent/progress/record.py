@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
+from collections.abc import Iterator
+from functools import lru_cache
 from math import isfinite, nan
 
 from msgspec import Struct, field
 
 from depalma.agent.progress.gpu_use import GpuRecord
-from depalma.agent.progress.rungs import RungRecord
-from depalma.agent.progress.words import words_in
+from depalma.model.halving import Rungs, rung_of
 from depalma.model.in_task import MAX_NAME_BYTES
 from depalma.model.progress import AXES, MAX_POINTS, PROGRESS, STEP, AttemptCurves, Point, Reading
 from depalma.model.reported_values import MAX_NAMES, LastValues, extremes_of, packed_values, widen
@@ -17,6 +19,9 @@ from depalma.model.reported_values import MAX_NAMES, LastValues, extremes_of, pa
 #: An end that is further away says nothing: ten years.
 _LONGEST_S = 3e8
 _QUOTED_BYTES = 60
+#: A name, which may be in quotes; `=` and a value; or else a word without `=`. A comma or a semicolon ends a value
+#: unless more of a number follows, so that `0,31` is never taken for 0.
+_WORD = re.compile(rb'("(?:[^"=]|""){1,%d}"|[^\s=]*)=((?:[^\s,;]+|[,;](?=[\d.]))*)[,;]?|[^\s=]+' % MAX_NAME_BYTES)
 
 
 class AttemptRecord(Struct):
@@ -90,7 +95,7 @@ class AttemptRecord(Struct):
 
     def _add_words(self, text: bytes, line: int, columns: dict[bytes, _Column], names: set[str]) -> None:
         """Adds the values in a part of a line to the columns. `names` are all that the task has."""
-        for name, number, word in words_in(text):
+        for name, number, word in _words_in(text):
             if number is None or not name:
                 self._note_unreadable(word)
                 if name.encode() not in columns and name not in self.values:
@@ -150,3 +155,46 @@ class _Column(Struct):
 
 def _finite(number: float) -> float | None:
     return number if isfinite(number) else None
+
+
+def _words_in(line: bytes) -> Iterator[tuple[str, float | None, bytes]]:
+    """Yields the name, the number and the text of each word with `=`, except those whose value is `None`.
+
+    The name is empty, or the number is None, if it cannot be read.
+    """
+    for word in _WORD.finditer(line):
+        name, text = word.groups()
+        if name is not None and text != b"None":
+            try:
+                number = float(text)
+            except ValueError:
+                number = None
+            yield _name(name[: 3 * MAX_NAME_BYTES]), number, word[0]
+
+
+@lru_cache(maxsize=4096)
+def _name(written: bytes) -> str:
+    name = written.decode(errors="replace")
+    if len(name) > 2 and name[0] == name[-1] == '"':
+        name = name[1:-1].replace('""', '"')
+    return name if len(name.encode()) <= MAX_NAME_BYTES else ""
+
+
+class RungRecord(Struct):
+    """The first value that an attempt has reported at each rung, where trials are compared (model/halving.py)."""
+
+    name: str  #: of the value that its job is pruned by
+    reports: int = 0  #: how often that was reported, which stands in for a missing step
+    values: dict[int, float | None] = {}
+
+    @property
+    def rungs(self) -> Rungs:
+        """The values as they are sent."""
+        return tuple(self.values.items())
+
+    def take(self, value: float | None, step: float | None, progress: float | None) -> None:
+        """Takes the next report of the value, with the step and the progress that were reported by then."""
+        self.reports += 1
+        rung = rung_of(self.reports if step is None else step, progress)
+        if rung is not None:
+            self.values.setdefault(rung, value)

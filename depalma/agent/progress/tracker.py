@@ -25,8 +25,7 @@ from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.task_limits import cpu_time_of, resident_bytes_of
 from depalma.agent.progress import files
 from depalma.agent.progress.gpu_use import GpuRecord
-from depalma.agent.progress.record import AttemptRecord
-from depalma.agent.progress.rungs import RungRecord
+from depalma.agent.progress.record import AttemptRecord, RungRecord
 from depalma.agent.runner import Runner
 from depalma.agent.sampler import AttemptPids, Sampler
 from depalma.model import AttemptRef

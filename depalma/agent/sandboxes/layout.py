@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import glob
 import json
 import os
 import pwd
@@ -18,9 +19,11 @@ from depalma.agent.environments.pythons import uv_pythons
 from depalma.agent.monitor import sandbox
 from depalma.agent.monitor.messages import SpawnRequest
 from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
+from depalma.agent.monitor.process_tree import read
 from depalma.agent.monitor.program import MONITOR_PROGRAM
 from depalma.agent.monitor.spawner import SANDBOX
 from depalma.config import ClusterConfig, secrets_folder
+from depalma.security.certificates import CA_KEY_FILE, HOSTS_KEY_FILE, member_file
 
 #: The agent's variables that users' tasks inherit: where software is, and how it behaves. Any other may be a key.
 _INHERITED = re.compile(
@@ -140,3 +143,20 @@ def _software() -> list[str]:
         elif name == "bin":  # not all that is beside it: ~/.local and ~/.cargo also have keys
             found += [os.path.join(above, part) for part in ("lib", "lib64", "libexec", "pyvenv.cfg")]
     return [path for path in found if os.path.isabs(path)]
+
+
+def keys_in_reach(config: ClusterConfig, file: Path) -> list[str]:
+    """Returns the names of the keys and tokens that this account can read in the usual places (blocks).
+
+    An agent does not need them, and whoever gets out of a sandbox has them too.
+    """
+    names = ["token", "raft.secret", CA_KEY_FILE, HOSTS_KEY_FILE, *(member_file(m.id) for m in config.masters)]
+    home = glob.escape(os.path.expanduser("~"))
+    directories = [secrets_folder(file, config), *glob.glob(f"{home}/.local/state/depalma/clusters/*/master-*/secrets")]
+    found = [name for name in names if any(os.access(f"{directory}/{name}", os.R_OK) for directory in directories)]
+    found += [name for name in ("DEPALMA_TOKEN", "DEPALMA_TOKEN_FILE") if os.environ.get(name)]
+    if b"token" in read(f"{contexts_directory()}/config.yaml"):
+        found.append("depalmactl-context")
+    if any(not path.endswith(".pub") for path in glob.glob(f"{home}/.ssh/id_*")):
+        found.append("ssh-key")
+    return found

@@ -7,6 +7,7 @@ first process, and ended when she has had none for a while.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import logging
 import math
@@ -22,13 +23,13 @@ from typing import Any
 
 from depalma.agent.inheritance import Inheritance
 from depalma.agent.monitor import messages as msg
+from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Deadlines
 from depalma.agent.monitor.messages import LEASE_OVER, SENT_TERMINAL, ExecRequest, ProcessExit, SpawnRequest
 from depalma.agent.monitor_link import MonitorConnection, MonitorLink, OnMessages
 from depalma.agent.sandboxes.layout import Sandboxes
-from depalma.agent.sandboxes.outer_pids import NO_PROCESS, OuterPids
 
 log = logging.getLogger(__name__)
 
@@ -37,6 +38,8 @@ _FIRST_KEY = -(1 << 40)
 #: In the agent's pings, of which there is one a second.
 _SILENT_PINGS, _IDLE_PINGS = 30, 300
 _CANNOT_START = 126 << 8
+#: No process has this id, since Linux stays below it.
+_NO_PROCESS = 2**22
 
 
 class _Sandbox:
@@ -378,7 +381,7 @@ class MonitorRouter(MonitorLink):
         below = dict(found)
         for one, its in answers.items():
             assert one is not None
-            outer = OuterPids(below[one.key][0] if one.key in below else NO_PROCESS)
+            outer = OuterPids(below[one.key][0] if one.key in below else _NO_PROCESS)
             found += [(key, outer.of_tree(pids)) for key, pids in its if key in one.keys]
         self._deliver([msg.Pong(asked.number) if isinstance(asked, msg.Ping) else msg.ProcessList(asked.number, found)])
 
@@ -388,3 +391,31 @@ def _explained(end: ProcessExit) -> ProcessExit:
     if end.status == _CANNOT_START and end.error.startswith(("working directory", "/")):
         return end._replace(error=f"{end.error} (the agent's home is hidden, except settings.shared_folders)")
     return end
+
+
+class OuterPids:
+    """Translates the process ids that a sandbox's monitor lists into those that the agent sees.
+
+    It looks at the processes that are in the sandbox now: the outer monitor's list may be older than the sandbox's own.
+    """
+
+    def __init__(self, sandbox: int) -> None:
+        """`sandbox` is the id of the process around the sandbox."""
+        pids = [pid for pid, _ in process_tree.descendants(sandbox)]
+        level = len(process_tree.namespace_pids(os.getpid()))
+        self._known = [sandbox, *pids]
+        self._by_inner_pid = {pid: pid for pid in pids}  # Without a process namespace they are the same.
+        for pid in pids:
+            with contextlib.suppress(IndexError):
+                self._by_inner_pid[process_tree.namespace_pids(pid)[level]] = pid
+
+    def of_tree(self, inner_pids: list[int]) -> list[int]:
+        """Translates the ids of a main process and those below it, and leaves out all that are not in the sandbox.
+
+        A main process that is gone keeps the first place as `_NO_PROCESS`, so that no other one is taken for it.
+        """
+        found = [self._by_inner_pid[pid] for pid in inner_pids if pid in self._by_inner_pid]
+        lacks_main = bool(inner_pids) and inner_pids[0] not in self._by_inner_pid
+        if lacks_main and not any(map(process_tree.is_hidden, self._known)):
+            return [_NO_PROCESS, *found]
+        return found

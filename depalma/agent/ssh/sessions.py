@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import shutil
 import signal
 import termios
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
 from io import FileIO
+from pathlib import Path
 
 import asyncssh
 
-from depalma.agent.ssh.background import is_any_alive
-from depalma.agent.ssh.terminal_modes import set_modes
 from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 CHUNK_BYTES = 256 * 1024
@@ -29,6 +29,20 @@ _ON_TERMINAL = ("/bin/sh", "-c", f'exec <>"$0" >&0 2>&0; {DEFINE_EXEC}; {EXEC} "
 _SIGNAL_NAMES = {each.value: each.name.removeprefix("SIG") for each in signal.Signals}
 
 Session = asyncssh.SSHServerProcess[bytes]
+#: The kernel's flag of a process that has begun to exit. It closes its pipes only after setting it.
+_EXITING = 0x4
+_INPUT, _OUTPUT, _LOCAL, _KEYS = 0, 1, 3, 6
+#: Names by their numbers in the protocol. Speed and parity are left out: they mean something only on a serial line.
+_NAMES = {
+    _KEYS: (1, "VINTR VQUIT VERASE VKILL VEOF VEOL VEOL2 VSTART VSTOP VSUSP VDSUSP VREPRINT VWERASE VLNEXT VFLUSH "
+               "VSWTCH VSTATUS VDISCARD"),
+    _INPUT: (30, "IGNPAR PARMRK INPCK ISTRIP INLCR IGNCR ICRNL IUCLC IXON IXANY IXOFF IMAXBEL IUTF8"),
+    _LOCAL: (50, "ISIG ICANON XCASE ECHO ECHOE ECHOK ECHONL NOFLSH TOSTOP IEXTEN ECHOCTL ECHOKE PENDIN"),
+    _OUTPUT: (70, "OPOST OLCUC ONLCR OCRNL ONOCR ONLRET"),
+}  # fmt: skip
+#: Linux has it, and Python's `termios` does not.
+_UNNAMED = {"IUTF8": 0o40000}
+_NO_KEY = 255
 
 
 async def run_session(session: Session) -> None:
@@ -57,7 +71,7 @@ async def _run(session: Session) -> None:
         session.stderr.write(f"the command cannot be started: {error}\r\n".encode(errors="replace"))
         session.exit(_CANNOT_START)
         return
-    if is_any_alive(child.pid):
+    if _is_any_alive(child.pid):
         _warn(session, _LEFT_BEHIND)
     if (code := await child.wait()) >= 0:
         session.exit(code)
@@ -113,7 +127,7 @@ async def _on_terminal(session: Session, argv: list[str], variables: dict[str, s
     near, far = os.openpty()
     with FileIO(near, "r+") as terminal, FileIO(far):
         _resize(terminal, session)
-        set_modes(far, session.term_modes)
+        _set_modes(far, session.term_modes)
         name = os.ttyname(far)
         variables |= {"TERM": session.term_type or "dumb", "SSH_TTY": name}
         child = await asyncio.create_subprocess_exec(
@@ -215,3 +229,39 @@ async def _ready(file: FileIO, watch: Callable[..., object], unwatch: Callable[[
         await is_ready.wait()
     finally:
         unwatch(file)
+
+
+def _is_any_alive(session: int) -> bool:
+    """Returns whether a process is in the session that the process with this id has led.
+
+    That is what a command has left running, which would outlast its connection with sshd.
+    """
+    with contextlib.suppress(OSError):  # An image may lack /proc.
+        return any(_is_alive_in(session, int(name)) for name in os.listdir("/proc") if name.isdigit())
+    return False
+
+
+def _is_alive_in(session: int, pid: int) -> bool:
+    """Returns whether a process is in that session, and has not begun to exit."""
+    try:
+        if os.getsid(pid) != session:
+            return False
+        flags = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[6]
+    except OSError:  # It has ended.
+        return False
+    return not int(flags) & _EXITING
+
+
+def _set_modes(terminal: int, modes: Mapping[int, int]) -> None:
+    """Applies the SSH client's terminal modes (RFC 4254, section 8) to a terminal, and skips those that Linux lacks."""
+    attributes = termios.tcgetattr(terminal)
+    for field, (first, names) in _NAMES.items():
+        for number, name in enumerate(names.split(), first):
+            constant = getattr(termios, name, _UNNAMED.get(name))
+            if constant is None or number not in modes:
+                continue
+            if field == _KEYS:
+                attributes[field][constant] = bytes([modes[number] if modes[number] < _NO_KEY else 0])
+            else:
+                attributes[field] = attributes[field] | constant if modes[number] else attributes[field] & ~constant
+    termios.tcsetattr(terminal, termios.TCSANOW, attributes)

@@ -8,8 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from depalma.agent.progress.record import AttemptRecord
-from depalma.agent.progress.rungs import RungRecord
+from depalma.agent.progress.record import AttemptRecord, RungRecord
 from depalma.model.halving import Ladder, Rungs
 
 

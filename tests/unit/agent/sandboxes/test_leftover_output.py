@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from depalma.agent.sandboxes.leftover_output import keep_left_output
+from depalma.agent.sandboxes.task_directories import keep_left_output
 
 
 def test_zeros_are_trimmed_only_from_output_that_was_still_being_written(tmp_path: Path) -> None:

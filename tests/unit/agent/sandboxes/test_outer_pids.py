@@ -4,7 +4,7 @@ import os
 import subprocess
 
 from depalma.agent.monitor import process_tree
-from depalma.agent.sandboxes.outer_pids import OuterPids
+from depalma.agent.sandboxes.monitor_router import OuterPids
 
 
 def test_no_leftover_is_taken_for_a_main_process_that_is_gone():

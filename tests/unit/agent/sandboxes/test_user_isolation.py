@@ -15,7 +15,7 @@ import pytest
 from depalma import config
 from depalma.agent.monitor import run_as, sandbox
 from depalma.agent.monitor.namespaces import HIDDEN, READ, SHARED
-from depalma.agent.sandboxes.account_risks import keys_in_reach
+from depalma.agent.sandboxes.layout import keys_in_reach
 from depalma.ctl.commands.doctor import isolation_findings
 from depalma.errors import ArchiveError, ConfigError
 from depalma.files import task_files

@@ -8,7 +8,7 @@ from itertools import product
 
 import pytest
 
-from depalma.agent.workers.python_path import PythonPath
+from depalma.agent.workers.worker_job import PythonPath
 
 
 @pytest.mark.parametrize("has_project", [True, False])

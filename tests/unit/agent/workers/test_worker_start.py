@@ -10,7 +10,7 @@ from types import ModuleType
 import pytest
 
 from depalma.agent.workers import forkserver, worker
-from depalma.agent.workers.python_path import PythonPath
+from depalma.agent.workers.worker_job import PythonPath
 
 
 @pytest.mark.parametrize("module", [worker, forkserver], ids=lambda module: module.__name__)
