@@ -32,8 +32,9 @@ from depalma.agent.code.host_commands import HostCommands
 from depalma.agent.code.log_replay import CodeLogReplay
 from depalma.agent.code.reconciler import CodeReconciler
 from depalma.agent.core import events as ev
-from depalma.agent.core.agent_core import STOP_GRACE_S, AgentCore
+from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.core.disk_use import may_wait_for_room, needs_blob, needs_home
+from depalma.agent.core.execution import STOP_GRACE_S
 from depalma.agent.core.needs import BlobNeed
 from depalma.agent.directory.agent_directory import ReportJournal, empty_directory
 from depalma.agent.directory.disk_space import Ballast, write_error

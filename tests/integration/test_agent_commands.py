@@ -13,7 +13,7 @@ from typing import Any
 import psutil
 import pytest
 
-from depalma.agent.core.agent_core import ANNOUNCE_AFTER_S
+from depalma.agent.core.notices import ANNOUNCE_AFTER_S
 from depalma.model import JobSpec
 from depalma.model.jobs import Alternative
 from depalma.model.protocol import Assignment

@@ -39,11 +39,15 @@ class AgentBug:
 class _CountsFromAnswer(AgentCore):
     """The lease runs from the arrival of the answer, not from the sending of the heartbeat."""
 
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._handlers[HeartbeatAnswer] = self._on_heartbeat_answer
+
     def _on_heartbeat_answer(self, frame: HeartbeatAnswer, now: float) -> None:
-        known = frame.sequence in self._heartbeats
-        super()._on_heartbeat_answer(frame, now)
+        known = self.is_unanswered(frame.sequence)
+        self._leader.on_heartbeat_answer(frame, now)
         if known and self.leases.until_s:
-            self._renew(now)
+            self._leader._renew(now)
 
 
 class _NoMarginServices(LeaderServices):
@@ -107,7 +111,7 @@ class _AddsLeases(AgentCore):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self.leases = _AddedLeases()
+        self.leases.__class__ = _AddedLeases
 
 
 class _OneLeaseForAll(Leases):

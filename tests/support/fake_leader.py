@@ -22,7 +22,7 @@ from typing import Any
 from aiohttp import WSMsgType, web
 
 from chaos.waiting import TooLate
-from depalma.agent.core.agent_core import NO_SLOT
+from depalma.agent.core.execution import NO_SLOT
 from depalma.agent.monitor import process_tree
 from depalma.local.forked_daemons import DaemonForkServer, ForkedDaemon
 from depalma.local.polling import pause_s

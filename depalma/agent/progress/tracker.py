@@ -19,7 +19,8 @@ from msgspec.structs import replace
 
 from depalma.agent.attempt_listener import AttemptListener, Running
 from depalma.agent.core import events as ev
-from depalma.agent.core.agent_core import ANNOUNCE_AFTER_S, AgentCore
+from depalma.agent.core.agent_core import AgentCore
+from depalma.agent.core.notices import ANNOUNCE_AFTER_S
 from depalma.agent.core.warning_text import as_warning
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.task_limits import cpu_time_of, resident_bytes_of

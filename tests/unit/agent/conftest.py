@@ -65,7 +65,7 @@ class Rig:
             assert (worker.slot >= 0) == bool(worker.queue) or worker.stopping
         for job in core.jobs.values():
             assert job.attempt_count == sum(a.job is job for a in core.attempts.values())
-        assert not core.ready_reports
+        assert not core._book.ready_reports
 
     @staticmethod
     def one(actions: list[Any], kind: type) -> Any:
