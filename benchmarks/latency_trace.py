@@ -46,7 +46,7 @@ HOPS = [
     Hop("leader", ">consensus.core:Core.propose", "chooses the host"),
     *commit("submission and assignment"),
     Hop("leader", ">leader.agent_session:AgentSession._write", "applies both, makes the order"),
-    Hop("agent", ">agent.driver:Agent._receive", "wakes with the order"),
+    Hop("agent", ">agent.driver:Agent.receive", "wakes with the order"),
     Hop("agent", ">agent.workers.worker_handle:WorkerHandle.send", "chooses the worker"),
     Hop("worker", "", "wakes, sets up the job, loads the function"),
     Hop("agent", ">agent.runner:Runner._readable", "wakes when the worker has cleaned up and answered"),

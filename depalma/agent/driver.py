@@ -1,4 +1,7 @@
-"""The agent process: carries out what the core decides, and gives it what happens as events."""
+"""The agent process: carries out what the core decides, and gives it what happens as events.
+
+`parts.py` makes the parts that do the work.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,6 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Coroutine
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -17,84 +19,27 @@ import aiohttp
 import msgspec
 
 import depalma
-from depalma.agent.blobs.blob_link import BlobLink
-from depalma.agent.blobs.blob_transfer import BlobTransfer
-from depalma.agent.checkpoints.committer import Committer
-from depalma.agent.checkpoints.feature import CheckpointFeature
-from depalma.agent.checkpoints.intervals import Intervals
-from depalma.agent.checkpoints.needed_versions import NeededVersions
-from depalma.agent.checkpoints.task_requests import TaskRequests
-from depalma.agent.checkpoints.version_store import VersionStore
-from depalma.agent.code.code_directory import CodeDirectory
-from depalma.agent.code.environments import Environments
-from depalma.agent.code.feature import CodeFeature
-from depalma.agent.code.host_commands import HostCommands
-from depalma.agent.code.log_replay import CodeLogReplay
-from depalma.agent.code.reconciler import CodeReconciler
 from depalma.agent.core import events as ev
 from depalma.agent.core.agent_core import AgentCore
-from depalma.agent.core.disk_use import may_wait_for_room, needs_blob, needs_home
 from depalma.agent.core.execution import STOP_GRACE_S
-from depalma.agent.core.needs import BlobNeed
-from depalma.agent.directory.agent_directory import ReportJournal, empty_directory
+from depalma.agent.directory.agent_directory import empty_directory
 from depalma.agent.directory.disk_space import Ballast, write_error
-from depalma.agent.directory.report_store import ReportStore
-from depalma.agent.exec_sessions import ExecSessions
-from depalma.agent.gangs.feature import GangFeature
-from depalma.agent.gangs.rendezvous import Rendezvous
-from depalma.agent.gpus.feature import GpuFeature
-from depalma.agent.gpus.meter import GpuMeter
-from depalma.agent.gpus.watch import GpuWatch
 from depalma.agent.host import owner_activity
 from depalma.agent.host.certificate import keeping
 from depalma.agent.host.credentials import HostCredentials
-from depalma.agent.host.hanging_tasks import HangingTasks
-from depalma.agent.host.health_checks import HealthChecks
 from depalma.agent.host.host_facts import allotted_cpus, facts, python_version, with_limits
 from depalma.agent.host.identity import hardware_id, host_key, identity_of, incarnations_of
-from depalma.agent.host.load_meter import LoadMeter
-from depalma.agent.host.owner_watch import OwnerWatch
 from depalma.agent.host.sleep_inhibitor import keep_awake
-from depalma.agent.hub.feature import HubFeature
-from depalma.agent.idle_tasks import IdleTasks
-from depalma.agent.images.directory import ImageDirectory
-from depalma.agent.images.feature import ImageFeature, ImageWarnings
-from depalma.agent.images.host_images import HostImages
-from depalma.agent.images.runtime import ImageRuntime
 from depalma.agent.inheritance import AgentNotes, Inheritance, claim_directory
-from depalma.agent.launch.basics import Basics
-from depalma.agent.leader_finder import LeaderFinder, headers_of, read_known_masters, write_known_masters
-from depalma.agent.leader_queries import LeaderQueries
-from depalma.agent.leftovers.retention import OutputRetention
-from depalma.agent.leftovers.user_files import UserFiles
+from depalma.agent.leader_finder import headers_of
 from depalma.agent.monitor import messages as msg
 from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.death_notice import TELL_S
-from depalma.agent.outdated_monitor import OutdatedMonitor
-from depalma.agent.output.output_tails import OutputTails
-from depalma.agent.output.stale_output import StaleOutput
 from depalma.agent.pace import TickPace, meter_period_s, until_wakeup_s
-from depalma.agent.ports.feature import PortsFeature
-from depalma.agent.progress.tracker import ProgressTracker
-from depalma.agent.projects.environments import ProjectEnvironments
-from depalma.agent.projects.feature import ProjectFeature
-from depalma.agent.runner import Runner
-from depalma.agent.sampler import Sampler
-from depalma.agent.sandboxes.homes import Homes
-from depalma.agent.sandboxes.layout import Sandboxes, keys_in_reach
-from depalma.agent.sandboxes.monitor_router import MonitorRouter
-from depalma.agent.scratch.attempt_inputs import AttemptInputs
-from depalma.agent.scratch.attempt_notes import AttemptNotes
-from depalma.agent.scratch.feature import FilesFeature
-from depalma.agent.scratch.staging import StagingDirectory
-from depalma.agent.scratch.task_data import TaskData
-from depalma.agent.session import LeaderSession
-from depalma.agent.shared_directories import SharedDirectories
+from depalma.agent.parts import AgentParts
+from depalma.agent.sandboxes.layout import keys_in_reach
 from depalma.agent.slow_links import RoamingConnector
-from depalma.agent.streams import Streams
-from depalma.agent.task_access import TaskAccessServer
-from depalma.agent.terminals.feature import TerminalFeature
 from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
 from depalma.loop_errors import error_in
@@ -148,7 +93,7 @@ class Agent:
         self._token = token
         slots = host.slots or allotted_cpus()
         self._root = host.directory.absolute()
-        self._facts = facts(slots, host.gpus, host.host)
+        self._first_facts = facts(slots, host.gpus, host.host)  #: the parts add to them
         self._core = AgentCore(slots=slots, python=python_version(), incarnation=secrets.token_hex(8))
         self._pace = TickPace(self._core)
         self._events: deque[ev.AnyEvent] = deque()
@@ -162,7 +107,6 @@ class Agent:
         self._all_dead = asyncio.Event()  #: nothing of the last incarnation lives
         self._monitor_ready = asyncio.Event()
         self._unanswered_pings = 0
-        self._actions = self._action_table()
 
     # ------------------------------------------------------------ life
 
@@ -174,18 +118,30 @@ class Agent:
         credentials = self._identify()
         self._incarnations.begin(self._core.incarnation)
         pause_file.name_directory(self._root, self._host.name)
-        await self._make_task_execution()
+        self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
         self._http = self._make_http_session(credentials)
         async with self._http:
-            self._make_host_checks()
-            self._make_leader_session()
-            self._make_data_transfer()
-            self._make_request_handlers()
-            self._make_features()
+            self._parts = AgentParts(
+                self,
+                self._core,
+                config=self._config,
+                file=self._file,
+                host=self._host,
+                facts=self._first_facts,
+                token=self._token,
+                trust=self._trust,
+                http=self._http,
+                incarnations=self._incarnations,
+                inheritance=self._inheritance,
+                reserve=self._reserve,
+            )
+            self._actions = self._action_table()
             self._handling = False  # all parts exist, so events can be handled from here on
             await self._start_local_parts()
             await self._start_background_tasks(credentials)
-            log.info("host %s, incarnation %s, %d slots", self._host.name, self._core.incarnation, self._facts.slots)
+            log.info(
+                "host %s, incarnation %s, %d slots", self._host.name, self._core.incarnation, self._parts.facts.slots
+            )
             await self._exit.wait()
             await self._end()
         return self._exit_code
@@ -202,158 +158,12 @@ class Agent:
         if killed:
             log.warning("killed %d processes that an earlier agent left behind", killed)
 
-    async def _make_task_execution(self) -> None:
-        """Makes the parts that run tasks and keep their reports and output. None of them needs the network."""
-        settings = self._settings
-        self._journal = ReportStore(ReportJournal(self._root / "reports"), self._reserve, self._tell_unwritten)
-        self._keys = tuple(await asyncio.to_thread(keys_in_reach, self._config, self._file))
-        sandboxes = Sandboxes(self._root, self._config, self._file, ImageDirectory(self._root))
-        self._link = MonitorRouter(sandboxes, self._from_monitor, self._monitor_died)
-        self._runner = Runner(
-            self._root,
-            self._host.name,
-            self._link,
-            self._from_runner,
-            settings.output_limit_bytes,
-            settings.max_blob_bytes,
-            users_only=settings.run_as == "person",
-            inheritance=self._inheritance,
-        )
-        self._sampler = Sampler(self._core, self._runner)
-        self._stale_output = StaleOutput(self._runner.output, self._root / "trash", self._core.is_new)
-        self._output_retention = OutputRetention(
-            self._runner.output, settings.output_keep_days, settings.output_keep_bytes, settings.output_keep_tag_days
-        )
-
     def _make_http_session(self, credentials: HostCredentials) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(
             headers=headers_of(self._token, self._host.name),
             connector=RoamingConnector(limit=0, keepalive_timeout=30),
             trace_configs=[credentials.trace],
         )
-
-    def _make_host_checks(self) -> None:
-        """Makes the parts that measure the host's health and load."""
-        gpus = GpuMeter()
-        self._facts = msgspec.structs.replace(self._facts, finds_cards=gpus.has_driver)
-        self._health = HealthChecks(self._root, self._host.name, self._settings, gpus.problem, self._tell_health)
-        self._hanging = HangingTasks(self._sampler, self._settings.health_interval_s)
-        self._meter = LoadMeter(str(self._root), lambda: self._link.pid, gpus)
-
-    def _make_leader_session(self) -> None:
-        """Makes the parts that find the leader and stay connected to it; they do not connect yet."""
-        election_s = self._settings.election_s[0]
-        self._finder = LeaderFinder(
-            self._http,
-            [self._config.url(master) for master in self._config.masters],
-            self._host.name,
-            trust=self._trust,
-            learned=read_known_masters(self._root),
-            on_learned=partial(write_known_masters, self._root),
-            election_s=election_s,
-        )
-        self._session = LeaderSession(
-            self._finder,
-            self._core,
-            self._facts,
-            self._host.name,
-            deliver=self.deliver,
-            on_frame=self._receive,
-            load=lambda: self._meter.latest,
-            incarnations=self._incarnations,
-            election_s=election_s,
-        )
-        self._session.health = lambda: self._health.report(self._hanging.found)
-
-    def _make_data_transfer(self) -> None:
-        """Makes the parts that fetch code and inputs for tasks, and upload their results."""
-        self._blobs = BlobTransfer(
-            self._root,
-            self._http,
-            self._finder.ordered,
-            self._settings.host_data_bytes,
-            self._trust,
-            in_use=partial(needs_blob, self._core),
-            on_evicted=lambda digest: self.deliver(ev.Evicted(BlobNeed(digest))),
-            has_sandboxes=(self._root / "people").exists,
-            is_admitted=lambda: self._core.connected,
-        )
-        self._blobs.cache.spared = set(self._blobs.cache.chunked.sizes)  # The cluster may be a restored one.
-        self._homes = Homes(self._root, self._blobs.cache, partial(needs_home, self._core))
-        user_files = UserFiles(self._runner.output.root, self._homes)
-        self._blob_link = BlobLink(self._host.name, self._blobs, self._http, self._trust, user_files)
-        self._staging = StagingDirectory(self._root, in_use=self._inheritance is not None)
-        self._inputs = AttemptInputs(self._root, self._core, self._blobs, self._staging, self.deliver)
-        self._code_reconciler = self._make_code_reconciler()
-        self._images = ImageRuntime(self._root, self._settings.shared_folders)
-        self._environments = ProjectEnvironments(
-            self._root,
-            self._core,
-            self._host_commands,
-            self._runner.directories,
-            self._blobs,
-            self._inputs.trees,
-            HostImages(self._root, self._images, self._host_commands, self._blobs, self._runner.replace_workers_in),
-            self._session.send,
-            self.deliver,
-        )
-        tails = OutputTails(self._runner.output, self._blobs)
-        self._task_data = TaskData(
-            self._blobs,
-            self._code_reconciler.sync,
-            self._staging,
-            tails,
-            self.deliver,
-            partial(may_wait_for_room, self._core),
-        )
-
-    def _make_request_handlers(self) -> None:
-        """Makes the parts that respond to the leader's queries, exec sessions, tasks and the host's owner."""
-        core, runner, session, sampler = self._core, self._runner, self._session, self._sampler
-        self._progress = ProgressTracker(core, runner, sampler, session.send)
-        self._gpus = GpuWatch(self._meter.gpus, sampler, self._progress, self.deliver, session.send)
-        self._leader_queries = LeaderQueries(
-            self._host.name, runner, self._link, core, self._meter, self._staging, session.send
-        )
-        self._shared_directories = SharedDirectories(self._host_commands, runner.directories, session.send)
-        self._exec_sessions = ExecSessions(runner, self._link, core, session.send_bulk)
-        self._streams = Streams(core, self._exec_sessions, self._http, self._trust, self._spawn)
-        self._idle_tasks = IdleTasks(core, self._progress, self._meter, self.deliver)
-        self._task_access = TaskAccessServer(sampler, core, self._finder.ordered, self._trust)
-        self._versions = VersionStore(core, self._blobs, session.send, runner.emit)
-        self._committer = Committer(core, runner, sampler, self._staging, self._versions, self._progress)
-        checkpoints = self._versions, self._committer, Intervals(core, self._committer)
-        self._needed_versions = NeededVersions(core, self._blobs.cache.notes, self._versions.stored_archives)
-        self._blobs.cache.needed_checkpoints = self._needed_versions.digests
-        self._rendezvous = Rendezvous(core, lambda: (self._host.host, session.address), session.send, self.deliver)
-        self._task_requests = TaskRequests(core, self._committer, self._task_access, self.deliver)
-        self._owner_watch = OwnerWatch(self._root, self.deliver, session.send)
-        meters = self._progress, self._gpus, self._hanging, runner.scratch_meter
-        notes = AttemptNotes(runner, self._staging), ImageWarnings(self.deliver)
-        self._outdated_monitor = OutdatedMonitor(core, runner, self._host_commands, self._replace_monitor)
-        sampler.listeners = self._outdated_monitor, self._idle_tasks, *checkpoints, *notes, *meters
-
-    def _make_features(self) -> None:
-        """Lists the features that take part in the start of attempts.
-
-        Each sees what those before it have added to a plan, and its wrappers go around theirs.
-        """
-        root, data, inputs = self._root, self._task_data, self._inputs
-        features = self._runner.features = (
-            Basics(root, self._host.name, self._runner.socket_name),
-            PortsFeature(self._core.attempts),  # before a task's argument is filled in, in which `{port}` is only text
-            FilesFeature(root, data.fetch_blob, inputs.stage_files),
-            ImageFeature(self._images),
-            ProjectFeature(root, self._environments.prepare, inputs.unpack_project),
-            CodeFeature(root, self._code_reconciler.sync.environment_of, data.build_code_tree),
-            CheckpointFeature(),
-            HubFeature(),
-            GpuFeature(),
-            GangFeature(self._rendezvous.prepare),
-            TerminalFeature(),  # after the image, since its keeper needs the host's Python
-        )
-        self._preparers = {kind: prepare for feature in features for kind, prepare in feature.preparers.items()}
-        self._core.need_kinds = tuple(self._preparers)
 
     async def _start_local_parts(self) -> None:
         """Starts the monitor, and finds out what the agent must know before it first connects to the leader."""
@@ -362,66 +172,56 @@ class Agent:
             self._start_monitor()
         else:
             self._take_over(self._inheritance)
-        self._meter.start()
+        self._parts.meter.start()
         await self._learn_limits()
-        await self._gpus.await_first_reading()
-        await self._health.start(self._spawn)
-        await self._owner_watch.look()  # a pause holds from the start
+        await self._parts.gpus.await_first_reading()
+        await self._parts.health.start(self.spawn)
+        await self._parts.owner_watch.look()  # a pause holds from the start
 
     async def _start_background_tasks(self, credentials: HostCredentials) -> None:
         """Starts the loops that run until the agent ends, among them the connection to the leader."""
-        certificate_loops = await keeping(self._trust, self._http, self._finder, self._host.name)
+        certificate_loops = await keeping(self._trust, self._http, self._parts.finder, self._host.name)
         loops = (
-            self._output_retention.watch(lambda: self._staging.kept_bytes),
+            self._parts.output_retention.watch(lambda: self._parts.staging.kept_bytes),
             *certificate_loops,
             credentials.watch(),
-            self._task_access.serve(self._runner.socket_name),
-            self._task_requests.serve(self._runner.socket_name),
+            self._parts.task_access.serve(self._parts.runner.socket_name),
+            self._parts.task_requests.serve(self._parts.runner.socket_name),
             self._tick_forever(),
             self._clean_up_forever(),
-            self._session.send_heartbeats(),
-            self._session.run(),
-            self._blob_link.run(),
-            self._homes.watch(),
-            self._code_reconciler.watch(),
-            self._environments.watch(),
-            self._owner_watch.watch(),
+            self._parts.session.send_heartbeats(),
+            self._parts.session.run(),
+            self._parts.blob_link.run(),
+            self._parts.homes.watch(),
+            self._parts.code_reconciler.watch(),
+            self._parts.environments.watch(),
+            self._parts.owner_watch.watch(),
             keep_awake(lambda: bool(self._core.attempts)),
-            self._health.watch(self._reserve, self._make_room),
-            *(self._sampler.watch(listener, self._spawn) for listener in self._sampler.listeners),
+            self._parts.health.watch(self._reserve, self._make_room),
+            *(self._parts.sampler.watch(listener, self.spawn) for listener in self._parts.sampler.listeners),
         )
         for loop in loops:
-            self._spawn(loop)
+            self.spawn(loop)
 
     def _identify(self) -> HostCredentials:
         """Sets up this host's identity and its record of incarnations, and returns its credentials."""
         name, hardware, key = self._host.name, hardware_id(), host_key(self._root, self._host.name)
         self._incarnations = incarnations_of(self._root, self._lock, hardware)
         identity = identity_of(self._root if self._host.dir else self._root.parent, self._file, hardware, key)
-        self._facts = msgspec.structs.replace(self._facts, identity=identity)
+        self._first_facts = msgspec.structs.replace(self._first_facts, identity=identity)
         directory = secrets_folder(self._file, self._config)
         return HostCredentials(name, key, self._token, directory, self._trust, self._use_token, self._revoked)
 
     def _use_token(self, token: str) -> None:
         """Gives a new token to all parts that use it: HTTP requests, code acknowledgements and the monitor."""
-        self._token = self._code_reconciler.token = token
+        self._token = self._parts.code_reconciler.token = token
         self._http.headers.update(headers_of(token, self._host.name))
         self._tell_identity()
 
     def _revoked(self, reason: str) -> None:
         """Exits for good because the host's credentials were revoked, and has the monitor skip its death notice."""
-        self._link.send(msg.Identity({"patience_s": 0.0}))  # no master would listen to the monitor
+        self._parts.link.send(msg.Identity({"patience_s": 0.0}))  # no master would listen to the monitor
         self._leave(ev.Leave(reason))
-
-    def _make_code_reconciler(self) -> CodeReconciler:
-        self._host_commands = HostCommands(self._root, self._host.name, self._link)
-        directory = CodeDirectory(self._root)
-        environments = Environments(directory, self._blobs, self._host_commands, self._settings.environments_kept)
-        sync = CodeLogReplay(directory, self._blobs, environments)
-        limit_bytes = self._settings.output_limit_bytes
-        return CodeReconciler(
-            sync, self._core, self.deliver, self._session.send, self._host.name, self._token, limit_bytes
-        )
 
     def stop(self) -> None:
         """Stops in order (SIGTERM): unstarted attempts go back to the leader, and running ones are ended."""
@@ -429,20 +229,20 @@ class Agent:
             self._told_to_stop = True
             log.info("told to stop")
             self.deliver(ev.Stopping())
-            self._spawn(self._exit_when_reported())
+            self.spawn(self._exit_when_reported())
 
     def hand_over(self) -> None:
         """Ends for a restart (SIGUSR1): commands go on and wait for the next agent, all else runs elsewhere."""
         if not self._core.stopping:
             log.info("told to hand its commands over")
             self.deliver(ev.Stopping(hands_over=True))
-            self._spawn(self._exit_when_handed_over())
+            self.spawn(self._exit_when_handed_over())
 
     async def _exit_when_handed_over(self) -> None:
         """Exits for a restart once only outliving commands are left and the leader knows, or after a timeout."""
         await self._monitor_ready.wait()
         core = self._core
-        farewell = self._session.send_heartbeat() if core.connected else 0
+        farewell = self._parts.session.send_heartbeat() if core.connected else 0
         patient_until_s = boottime() + _HAND_OVER_S
         while not self._told_to_stop and not self._exit.is_set():
             awaits_leader = core.connected and (core.is_unanswered(farewell) or core.pending)
@@ -451,7 +251,7 @@ class Agent:
             # A wait for room is not, since it may last for days, in which this host would take no work.
             is_uploading = not all(core.attempts[ref].awaits_room for ref in core.uploading)
             if not is_uploading and (is_ready or boottime() > patient_until_s):
-                self._link.close()  # now, so that the next command that ends is left to the next agent
+                self._parts.link.close()  # now, so that the next command that ends is left to the next agent
                 self._exit_code = EXIT_HANDED_OVER
                 self._exit.set()
             await asyncio.sleep(0.02)
@@ -462,11 +262,11 @@ class Agent:
         Ubuntu kills a user's services five seconds into a shutdown, so the leader learns first that tasks may move.
         """
         core = self._core
-        farewell = self._session.send_heartbeat() if core.connected else 0
+        farewell = self._parts.session.send_heartbeat() if core.connected else 0
         told = set(core.ended_at_stop)
         for _ in range(int(_STORE_AT_STOP_S / 0.02)):
             if core.connected and not told.issuperset(core.ended_at_stop):
-                told, farewell = set(core.ended_at_stop), self._session.send_heartbeat()
+                told, farewell = set(core.ended_at_stop), self._parts.session.send_heartbeat()
             if not core.connected or all(attempt.awaits_room for attempt in core.attempts.values()):
                 break
             await asyncio.sleep(0.02)
@@ -475,38 +275,38 @@ class Agent:
                 break
             await asyncio.sleep(0.02)
         if self._monitor_ready.is_set():  # Otherwise the agent is still starting, and may have no link yet.
-            await asyncio.gather(self._runner.let_idle_workers_exit(), self._blob_link.hand_over())
+            await asyncio.gather(self._parts.runner.let_idle_workers_exit(), self._parts.blob_link.hand_over())
         self._exit.set()
 
     async def _end_monitor(self) -> None:
         """Has the monitor end everything and tell the masters, and waits a limited time for that."""
         orderly = self._exit_code == 0
         if orderly:
-            self._link.send(msg.Identity({"patience_s": self._patience_s()}))
+            self._parts.link.send(msg.Identity({"patience_s": self._patience_s()}))
         else:
-            self._link.kill_descendants()  # The lease may be over, and a stopped monitor would kill nothing.
-        self._link.send(msg.Stop("stopped" if orderly else "the agent left", STOP_GRACE_S if orderly else 0.0))
-        self._link.flush()
-        if not await asyncio.to_thread(self._link.wait, 15.0):
-            log.warning("the monitor (process %d) still tries to reach a master", self._link.pid)
-            self._link.kill_descendants()  # The monitor may also be stopped.
-        self._link.end()
+            self._parts.link.kill_descendants()  # The lease may be over, and a stopped monitor would kill nothing.
+        self._parts.link.send(msg.Stop("stopped" if orderly else "the agent left", STOP_GRACE_S if orderly else 0.0))
+        self._parts.link.flush()
+        if not await asyncio.to_thread(self._parts.link.wait, 15.0):
+            log.warning("the monitor (process %d) still tries to reach a master", self._parts.link.pid)
+            self._parts.link.kill_descendants()  # The monitor may also be stopped.
+        self._parts.link.end()
 
     async def _end(self) -> None:
         """Shuts the agent down. After a hand-over, or a fault with outliving commands, the monitor is left running."""
-        self._meter.stop()
-        self._host_commands.forget_all()  # what is killed from now on has not failed
+        self._parts.meter.stop()
+        self._parts.host_commands.forget_all()  # what is killed from now on has not failed
         has_outliving = any(attempt.outliving is not None for attempt in self._core.attempts.values())
         if self._exit_code == EXIT_HANDED_OVER or (self._exit_code == EXIT_FAULT and has_outliving):
-            self._link.close()  # monitor and watchdog go on as after a crash
+            self._parts.link.close()  # monitor and watchdog go on as after a crash
         else:
             await self._end_monitor()
         for task in list(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._session.close()
-        await self._session.ended()
-        self._journal.close()
+        self._parts.session.close()
+        await self._parts.session.ended()
+        self._parts.journal.close()
         os.close(self._lock)
 
     def _patience_s(self) -> float:
@@ -517,50 +317,50 @@ class Agent:
 
     def _adopt_old_reports(self) -> None:
         """Sends reports of an earlier agent process again: masters may still be able to use them."""
-        for report in self._journal.load():
+        for report in self._parts.journal.load():
             self._core.pending[(report.job, report.task, report.attempt)] = report
         if self._core.pending:
             log.info("%d reports of an earlier life were not confirmed; they are sent again", len(self._core.pending))
 
     def _start_monitor(self) -> None:
         owner_activity.inherited_monitors.clear()
-        self._link.start(self._root, self._lock, self._settings.output_limit_bytes)
-        self._outdated_monitor.note_version(depalma.__version__)
+        self._parts.link.start(self._root, self._lock, self._settings.output_limit_bytes)
+        self._parts.outdated_monitor.note_version(depalma.__version__)
         self._unanswered_pings = 0
-        for message in self._owner_watch.monitor_messages():
-            self._link.send(message)
+        for message in self._parts.owner_watch.monitor_messages():
+            self._parts.link.send(message)
         self._tell_identity()
 
     def _take_over(self, inheritance: Inheritance) -> None:
         """Continues with the monitor and the running commands of an earlier agent."""
         log.info("taking over %d commands from an earlier agent", len(inheritance.commands))
-        self._link.take_over(self._root, self._lock, self._settings.output_limit_bytes, inheritance)
-        self._outdated_monitor.note_version(inheritance.notes.monitor_version)
+        self._parts.link.take_over(self._root, self._lock, self._settings.output_limit_bytes, inheritance)
+        self._parts.outdated_monitor.note_version(inheritance.notes.monitor_version)
         owner_activity.inherited_monitors.add(inheritance.monitor_pid)
-        self._owner_watch.welcomed(inheritance.notes.welcome)
+        self._parts.owner_watch.welcomed(inheritance.notes.welcome)
         # `deliver` would carry out the actions at once, but the runner has to learn of the attempts first.
         actions = self._core.handle(inheritance.event(), boottime())
-        self._runner.take_over(inheritance, self._core.attempts)
+        self._parts.runner.take_over(inheritance, self._core.attempts)
         for action in actions:
             self._actions[type(action)](action)
         self._tell_identity()
 
-    def _replace_monitor(self) -> None:
+    def replace_monitor(self) -> None:
         """Replaces an inherited monitor under which nothing runs. The incarnation goes on, and so does its lease."""
         log.info("the monitor of the former release is replaced")
-        self._link.end_inherited()
-        self._runner.forget_all()
-        self._exec_sessions.forget_all()
+        self._parts.link.end_inherited()
+        self._parts.runner.forget_all()
+        self._parts.exec_sessions.forget_all()
         self._start_monitor()
-        self._runner.renew(self._core.leases.until_s, {})
+        self._parts.runner.renew(self._core.leases.until_s, {})
         self._leave_notes()
-        self._sampler.ask_monitor()
+        self._parts.sampler.ask_monitor()
 
     def _leave_notes(self) -> None:
         """Stores with the monitor what the next agent needs for a takeover: socket name, last welcome and version."""
         assert self._welcome is not None
-        notes = AgentNotes(self._runner.socket_name, self._welcome, self._outdated_monitor.version)
-        self._link.send(msg.Identity({"notes": msgspec.msgpack.encode(notes)}))
+        notes = AgentNotes(self._parts.runner.socket_name, self._welcome, self._parts.outdated_monitor.version)
+        self._parts.link.send(msg.Identity({"notes": msgspec.msgpack.encode(notes)}))
 
     async def _learn_limits(self) -> None:
         """Waits until the monitor has said which control groups it can use, since the first `Hello` names them."""
@@ -570,20 +370,20 @@ class Agent:
         except TimeoutError:
             log.warning("the monitor is slow to start")
             return
-        self._session.facts = self._facts
-        log.info("limits of tasks: %s", self._facts.limits)
+        self._parts.session.facts = self._parts.facts
+        log.info("limits of tasks: %s", self._parts.facts.limits)
 
     def _tell_identity(self) -> None:
         """Gives the monitor the names, token and addresses with which it notifies the masters if this process dies."""
         who = {"host": self._host.name, "incarnation": self._core.incarnation, "token": self._token}
         if self._trust is not None:
             who["authority"] = self._trust.pem
-        self._link.send(
-            msg.Identity({**who, "masters": self._finder.ordered(), "reports": str(self._root / "reports")})
+        self._parts.link.send(
+            msg.Identity({**who, "masters": self._parts.finder.ordered(), "reports": str(self._root / "reports")})
         )
-        self._link.flush()
+        self._parts.link.flush()
 
-    def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Starts a background task that is cancelled at the agent's end. An error in it ends the agent."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
@@ -618,44 +418,41 @@ class Agent:
                     self._actions[type(action)](action)
         finally:
             self._handling = False
-        self._exec_sessions.look()
-        self._streams.look()
+        self._parts.exec_sessions.look()
+        self._parts.streams.look()
         self._pace.look()
-        self._link.flush()
-
-    def _from_runner(self, event: ev.AnyEvent) -> None:
-        """Gives an event of the runner to the core. Listeners hear of ended attempts first, to add to their reports."""
-        self._sampler.tell_ends(event)
-        self.deliver(event)
+        self._parts.link.flush()
 
     def _action_table(self) -> dict[type, Callable[[Any], object]]:
+        parts = self._parts
+        runner, session, retention = parts.runner, parts.session, parts.output_retention
         return {
-            ev.Launch: lambda a: self._runner.launch(a.executor, a.slot, self._output_retention.noted(a.attempts)),
-            ev.StopCommand: lambda a: self._runner.stop_command(a.attempt, a.grace_s),
-            ev.Signal: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.SignalTask(key, a.name)),
+            ev.Launch: lambda a: runner.launch(a.executor, a.slot, retention.noted(a.attempts)),
+            ev.StopCommand: lambda a: runner.stop_command(a.attempt, a.grace_s),
+            ev.Signal: lambda a: runner.tell_monitor(a.attempt, lambda key: msg.SignalTask(key, a.name)),
             ev.PrintWarning: self._print_warning,
-            ev.LetSave: lambda a: self._runner.tell_monitor(a.attempt, lambda key: msg.LetSave(key, None)),
-            ev.StartWorker: lambda a: self._runner.start_worker(
-                a.worker, a.key, a.job, self._code_reconciler.sync.directory.digest(a.key.code_index)
+            ev.LetSave: lambda a: runner.tell_monitor(a.attempt, lambda key: msg.LetSave(key, None)),
+            ev.StartWorker: lambda a: runner.start_worker(
+                a.worker, a.key, a.job, parts.code_reconciler.sync.directory.digest(a.key.code_index)
             ),
-            ev.SendTasks: lambda a: self._runner.send_tasks(a.worker, self._output_retention.noted(a.attempts)),
-            ev.Recall: lambda a: self._runner.recall(a.executor),
-            ev.StopWorker: lambda a: self._runner.stop_worker(a.worker, a.grace_s),
-            ev.Suspend: lambda a: self._runner.suspend(a.executor, a.reason),
-            ev.Resume: lambda a: self._runner.suspend(a.executor, a.reason, resume=True),
-            ev.Lower: lambda a: self._link.send(msg.Lower(a.lowered)),
-            ev.EndForkServers: lambda a: self._runner.fork_servers.end(a.indices),
-            ev.Prepare: lambda a: self._spawn(self._preparers[type(a.need)](a.need)),
-            ev.Upload: lambda a: self._uploads.update({a.attempt: self._spawn(self._upload(a))}),
+            ev.SendTasks: lambda a: runner.send_tasks(a.worker, retention.noted(a.attempts)),
+            ev.Recall: lambda a: runner.recall(a.executor),
+            ev.StopWorker: lambda a: runner.stop_worker(a.worker, a.grace_s),
+            ev.Suspend: lambda a: runner.suspend(a.executor, a.reason),
+            ev.Resume: lambda a: runner.suspend(a.executor, a.reason, resume=True),
+            ev.Lower: lambda a: parts.link.send(msg.Lower(a.lowered)),
+            ev.EndForkServers: lambda a: runner.fork_servers.end(a.indices),
+            ev.Prepare: lambda a: self.spawn(parts.preparers[type(a.need)](a.need)),
+            ev.Upload: lambda a: self._uploads.update({a.attempt: self.spawn(self._upload(a))}),
             ev.KeepReports: self._keep_reports,
-            ev.SendReports: lambda a: self._session.report(a.reports),
+            ev.SendReports: lambda a: session.report(a.reports),
             ev.ReportStarted: self._report_started,
-            ev.RenewLease: lambda a: self._runner.renew(a.until_s, a.longer),
-            ev.RequestLeases: lambda a: self._session.send(AskLeases(a.leases)),
-            ev.ConfirmWorkersEnded: lambda a: self._session.send(WorkersEnded(a.workers)),
-            ev.LetOutlive: lambda a: self._runner.let_outlive(a.command),
-            ev.Release: lambda a: self._runner.release(a.attempt),
-            ev.ApplyCode: lambda a: self._spawn(self._code_reconciler.apply(a.entries, again=a.again)),
+            ev.RenewLease: lambda a: runner.renew(a.until_s, a.longer),
+            ev.RequestLeases: lambda a: session.send(AskLeases(a.leases)),
+            ev.ConfirmWorkersEnded: lambda a: session.send(WorkersEnded(a.workers)),
+            ev.LetOutlive: lambda a: runner.let_outlive(a.command),
+            ev.Release: lambda a: runner.release(a.attempt),
+            ev.ApplyCode: lambda a: self.spawn(parts.code_reconciler.apply(a.entries, again=a.again)),
             ev.ResetCode: lambda a: self._reset_code(),
             ev.Reconnect: self._reconnect,
             ev.KillAll: self._cut_off,
@@ -664,64 +461,55 @@ class Agent:
 
     def _print_warning(self, action: ev.PrintWarning) -> None:
         log.warning("task %d.%d.%d: %s", *action.attempt, action.text)
-        self._runner.print_warning(action.attempt, action.text)
-        self._exec_sessions.show_on_terminals(action.attempt, f"[depalma: {action.text}]")
+        self._parts.runner.print_warning(action.attempt, action.text)
+        self._parts.exec_sessions.show_on_terminals(action.attempt, f"[depalma: {action.text}]")
 
     def _keep_reports(self, action: ev.KeepReports) -> None:
         """Writes reports to the journal on disk, and sends them if asked to. The health checks hear of any failure."""
-        self._journal.keep(action.reports)
+        self._parts.journal.keep(action.reports)
         for report in action.reports:
             if report.outcome != "succeeded":
-                self._health.note_failure()
+                self._parts.health.note_failure()
                 break
         if action.send:
-            self._session.report(action.reports)
-
-    def _tell_unwritten(self, records: list[bytes]) -> None:
-        """Gives the monitor the reports that the disk has refused, so that it can send them if this process dies."""
-        self._link.send(msg.Identity({"unwritten": records}))
-
-    def _tell_health(self) -> None:
-        """Sends a heartbeat ahead of time, since heartbeats carry the host's health report to the leader."""
-        if self._core.connected:
-            self._session.send_heartbeat()
+            self._parts.session.report(action.reports)
 
     async def _make_room(self, is_short: Callable[[], bool]) -> None:
         """Frees disk space while `is_short` says so: first cached data, then old output."""
-        self._task_data.evict(is_short)
+        self._parts.task_data.evict(is_short)
         await asyncio.to_thread(empty_directory, self._root / "trash")  # Evicted directories take space until then.
-        await asyncio.to_thread(self._output_retention.free_disk, is_short)
+        await asyncio.to_thread(self._parts.output_retention.free_disk, is_short)
 
     def _report_started(self, action: ev.ReportStarted) -> None:
         now = time.time()
         frame = Started(tuple((job, task, attempt, now - age_s) for job, task, attempt, age_s in action.tasks))
-        self._session.send(frame)
+        self._parts.session.send(frame)
 
     def _reconnect(self, action: ev.Reconnect) -> None:
         if not action.is_refusal:
             log.warning("closing the connection: %s", action.reason)
-        self._session.close()
+        self._parts.session.close()
 
     def _leave(self, action: ev.Leave) -> None:
         log.error("the cluster refuses this agent: %s", action.reason)
         self._exit_code = EXIT_REFUSED
-        self._session.allowed.clear()  # The session must not connect again.
+        self._parts.session.allowed.clear()  # The session must not connect again.
         self._exit.set()
 
     async def _upload(self, action: ev.Upload) -> None:
         """Uploads the results of an ended attempt, after committing the checkpoint that it has left, if any."""
         try:
-            problem = await self._committer.at_exit(action.attempt) if action.checkpoint else ""
-            await self._task_data.upload(action, problem)
+            problem = await self._parts.committer.at_exit(action.attempt) if action.checkpoint else ""
+            await self._parts.task_data.upload(action, problem)
         finally:
             self._uploads.pop(action.attempt, None)
 
     async def _answer_rank_files(self, question: AskRankFiles) -> None:
-        self._session.send(await self._committer.for_rank_0(question))
+        self._parts.session.send(await self._parts.committer.for_rank_0(question))
 
     def _reset_code(self) -> None:
-        self._code_reconciler.reset_now()
-        self._spawn(self._code_reconciler.sync.reset())
+        self._parts.code_reconciler.reset_now()
+        self.spawn(self._parts.code_reconciler.sync.reset())
 
     # ------------------------------------------------------------ the end of an incarnation
 
@@ -730,24 +518,24 @@ class Agent:
         rejoin = action.must_rejoin or self._settings.on_cut_off == "rejoin"
         then = "rejoins as a new incarnation" if rejoin else "exits"
         log.error("cut off: %s: everything is killed, the agent %s", action.reason, then)
-        self._session.allowed.clear()
-        self._session.close()
+        self._parts.session.allowed.clear()
+        self._parts.session.close()
         self._all_dead.clear()
-        self._runner.forget_all()
-        self._host_commands.forget_all()
-        self._exec_sessions.forget_all()
-        self._streams.forget_all()
+        self._parts.runner.forget_all()
+        self._parts.host_commands.forget_all()
+        self._parts.exec_sessions.forget_all()
+        self._parts.streams.forget_all()
         for upload in self._uploads.values():
             upload.cancel()
         self._uploads.clear()
-        self._journal.committed(())
+        self._parts.journal.committed(())
         if not rejoin:
             self._exit_code = EXIT_CUT_OFF
             self._exit.set()
             return
-        self._link.send(msg.KillAll(0))
-        self._link.kill_descendants()
-        self._spawn(self._rejoin())
+        self._parts.link.send(msg.KillAll(0))
+        self._parts.link.kill_descendants()
+        self.spawn(self._rejoin())
 
     async def _rejoin(self) -> None:
         """Waits until all processes of the old incarnation are dead, and connects again as a new one."""
@@ -755,33 +543,34 @@ class Agent:
         await asyncio.to_thread(empty_directory, self._root / "blobs" / "out")
         self.deliver(ev.Rejoined(self._incarnations.begin(secrets.token_hex(8))))
         self._tell_identity()
-        self._session.allowed.set()
+        self._parts.session.allowed.set()
         log.info("nothing is left; going on as incarnation %s", self._core.incarnation)
 
-    def _monitor_died(self) -> None:
+    def monitor_died(self) -> None:
         """Kills the orphans of a dead monitor, starts a new one, and ends the incarnation."""
         if self._exit.is_set():
             return
         log.error("the monitor is dead: its processes are killed, a new one is started")
-        self._link.kill_orphans()
+        self._parts.link.kill_orphans()
         self._start_monitor()
-        self._sampler.ask_monitor()
-        self._host_commands.forget_all()
+        self._parts.sampler.ask_monitor()
+        self._parts.host_commands.forget_all()
         self.deliver(ev.LeaseLost("the monitor died"))
         self._all_dead.set()
 
-    def _from_monitor(self, messages: list[msg.FromMonitor]) -> None:
+    def from_monitor(self, messages: list[msg.FromMonitor]) -> None:
+        """Routes the monitor's messages to the parts that handle them."""
         for message in messages:
             match message:
                 case msg.Exits(ended):
-                    self._runner.exits(ended)
-                    self._host_commands.exits(ended)
-                    self._exec_sessions.exits(ended)
+                    self._parts.runner.exits(ended)
+                    self._parts.host_commands.exits(ended)
+                    self._parts.exec_sessions.exits(ended)
                 case msg.Ready(found):
                     method = "accounts" if self._settings.run_as == "person" else found["people"]
                     weaker = "" if found["people"] in (method, "namespaces") else found["people"]
                     isolation = Isolation(method, os.getuid() == 0, self._keys, weaker)
-                    self._facts = with_limits(self._facts, found, isolation)
+                    self._parts.facts = with_limits(self._parts.facts, found, isolation)
                     self._monitor_ready.set()
                 case msg.Expired(late_s):
                     self.deliver(ev.LeaseLost(f"the monitor saw the lease end {late_s:.2f} s ago"))
@@ -791,55 +580,55 @@ class Agent:
                     self._all_dead.set()
                 case msg.Pong(number):
                     self._unanswered_pings = 0
-                    self._leader_queries.confirm(number)
+                    self._parts.leader_queries.confirm(number)
                 case msg.Recalled(executor, keys):
-                    self._runner.recalled(executor, keys)
+                    self._parts.runner.recalled(executor, keys)
                 case msg.ProcessList():
-                    self._sampler.take_answer(message)
+                    self._parts.sampler.take_answer(message)
 
     # ------------------------------------------------------------ the leader
 
-    def _receive(self, url: str, frame: ToAgent) -> None:
+    def receive(self, url: str, frame: ToAgent) -> None:
         """Routes a frame of the leader to the part that handles it. The core gets all that no other part takes."""
         if isinstance(frame, AskCurves):
-            self._session.send_bulk(self._progress.answer(frame))
+            self._parts.session.send_bulk(self._parts.progress.answer(frame))
         elif isinstance(frame, AskProcesses):
-            self._spawn(self._leader_queries.answer_processes(frame, self._sampler))
+            self.spawn(self._parts.leader_queries.answer_processes(frame, self._parts.sampler))
         elif isinstance(frame, AskDirectory):
-            self._spawn(self._shared_directories.answer(frame))
+            self.spawn(self._parts.shared_directories.answer(frame))
         elif isinstance(frame, EndPrivateWorkers):
-            self._spawn(self._leader_queries.end_private_workers(frame))
+            self.spawn(self._parts.leader_queries.end_private_workers(frame))
         elif isinstance(frame, AskRankFiles):
-            self._spawn(self._answer_rank_files(frame))
+            self.spawn(self._answer_rank_files(frame))
         elif isinstance(frame, Question):
-            self._leader_queries.ask(frame)
+            self._parts.leader_queries.ask(frame)
         elif isinstance(frame, ToExecSession):
-            self._exec_sessions.take(frame)
+            self._parts.exec_sessions.take(frame)
         elif isinstance(frame, ToStream):
-            self._streams.take(url, frame)
+            self._parts.streams.take(url, frame)
         elif isinstance(frame, ToEnvironments):
-            self._spawn(self._environments.take(frame))
+            self.spawn(self._parts.environments.take(frame))
         elif isinstance(frame, RendezvousStep | AskMember):
-            self._rendezvous.take(frame)
+            self._parts.rendezvous.take(frame)
         elif isinstance(frame, GangIdle):
-            self._idle_tasks.take_answer(frame)
+            self._parts.idle_tasks.take_answer(frame)
         elif isinstance(frame, CheckpointAnswer):
-            self._versions.take_answer(frame)
+            self._parts.versions.take_answer(frame)
         elif isinstance(frame, Assign):
-            self._stale_output.discard_for(frame)
+            self._parts.stale_output.discard_for(frame)
             self.deliver(frame)
         elif not isinstance(frame, MastersChanged):  # the session has handled these
             self.deliver(frame)
             if isinstance(frame, Welcome):
-                self._code_reconciler.welcomed()
-                self._owner_watch.welcomed(frame)
-                for listener in self._sampler.listeners:
+                self._parts.code_reconciler.welcomed()
+                self._parts.owner_watch.welcomed(frame)
+                for listener in self._parts.sampler.listeners:
                     listener.welcomed(frame)
-                self._environments.welcomed()
-                self._needed_versions.welcomed()
-                self._blobs.cache.spared = set(self._blobs.cache.chunked.sizes if frame.is_restored else ())
-                self._blob_link.welcomed(url, self._core.incarnation)
-                self._meter.period_s = meter_period_s(frame.heartbeat_s)
+                self._parts.environments.welcomed()
+                self._parts.needed_versions.welcomed()
+                self._parts.blobs.cache.spared = set(self._parts.blobs.cache.chunked.sizes if frame.is_restored else ())
+                self._parts.blob_link.welcomed(url, self._core.incarnation)
+                self._parts.meter.period_s = meter_period_s(frame.heartbeat_s)
                 self._welcome = frame
                 self._leave_notes()
                 self._tell_identity()
@@ -853,9 +642,9 @@ class Agent:
         if self._unanswered_pings > _MONITOR_SILENT_PINGS:
             log.error("the monitor does not answer: it is killed")
             self._unanswered_pings = 0
-            self._link.kill()
-        self._link.send(msg.Ping(0))  # pings that confirm an answer have another number
-        self._link.flush()
+            self._parts.link.kill()
+        self._parts.link.send(msg.Ping(0))  # pings that confirm an answer have another number
+        self._parts.link.flush()
 
     async def _tick_forever(self) -> None:
         """Gives the core its ticks. Once a second it also shortens output, pings the monitor and prunes the journal."""
@@ -866,26 +655,26 @@ class Agent:
             self.deliver(ev.Tick())
             if now >= upkeep_s:
                 upkeep_s = now + _UPKEEP_S
-                self._runner.cut_output()
+                self._parts.runner.cut_output()
                 self._check_monitor()
                 # Rewriting the file at each commit would cost more than sending a few reports twice after a crash.
-                self._journal.committed((*self._core.pending.values(), *self._core.provisional.values()))
+                self._parts.journal.committed((*self._core.pending.values(), *self._core.provisional.values()))
 
     async def _clean_up_forever(self) -> None:
         """Removes files that are not needed any more. On a slow disk that may take long, and nothing waits for it."""
         told_pem = ""
         while True:
-            await asyncio.sleep(until_wakeup_s(self._meter.period_s))
-            self._runner.directories.sweep(self._core.attempts.values(), self._link.has_sandbox)
+            await asyncio.sleep(until_wakeup_s(self._parts.meter.period_s))
+            self._parts.runner.directories.sweep(self._core.attempts.values(), self._parts.link.has_sandbox)
             await asyncio.to_thread(self._clean_up)
             if self._trust is not None and self._trust.pem != told_pem:
                 # The monitor needs the new CAs to verify a master when it reports this agent's death.
                 told_pem = self._trust.pem
-                self._link.send(msg.Identity({"authority": told_pem}))
+                self._parts.link.send(msg.Identity({"authority": told_pem}))
 
     def _clean_up(self) -> None:
         """Empties the trash, refreshes the trusted CAs, and sweeps the staging directory. It runs in a thread."""
         empty_directory(self._root / "trash")
         if self._trust is not None:
             self._trust.refresh()
-        self._staging.sweep(self._core.attempts)
+        self._parts.staging.sweep(self._core.attempts)
