@@ -18,8 +18,7 @@ from pathlib import Path
 
 from depalma import config as cluster_file
 from depalma.agent.directory.agent_directory import DirectoryInUse
-from depalma.agent.directory.disk_space import DISK_ERRORS
-from depalma.agent.directory.place import check_place
+from depalma.agent.directory.disk_space import DISK_ERRORS, check_place
 from depalma.agent.driver import EXIT_CUT_OFF, EXIT_FAULT, EXIT_REFUSED, Agent
 from depalma.agent.host import joining
 from depalma.agent.host.certificate import own_file

@@ -20,7 +20,6 @@ from depalma.agent.monitor import process_tree
 from depalma.agent.monitor.channel import MonitorChannel
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.monitor.deadlines import Deadlines
-from depalma.agent.monitor.program import MONITOR_PROGRAM
 from depalma.agent.watchdog_link import WatchdogLink
 from depalma.upgrades.previous_monitor import upgraded_message
 
@@ -31,6 +30,8 @@ log = logging.getLogger(__name__)
 _WATCHDOG_SHARE, _WATCHDOG_S = 0.03, 0.3
 
 OnMessages = Callable[[list[msg.FromMonitor]], None]
+#: Where the monitor's program is. It is started by its path, so that Python loads no site packages for it.
+MONITOR_PROGRAM = str(Path(__file__).parents[1] / "monitor.py")
 
 
 class MonitorConnection:

@@ -19,8 +19,7 @@ from depalma.model.protocol import ConnectStream, OpenExec, OpenTunnel, StreamCl
 from depalma.model.stream_protocol import STREAMS_ASSURED_PER_USER, STREAMS_PER_HOST
 from depalma.security.trust import Trust, verifying
 from depalma.streams.channels import Channel, Channels
-from depalma.streams.dial import dial
-from depalma.streams.stream import Stream
+from depalma.streams.stream import Stream, dial
 
 log = logging.getLogger(__name__)
 

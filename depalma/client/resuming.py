@@ -15,8 +15,7 @@ from depalma.client.http.transport import Exchange, Request, Response, SendTo
 from depalma.errors import DepalmaError, NoLeader
 from depalma.model.version_headers import USER_AGENT
 from depalma.model.views import ExecGranted
-from depalma.streams.dial import dial
-from depalma.streams.stream import Stream
+from depalma.streams.stream import Stream, dial
 
 #: Attempts to begin a stream; one fails if its leader is deposed before it has begun.
 TRIES = 3

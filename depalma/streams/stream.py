@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+import socket
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import aiohttp
 
 from depalma.model.exec_protocol import ProtocolViolation
-from depalma.model.stream_protocol import StreamEnd
+from depalma.model.stream_protocol import MAX_FRAME_BYTES, StreamEnd
+from depalma.security.trust import Trust, verifying
 
 HEARTBEAT_S = 2.0
 #: A connection is given up after so many heartbeats of ours without a frame. They are counted, not timed, as this
@@ -21,6 +23,7 @@ _CATCH_UP_BEATS = 30
 #: The last frame on a silent connection. If only one direction has failed, the other end must not take us for dead.
 _HEARS_NOTHING = b""
 _LAST_FRAME_S = 0.1
+_CLOSE_CHECKS = 200
 
 
 class Stream:
@@ -138,3 +141,28 @@ class Stream:
             self._silent_beats += 1
             self._end.heartbeat()
             self._has_frames.set()
+
+
+@contextlib.asynccontextmanager
+async def dial(
+    http: aiohttp.ClientSession, url: str, trust: Trust | None, timeout_s: float
+) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+    """Yields a WebSocket to the leader's relay, and afterwards closes it without a closing handshake.
+
+    Errors: aiohttp.ClientError, OSError.
+    """
+    async with asyncio.timeout(timeout_s):
+        websocket = await http.ws_connect(url, max_msg_size=MAX_FRAME_BYTES + 1, ssl=verifying(trust))
+    raw = websocket.get_extra_info("socket")
+    try:
+        yield websocket
+    finally:
+        # Over a dead link the closing handshakes of WebSocket and TLS would keep the socket for minutes.
+        if raw is not None:
+            with contextlib.suppress(OSError):
+                raw.shutdown(socket.SHUT_RDWR)
+        await websocket.close()
+        for _ in range(_CLOSE_CHECKS):  # Wait for the socket to close, since the event loop may end next.
+            if raw is None or raw.fileno() < 0:
+                break
+            await asyncio.sleep(0.005)

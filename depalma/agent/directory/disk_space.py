@@ -8,6 +8,9 @@ import os
 from pathlib import Path
 
 from depalma.agent.directory.agent_directory import remove_recursively
+from depalma.config import HostConfig
+from depalma.deploy import preflight
+from depalma.errors import ConfigError
 from depalma.model.amounts import size_text
 
 #: What a full, read-only or failing disk answers.
@@ -87,3 +90,12 @@ class Ballast:
         """Deletes the reserve files, to free their space on a full disk."""
         self._is_whole = False
         remove_recursively(self._directory)
+
+
+def check_place(host: HostConfig) -> None:
+    """Keeps the agent's directory off a file server, unless somebody has chosen that. Errors: ConfigError.
+
+    That is the rule of `cluster up`, applied to an agent that is started in any way.
+    """
+    if not host.dir and (problem := preflight.default_directory_problem(host.name)):
+        raise ConfigError(problem)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from depalma import config as cluster_file
-from depalma.agent.directory.place import check_place
+from depalma.agent.directory.disk_space import check_place
 from depalma.agent.gpus.variables import CUDA, HIP, ROCR
 from depalma.agent.host import joining
 from depalma.config import HostConfig

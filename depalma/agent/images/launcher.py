@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import sys
 import time
@@ -21,7 +22,6 @@ import warnings  # noqa: F401  # `os.execvpe` would import it too late.
 from collections.abc import Sequence
 from typing import NamedTuple, NoReturn
 
-from depalma.agent.images.entry_point import write_starter
 from depalma.agent.images.etc_files import EtcFiles, home_of
 from depalma.agent.images.python_start import PROJECT_PATH
 from depalma.agent.images.written_places import is_in_image, is_lasting_home, protect_root
@@ -35,11 +35,13 @@ from depalma.agent.monitor.image_roots import (
     OWN_DIRECTORY,
     PID_NOTE,
     PROJECT_NOTE,
+    STARTED,
     STARTER,
     UNKEPT_NOTE,
     UPPER,
 )
 from depalma.agent.monitor.namespaces import READ, SHARED
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 #: What Depalma mounts in an image: its programs (tools.py), the host's files that these need, and the GPU driver.
 TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_DIRECTORY}/driver"
@@ -263,7 +265,7 @@ def _with_entry_point(launch: Launch, command: list[str], variables: dict[str, s
     """Returns what `docker run` would start for a command."""
     _note_command(launch, command)
     if launch.is_line:
-        write_starter(command, variables["DEPALMA_SCRATCH"])
+        _write_starter(command, variables["DEPALMA_SCRATCH"])
     return [*launch.entry_point, *([STARTER] if launch.is_line else command)]
 
 
@@ -352,3 +354,25 @@ def _are_equal(first: str, second: str) -> bool:
         return False
     with open(first, "rb") as one, open(second, "rb") as other:
         return all(piece == other.read(_PIECE_BYTES) for piece in iter(lambda: one.read(_PIECE_BYTES), b""))
+
+
+def _write_starter(command: list[str], scratch: str) -> None:
+    """Writes the script for an image's entry point, which leaves a mark and executes a command. Errors: OSError.
+
+    No rule can tell whether an entry point runs its arguments, so the monitor looks for the mark.
+
+    It runs in the launcher, inside the image.
+
+    Their words are Depalma's own, and `exec $@`, `eval "$@"` or `bash -c` would each tear them apart in another way. So
+    the entry point gets one plain word: the path of a script that starts them.
+    """
+    lines = [
+        "#!/bin/sh",
+        f"echo $$ >{STARTED}",
+        f"export DEPALMA_SCRATCH={shlex.quote(scratch)}",  # A sent script lies there, and `env -i` would clear it.
+        DEFINE_EXEC,
+        f'{EXEC} {shlex.join(command)} "$@"\n',
+    ]
+    with open(STARTER, "wb") as starter:
+        starter.write(os.fsencode("\n".join(lines)))
+    os.chmod(STARTER, 0o755)

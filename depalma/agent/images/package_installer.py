@@ -8,6 +8,7 @@ SAMPLES is the JSON of `Image.samples`.
 
 from __future__ import annotations
 
+import csv
 import json
 import os
 import re
@@ -17,21 +18,14 @@ import tempfile
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from importlib import metadata
 from pathlib import Path
 from typing import NamedTuple
 
-from packaging.requirements import Requirement
+from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name, parse_sdist_filename, parse_wheel_filename
-from packaging.version import Version
+from packaging.version import InvalidVersion, Version
 
-from depalma.agent.images.installed_packages import (
-    Package,
-    importable,
-    installed_packages,
-    is_vendor_build,
-    parsed_requirement,
-    parsed_version,
-)
 from depalma.agent.images.launcher import TOOLS
 from depalma.agent.images.package_settings import (
     DEFAULT_INDEX,
@@ -41,13 +35,15 @@ from depalma.agent.images.package_settings import (
     has_index_for_uv,
     index_of_pip,
 )
-from depalma.agent.images.python_start import ADDED_MODULES
+from depalma.agent.images.python_start import ADDED_MODULES, stem_of
 from depalma.model.images import IMAGE_PYTHON
 
 _PRINT_FACTS = "import json, sys; print(json.dumps([sys.executable, sys.prefix, sys.version_info[:3], sys.path]))"
 #: An extra by which a placeholder is told from a real package.
 _PLACEHOLDER_MARK = "depalma-placeholder"
 _NO_SOLUTION = "No solution found"
+#: Many libraries install these by accident, and Python's own modules always come before their backports.
+_NOT_WANTED = sys.stdlib_module_names | {"tests", "test", "docs", "examples", "setup"}
 
 
 class UvFailed(Exception):
@@ -75,9 +71,9 @@ class PackageInstaller:
 
     def add(self, texts: Sequence[str], samples: Mapping[str, str] | None = None) -> dict[str, str]:
         """Installs requirements. Returns the `outermost_modules` that the job has to get. Errors: UvFailed, OSError."""
-        with self._placeholders(importable(self._image_packages).values()):
+        with self._placeholders(_importable(self._image_packages).values()):
             of_image = self._versions()
-            addressed = {each.name for each in map(parsed_requirement, texts) if each and each.url}
+            addressed = {each.name for each in map(_parsed_requirement, texts) if each and each.url}
             # The check comes first where it can, so that no code of a stranger's package runs.
             self._check_samples(samples or {}, lambda name: name not in {*of_image, *addressed})
             self._install_with_pins(texts)
@@ -85,12 +81,12 @@ class PackageInstaller:
             self._check_samples(samples or {}, replaced.__contains__)
         installed = self._installed()
         added = [package for package in installed if package not in self._image_packages]
-        for named in filter(None, map(parsed_requirement, filter(self._applies, texts))):
+        for named in filter(None, map(_parsed_requirement, filter(self._applies, texts))):
             suitable = [package for package in installed if package.name == named.name and _meets(package, named)]
             if not suitable:
                 raise UvFailed(f"{named} was not installed, because the image's settings for uv overrule it.\n")
             # uv sees only its own directory, and installs nothing if a copy there will do.
-            if importable(installed)[named.name] not in suitable:
+            if _importable(installed)[named.name] not in suitable:
                 added.insert(0, suitable[0])
         return {name: stem for package in added for name, stem in package.outermost_modules().items()}
 
@@ -124,7 +120,7 @@ class PackageInstaller:
 
     def _applies(self, text: str) -> bool:
         """Returns False if a requirement's marker names an extra, or a platform or Python that the image lacks."""
-        requirement = parsed_requirement(text)
+        requirement = _parsed_requirement(text)
         if requirement is not None and requirement.marker is not None:
             major, minor, micro = self._python.version
             versions = {"python_version": f"{major}.{minor}", "python_full_version": f"{major}.{minor}.{micro}"}
@@ -135,7 +131,7 @@ class PackageInstaller:
     def _install_with_pins(self, texts: Sequence[str]) -> None:
         """Installs requirements while the image's vendor builds stay pinned, unless the user names other versions."""
         of_image = self._versions()
-        requirements = {text: parsed_requirement(text) for text in texts if self._applies(text)}
+        requirements = {text: _parsed_requirement(text) for text in texts if self._applies(text)}
         # These ask for a version that the image does not have, and overrule its pins and constraints.
         chosen = {text: each.name for text, each in requirements.items() if each and _asks_for_other(each, of_image)}
         constraints = self._constraints(of_image, released=set())
@@ -169,10 +165,10 @@ class PackageInstaller:
 
     def _constraints(self, of_image: dict[str, str], released: set[str]) -> list[str]:
         """Returns the image's constraints and those that protect a vendor's builds, except on `released` packages."""
-        pinned = {name for name, version in of_image.items() if is_vendor_build(version)}
+        pinned = {name for name, version in of_image.items() if _is_vendor_build(version)}
         lines = []
         for line in self._image_constraints:
-            constraint = parsed_requirement(line)
+            constraint = _parsed_requirement(line)
             if constraint is None:
                 lines += [line] if line.startswith("-c ") and released.isdisjoint(of_image) else []
             elif constraint.name in of_image and _asks_for_other(constraint, of_image):
@@ -187,18 +183,18 @@ class PackageInstaller:
 
     def _requirements_of(self, names: set[str]) -> Iterator[Requirement]:
         """Yields what these packages of the image require without any extra."""
-        for package in importable(self._image_packages).values():
+        for package in _importable(self._image_packages).values():
             if package.name in names:
-                yield from filter(None, map(parsed_requirement, filter(self._applies, package.requirements)))
+                yield from filter(None, map(_parsed_requirement, filter(self._applies, package.requirements)))
 
     @contextmanager
-    def _placeholders(self, packages: Iterable[Package]) -> Iterator[None]:
+    def _placeholders(self, packages: Iterable[_Package]) -> Iterator[None]:
         """Shows uv the packages of other directories, such as Debian's or those on PYTHONPATH, as empty wheels.
 
         uv looks only at the directory into which it installs, and would shadow such packages with second copies.
         """
         seen = self._versions()
-        unseen = [each for each in packages if each.name not in seen and parsed_version(each.version)]
+        unseen = [each for each in packages if each.name not in seen and _parsed_version(each.version)]
         if unseen:
             for package in unseen:
                 _write_placeholder(package, self._work)
@@ -220,9 +216,9 @@ class PackageInstaller:
         except UvFailed as error:
             raise UvFailed(f"{error}{_advice(str(error), constraints)}") from None
 
-    def _installed(self) -> list[Package]:
+    def _installed(self) -> list[_Package]:
         """Returns every package that the image's Python can import, including those in directories that uv ignores."""
-        return installed_packages(self._search_path())
+        return _installed_packages(self._search_path())
 
     def _search_path(self) -> list[str]:
         """Asks the image's Python anew, since it lists a site directory only once that exists."""
@@ -265,16 +261,16 @@ def _asks_for_other(requirement: Requirement, versions: dict[str, str]) -> bool:
     return bool(requirement.url or (requirement.specifier and not is_satisfied))
 
 
-def _meets(package: Package, requirement: Requirement) -> bool:
+def _meets(package: _Package, requirement: Requirement) -> bool:
     """Returns whether a package satisfies a requirement. A version that cannot be compared is taken to do so."""
-    return parsed_version(package.version) is None or requirement.specifier.contains(package.version, prereleases=True)
+    return _parsed_version(package.version) is None or requirement.specifier.contains(package.version, prereleases=True)
 
 
 def _advice(output: str, constraints: Sequence[str]) -> str:
     """Names the constraints in a conflict, which uv reports as if the user had given them."""
     mentioned = set(re.findall(r"([\w-]+)(?:\{[^}]*\})?[<>=!~]", output)) if _NO_SOLUTION in output else set()
     involved = {
-        each.name: str(each) for each in map(parsed_requirement, constraints) if each and each.name in mentioned
+        each.name: str(each) for each in map(_parsed_requirement, constraints) if each and each.name in mentioned
     }
     if not involved:
         return ""
@@ -284,12 +280,12 @@ def _advice(output: str, constraints: Sequence[str]) -> str:
     )
 
 
-def _write_placeholder(package: Package, directory: Path) -> None:
+def _write_placeholder(package: _Package, directory: Path) -> None:
     """Writes a wheel that has only a package's metadata, so that uv takes the image's copy as installed."""
     stem = f"{package.name.replace('-', '_')}-{Version(package.version)}"
     fields = ["Metadata-Version: 2.1", f"Name: {package.name}", f"Version: {package.version}"]
     fields += [f"Provides-Extra: {extra}" for extra in (*package.extras, _PLACEHOLDER_MARK)]
-    fields += [f"Requires-Dist: {text}" for text in package.requirements if parsed_requirement(text)]
+    fields += [f"Requires-Dist: {text}" for text in package.requirements if _parsed_requirement(text)]
     files = {
         "METADATA": fields,
         "WHEEL": ["Wheel-Version: 1.0", "Root-Is-Purelib: true", "Tag: py3-none-any"],
@@ -314,6 +310,86 @@ def main(uv: str, interpreter: str, agent_index: str, samples: str, *requirement
         Path(ADDED_MODULES).write_bytes(os.fsencode("".join(f"{line}\n" for line in lines)))
     except (UvFailed, OSError, ValueError, subprocess.CalledProcessError) as error:
         sys.exit(str(error).rstrip() or 1)
+
+
+# ------------------------------------------------------------
+# Lists the packages that an image's Python can import, and their modules.
+
+
+class _Package(NamedTuple):
+    """One installed copy of a distribution."""
+
+    name: str
+    version: str
+    directory: str  #: the entry of `sys.path` that has it
+    requirements: list[str]
+    extras: list[str]
+    module_files: dict[str, list[str]]  #: the rest of each row of its RECORD, by the file's relative path
+
+    def outermost_modules(self) -> dict[str, str]:
+        """Returns the `stem_of` each module that no regular package contains, by names such as `google.protobuf`."""
+        found = {}
+        for file in self.module_files:
+            *directories, name = file.split("/")
+            names = directories if name.startswith("__init__.") else [*directories, name.partition(".")[0]]
+            if names and names[0] not in _NOT_WANTED and all(map(str.isidentifier, names)):
+                found[".".join(names)] = file
+        return {
+            name: stem_of(os.path.join(self.directory, file))
+            for name, file in found.items()
+            if not any(name.rsplit(".", depth)[0] in found for depth in range(1, name.count(".") + 1))
+        }
+
+
+def _installed_packages(search_path: Sequence[str]) -> list[_Package]:
+    """Returns all copies, in the order in which Python looks for them."""
+    found = []
+    for directory in search_path:
+        for distribution in metadata.distributions(path=[directory]):
+            try:
+                found.append(_package(distribution, directory))
+            except (OSError, ValueError, csv.Error):
+                continue  # Images have leftovers of removed packages, which pip skips too.
+    return found
+
+
+def _package(distribution: metadata.Distribution, directory: str) -> _Package:
+    about = distribution.metadata
+    if not about or "Name" not in about or "Version" not in about:
+        raise ValueError("incomplete metadata")
+    name, extras = canonicalize_name(about["Name"], validate=True), about.get_all("Provides-Extra") or []
+    rows = filter(None, csv.reader((distribution.read_text("RECORD") or "").splitlines()))
+    files = {path: rest for path, *rest in rows if path.endswith((".py", ".so"))}
+    return _Package(name, about["Version"], directory, distribution.requires or [], extras, files)
+
+
+def _parsed_requirement(text: str) -> Requirement | None:
+    """Returns a requirement with its canonical name; None for other texts, such as a bare address."""
+    try:
+        requirement = Requirement(text)
+    except InvalidRequirement:
+        return None
+    requirement.name = canonicalize_name(requirement.name)
+    return requirement
+
+
+def _parsed_version(text: str) -> Version | None:
+    """Returns None for a text that is no version by PEP 440, as some of Debian's are."""
+    try:
+        return Version(text)
+    except InvalidVersion:
+        return None
+
+
+def _is_vendor_build(text: str) -> bool:
+    """Returns whether a version is a prerelease or a local one, which an index is unlikely to have."""
+    version = _parsed_version(text)
+    return version is not None and (version.is_prerelease or version.local is not None)
+
+
+def _importable(packages: Sequence[_Package]) -> dict[str, _Package]:
+    """Returns the copy of each package that Python imports, by name."""
+    return {package.name: package for package in reversed(packages)}
 
 
 if __name__ == "__main__":

@@ -20,8 +20,8 @@ from depalma.agent.monitor import sandbox
 from depalma.agent.monitor.messages import SpawnRequest
 from depalma.agent.monitor.namespaces import HIDDEN, OWN, READ, SHARED
 from depalma.agent.monitor.process_tree import read
-from depalma.agent.monitor.program import MONITOR_PROGRAM
 from depalma.agent.monitor.spawner import SANDBOX
+from depalma.agent.monitor_link import MONITOR_PROGRAM
 from depalma.config import ClusterConfig, secrets_folder
 from depalma.security.certificates import CA_KEY_FILE, HOSTS_KEY_FILE, member_file
 
