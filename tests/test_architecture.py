@@ -248,6 +248,22 @@ def test_no_modules_import_each_other_in_a_circle(within: str, with_annotations:
         pytest.fail(" imports ".join(reversed(error.args[1])))
 
 
+def test_no_two_parts_of_the_agent_import_each_other() -> None:
+    """Its parts are its directories. Imports for annotations alone count too."""
+    parts = {path.parent.name for path in (PACKAGE / "agent").glob("*/__init__.py")}
+    arrows = {
+        (part, other): f"depalma/{name_of(path)}:{line} imports {name}"
+        for part in sorted(parts)
+        for path in (PACKAGE / "agent" / part).rglob("*.py")
+        for line, name in imports_of(path, with_annotations=True)
+        if name.startswith("depalma.agent.") and (other := name.split(".")[2]) in parts - {part}
+    }
+    assert ("scratch", "core") in arrows
+
+    found = [line for (part, other), line in arrows.items() if (other, part) in arrows]
+    assert not found, offences(found)
+
+
 def test_what_runs_on_the_python_of_a_job_keeps_the_syntax_of_3_11() -> None:
     """Ruff refuses newer syntax only in the files that pyproject.toml lists, so they may import no others."""
     listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["ruff"]["per-file-target-version"]
