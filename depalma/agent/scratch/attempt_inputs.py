@@ -42,7 +42,7 @@ from depalma.model.path_claims import below, data_paths, is_within, start_of
 
 log = logging.getLogger(__name__)
 
-_T = TypeVar("T")
+_T = TypeVar("_T")
 #: What stays in memory for the next tasks. A pack has the small files of about a hundred neighbours.
 _KEPT_INDEXES, _KEPT_PACKS = 8, 16
 #: So much is read from one holder before the leader is asked again, and at most so much is read twice after a failure.

@@ -15,8 +15,7 @@ from aiohttp.test_utils import RawTestServer
 
 from depalma.model.exec_protocol import ProtocolViolation
 from depalma.streams.channels import FIRST_WINDOW_BYTES, MAX_CHANNELS, Channel, ChannelError, Channels
-from depalma.streams.dial import dial
-from depalma.streams.stream import Stream
+from depalma.streams.stream import Stream, dial
 
 
 class Ends:
