@@ -36,7 +36,7 @@ HOMES = {
     "psutil": ("remote.py", "monitor.py", "agent/", "deploy/joined_agents.py", "integrations/dask_processes.py"),
     "click": ("ctl/",),
     "uvloop": ("master.py", "consensus/"),
-    "yaml": ("files/yaml_files.py", "files/yaml_limits.py", "client/context_file.py", "ctl/", "local/"),
+    "yaml": ("files/yaml_files.py", "client/context_file.py", "ctl/", "local/"),
     "cloudpickle": ("client/", "agent/", "shipping/", "integrations/dask_"),
     "cryptography": (
         "ctl/slurm/step_identity.py",
@@ -246,6 +246,22 @@ def test_no_modules_import_each_other_in_a_circle(within: str, with_annotations:
         graph.prepare()
     except graphlib.CycleError as error:
         pytest.fail(" imports ".join(reversed(error.args[1])))
+
+
+def test_no_two_parts_of_the_agent_import_each_other() -> None:
+    """Its parts are its directories. Imports for annotations alone count too."""
+    parts = {path.parent.name for path in (PACKAGE / "agent").glob("*/__init__.py")}
+    arrows = {
+        (part, other): f"depalma/{name_of(path)}:{line} imports {name}"
+        for part in sorted(parts)
+        for path in (PACKAGE / "agent" / part).rglob("*.py")
+        for line, name in imports_of(path, with_annotations=True)
+        if name.startswith("depalma.agent.") and (other := name.split(".")[2]) in parts - {part}
+    }
+    assert ("scratch", "core") in arrows
+
+    found = [line for (part, other), line in arrows.items() if (other, part) in arrows]
+    assert not found, offences(found)
 
 
 def test_what_runs_on_the_python_of_a_job_keeps_the_syntax_of_3_11() -> None:

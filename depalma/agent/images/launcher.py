@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import signal
 import sys
 import time
@@ -21,9 +22,7 @@ import warnings  # noqa: F401  # `os.execvpe` would import it too late.
 from collections.abc import Sequence
 from typing import NamedTuple, NoReturn
 
-from depalma.agent.images.entry_point import write_starter
 from depalma.agent.images.etc_files import EtcFiles, home_of
-from depalma.agent.images.namesakes import first_namesake
 from depalma.agent.images.python_start import PROJECT_PATH
 from depalma.agent.images.written_places import is_in_image, is_lasting_home, protect_root
 from depalma.agent.monitor import namespaces, scratch_links
@@ -36,11 +35,13 @@ from depalma.agent.monitor.image_roots import (
     OWN_DIRECTORY,
     PID_NOTE,
     PROJECT_NOTE,
+    STARTED,
     STARTER,
     UNKEPT_NOTE,
     UPPER,
 )
 from depalma.agent.monitor.namespaces import READ, SHARED
+from depalma.model.shell_variables import DEFINE_EXEC, EXEC
 
 #: What Depalma mounts in an image: its programs (tools.py), the host's files that these need, and the GPU driver.
 TOOLS, HOST, DRIVER = f"{OWN_DIRECTORY}/tools", f"{OWN_DIRECTORY}/host", f"{OWN_DIRECTORY}/driver"
@@ -51,6 +52,7 @@ CANNOT_ENTER, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 _OF_THE_HOST = ("/dev", "/sys")
 _SHARED_MEMORY = "/dev/shm"
 _JOIN_WITHIN_S, _JOIN_PAUSE_S = 10.0, 0.02
+_PIECE_BYTES = 1 << 20
 
 
 class Launch(NamedTuple):
@@ -248,7 +250,7 @@ def _check_start_in_image(launch: Launch, variables: dict[str, str], of_host: st
     remedy = "to start among them, give the whole command with --entrypoint ''"
     of_project = variables.get(PROJECT_PATH, scratch).split(":")
     for of_job in filter(os.path.isdir, dict.fromkeys((of_host, *of_project))):
-        if path := first_namesake(of_job, ".", checkpoint):
+        if path := _first_namesake(of_job, ".", checkpoint):
             _fail(
                 _CANNOT_START,
                 f"the task would start in the image's {directory}, which has another {path} than the job's files; "
@@ -263,7 +265,7 @@ def _with_entry_point(launch: Launch, command: list[str], variables: dict[str, s
     """Returns what `docker run` would start for a command."""
     _note_command(launch, command)
     if launch.is_line:
-        write_starter(command, variables["DEPALMA_SCRATCH"])
+        _write_starter(command, variables["DEPALMA_SCRATCH"])
     return [*launch.entry_point, *([STARTER] if launch.is_line else command)]
 
 
@@ -323,3 +325,54 @@ def main(command: list[str]) -> NoReturn:
         _fail(_NOT_FOUND, f"{command[0]}: command not found in the image")
     except OSError as error:
         _fail(_CANNOT_START, f"{command[0]}: {error.strerror}")
+
+
+def _first_namesake(of_job: str, of_image: str, checkpoint: str) -> str:
+    """Returns a relative path under which both directories have a file, with different contents. Errors: OSError.
+
+    It is empty if there is none. The search enters only the directories that both have, and leaves out the real path
+    `checkpoint`, which the task writes.
+
+    Labs build images from their own repositories, and go on editing. A task that starts in the image would then run the
+    old `train.py`, and succeed.
+    """
+    paths = sorted(set(os.listdir(of_job)) - {".depalma"})
+    for path in paths:  # The list grows meanwhile.
+        ours, theirs = f"{of_job}/{path}", f"{of_image}/{path}"
+        if os.path.isdir(theirs) and os.path.isdir(ours):
+            may_loop = os.path.islink(ours) and os.path.islink(theirs)
+            if not may_loop and os.path.realpath(ours) != checkpoint:
+                paths += (f"{path}/{name}" for name in sorted(os.listdir(ours)))
+        elif os.path.isfile(theirs) and os.path.isfile(ours) and not _are_equal(ours, theirs):
+            return path
+    return ""
+
+
+def _are_equal(first: str, second: str) -> bool:
+    """Is like `filecmp.cmp`, whose import would delay every start."""
+    if os.path.getsize(first) != os.path.getsize(second):
+        return False
+    with open(first, "rb") as one, open(second, "rb") as other:
+        return all(piece == other.read(_PIECE_BYTES) for piece in iter(lambda: one.read(_PIECE_BYTES), b""))
+
+
+def _write_starter(command: list[str], scratch: str) -> None:
+    """Writes the script for an image's entry point, which leaves a mark and executes a command. Errors: OSError.
+
+    No rule can tell whether an entry point runs its arguments, so the monitor looks for the mark.
+
+    It runs in the launcher, inside the image.
+
+    Their words are Depalma's own, and `exec $@`, `eval "$@"` or `bash -c` would each tear them apart in another way. So
+    the entry point gets one plain word: the path of a script that starts them.
+    """
+    lines = [
+        "#!/bin/sh",
+        f"echo $$ >{STARTED}",
+        f"export DEPALMA_SCRATCH={shlex.quote(scratch)}",  # A sent script lies there, and `env -i` would clear it.
+        DEFINE_EXEC,
+        f'{EXEC} {shlex.join(command)} "$@"\n',
+    ]
+    with open(STARTER, "wb") as starter:
+        starter.write(os.fsencode("\n".join(lines)))
+    os.chmod(STARTER, 0o755)
