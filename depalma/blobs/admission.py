@@ -11,19 +11,17 @@ from collections import defaultdict
 from collections.abc import Collection
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from depalma.blob_files.errors import OverQuota
-from depalma.blobs.ledger import Account
+from depalma.blobs.interfaces import Holdings, Requester
+from depalma.blobs.ledger import Account, Ledger
+from depalma.blobs.references import ReferencedBlobs
 from depalma.model.amounts import counted, size_text
 from depalma.model.manifests import CHUNKED_FROM_BYTES, is_chunked
 from depalma.model.storage import STORAGE
 from depalma.state.queue.quotas import Holder
-
-if TYPE_CHECKING:
-    from depalma.blobs.requester import Requester
-    from depalma.blobs.service import BlobService
 
 #: An admitted upload counts for this long even if no machine shows a sign of it yet.
 _BEGINS_WITHIN_S = 60.0
@@ -83,10 +81,11 @@ class _Halves(NamedTuple):
 class Admission:
     """Checks quotas against the ledger. That may be seconds old, so it is refreshed before a refusal."""
 
-    def __init__(self, blobs: BlobService, grace_s: float) -> None:
+    def __init__(self, blobs: Holdings, referenced: ReferencedBlobs, ledger: Ledger, grace_s: float) -> None:
         self._blobs = blobs
         self._grace_s = grace_s
-        self._ledger = blobs.ledger
+        self._referenced = referenced
+        self._ledger = ledger
         self._admitted: defaultdict[str, _UserUploads] = defaultdict(_UserUploads)  #: by user
         self._named: WeakKeyDictionary[object, set[str]] = WeakKeyDictionary()  #: digests, by the task of a request
 
@@ -155,7 +154,7 @@ class Admission:
         if caller.kind == "machine":
             return True
         # The same blob may just have been removed. Uploaded again, it needs the grace period to wait for its job.
-        self._blobs.referenced.short_lived.discard(digest)
+        self._referenced.short_lived.discard(digest)
         is_small = not is_chunked(digest) and size_bytes < CHUNKED_FROM_BYTES
         # A running job must be able to submit further jobs, whose code and arguments are small blobs.
         if not is_charged(caller) or (is_small and caller.kind == "task"):

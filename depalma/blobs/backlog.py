@@ -6,12 +6,10 @@ from collections.abc import Callable, Container, Generator, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
 from math import inf
-from typing import TYPE_CHECKING
 
+from depalma.blobs.references import ReferencedBlobs
 from depalma.model.manifests import CHUNKED_FROM_BYTES
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
+from depalma.state.cluster_state import ClusterState
 
 
 class Turn(IntEnum):
@@ -56,15 +54,15 @@ class Claims:
             yield digest
 
 
-def claims_on(blobs: BlobService, digests: set[str]) -> Generator[None, None, Claims]:
+def claims_on(state: ClusterState, referenced: ReferencedBlobs, digests: set[str]) -> Generator[None, None, Claims]:
     """Finds the priority and the uploader of each of these blobs, from the jobs and data sets that refer to them."""
-    claims, state = Claims(), blobs.state()
+    claims = Claims()
     for job in list(state.jobs.values()):
         yield
-        of_job = digests.intersection(blobs.referenced.of_job(job.id))
+        of_job = digests.intersection(referenced.of_job(job.id))
         if not of_job:
             continue
-        uploaded = of_job & blobs.referenced.sent_with(job)
+        uploaded = of_job & referenced.sent_with(job)
         claims.uploaders.update(dict.fromkeys(uploaded, job.spec.user))
         turns = dict.fromkeys(uploaded, Turn.OTHER)
         for kept in job.resumption.checkpoints.values() if job.resumption else ():

@@ -6,19 +6,18 @@ import asyncio
 import hashlib
 import logging
 from collections import defaultdict
-from typing import TYPE_CHECKING
 
 from depalma.blob_files.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
+from depalma.blobs.interfaces import Holdings
+from depalma.blobs.references import ReferencedBlobs
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import NoteCommit
 from depalma.model.digests import is_chunked
 from depalma.model.restores import CommitNote
+from depalma.state.cluster_state import ClusterState
 from depalma.state.queries.noted_versions import notes_of_archives
 from depalma.state.steps import Steps
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 log = logging.getLogger(__name__)
 
@@ -26,7 +25,7 @@ log = logging.getLogger(__name__)
 _ANSWER_S = 5.0
 
 
-async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> None:
+async def note_on_hosts(blobs: Holdings, note: CommitNote, producer: str) -> None:
     """Has the hosts with a checkpoint's archive, or else its producer and one peer, store the note of its commit.
 
     The commit holds even if none of them can.
@@ -40,7 +39,7 @@ async def note_on_hosts(blobs: BlobService, note: CommitNote, producer: str) -> 
     await asyncio.gather(*(_tell(blobs, link, note) for link in links))
 
 
-async def note_on_holders(blobs: BlobService) -> None:
+async def note_on_holders(blobs: Holdings, referenced: ReferencedBlobs) -> None:
     """Sends commit notes to the hosts that got a durable copy of a checkpoint after its commit.
 
     The hosts that noted it first may never come back. Each new connection gets the notes again, so neither an election
@@ -53,7 +52,7 @@ async def note_on_holders(blobs: BlobService) -> None:
             lacking[link].append(digest)
     if not lacking:
         return
-    notes = await in_slices(_notes_by_archive(blobs, set[str]().union(*lacking.values())))
+    notes = await in_slices(_notes_by_archive(blobs.state(), referenced, set[str]().union(*lacking.values())))
 
     async def send_to(link: HostLink) -> None:
         """Sends one host the notes that it lacks, and stops at the first that it does not answer."""
@@ -67,11 +66,13 @@ async def note_on_holders(blobs: BlobService) -> None:
     await asyncio.gather(*map(send_to, lacking))
 
 
-def _notes_by_archive(blobs: BlobService, digests: set[str]) -> Steps[dict[str, list[CommitNote]]]:
+def _notes_by_archive(
+    state: ClusterState, referenced: ReferencedBlobs, digests: set[str]
+) -> Steps[dict[str, list[CommitNote]]]:
     """Returns the commit notes of the checkpoints with these digests, as the state has them."""
     notes: dict[str, list[CommitNote]] = defaultdict(list)
-    for job in list(blobs.state().jobs.values()):
-        if job.resumption is not None and not digests.isdisjoint(blobs.referenced.of_job(job.id)):
+    for job in list(state.jobs.values()):
+        if job.resumption is not None and not digests.isdisjoint(referenced.of_job(job.id)):
             for note in notes_of_archives(job, digests):
                 notes[note.digest].append(note)
                 yield
@@ -79,7 +80,7 @@ def _notes_by_archive(blobs: BlobService, digests: set[str]) -> Steps[dict[str, 
     return notes
 
 
-async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> bool:
+async def _tell(blobs: Holdings, link: HostLink, note: CommitNote) -> bool:
     """Sends a host one commit note. Returns False only if the host does not answer.
 
     A host that cannot write notes counts as told, since it must not hold up a drain for ever.
@@ -93,7 +94,7 @@ async def _tell(blobs: BlobService, link: HostLink, note: CommitNote) -> bool:
     return True
 
 
-def _with_peer(blobs: BlobService, note: CommitNote, producer: str) -> list[HostLink]:
+def _with_peer(blobs: Holdings, note: CommitNote, producer: str) -> list[HostLink]:
     """Returns the links of a checkpoint's producer and of a host on another machine, which both get its note.
 
     The peer is chosen by rendezvous hashing, so a task keeps its peer, and different tasks get different ones.

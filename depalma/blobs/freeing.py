@@ -17,19 +17,17 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from depalma.blob_files.errors import BadBlob
 from depalma.blob_files.read_leases import ReadLeases
 from depalma.blobs.host_links import HostLink
+from depalma.blobs.interfaces import Masters
+from depalma.blobs.references import ReferencedBlobs
 from depalma.model.attachments import MOST_DIGESTS, Digest
 from depalma.model.blob_protocol import AskUse
 from depalma.model.digests import is_chunked
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 FREEING_PATH = "/internal/freed-blobs"
 #: A machine that needs longer to answer is left out of the round.
@@ -51,8 +49,9 @@ class FreeingRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class Freeing:
     """The rounds of the leader, and every master's part in them."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(self, blobs: Masters, referenced: ReferencedBlobs) -> None:
         self._blobs = blobs
+        self._referenced = referenced
         self._reads = ReadLeases()
         self._relied_on: dict[asyncio.Task[object], set[str]] = {}  #: by the request that may propose a reference
         self._pauses = 0  #: how many `paused` blocks are open; nothing is freed meanwhile
@@ -129,7 +128,7 @@ class Freeing:
         It then waits a moment for a round of freeing, which deletes the version that this one has superseded.
         """
         if is_chunked(digest):
-            self._blobs.referenced.short_lived.add(digest)
+            self._referenced.short_lived.add(digest)
             await self.free_now()
 
     async def run(self, flush_log: Callable[[], Awaitable[bool]]) -> None:
@@ -170,12 +169,12 @@ class Freeing:
         order = FreeingRequest(question.round, sorted(unused), delete=True)
         remaining, _ = await asyncio.gather(self._ask_masters(order), copies.drop(unused, self._is_unused))
         gone = (digest for digest in unused - remaining if self._is_unused(digest) and not blobs.hosts.holders(digest))
-        blobs.referenced.short_lived.difference_update(gone)
+        self._referenced.short_lived.difference_update(gone)
 
     async def _released(self) -> set[str]:
         """Returns the short-lived blobs that nothing refers to. The scan's time sets the pause between rounds."""
         began_s = time.thread_time()
-        released = await self._blobs.referenced.released()
+        released = await self._referenced.released()
         self._scan_s += time.thread_time() - began_s
         return released
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 import heapq
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
+from depalma.blobs.interfaces import Holdings
+from depalma.blobs.references import ReferencedBlobs
 from depalma.event_loop import Slices, in_slices
 from depalma.model.digests import is_chunked
 from depalma.model.manifests import CHUNKED_FROM_BYTES
@@ -20,9 +22,6 @@ from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import kept_readers, kept_with_sources
 from depalma.state.queue.quotas import Holder, holders_of
 from depalma.state.snapshot.new_cluster import blobs_of_data_sets
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 MOST_LISTED = 5
 #: Sums that may be a little old are made anew in at most this share of the time.
@@ -70,8 +69,17 @@ class Account:
 class Ledger:
     """The accounts as one master sees them. Only the leader knows the sizes of blobs on hosts."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(
+        self,
+        blobs: Holdings,
+        referenced: ReferencedBlobs,
+        old_before: Callable[[], float],
+        will_fetch: Callable[[str], bool],
+    ) -> None:
         self._blobs = blobs
+        self._referenced = referenced
+        self._old_before = old_before  #: the time before which a job must have ended to be old
+        self._will_fetch = will_fetch  #: whether the masters are going to take a blob from its hosts
         self.accounts: dict[Holder, Account] = {}
         #: By user, what only old jobs have. These give way to anybody who needs room, so no quota counts them.
         self.old_accounts: dict[str, Account] = {}
@@ -114,10 +122,10 @@ class Ledger:
         The time that it took sets when a cheap refresh is next due.
         """
         began_s = time.thread_time()
-        await self._blobs.referenced.refresh_owners()
-        count = _Count(self._blobs)
+        await self._referenced.refresh_owners()
+        count = _Count(self._blobs, self._referenced, self, self._will_fetch)
         await count.charge_named_things()
-        old_jobs = await count.charge_jobs()
+        old_jobs = await count.charge_jobs(self._old_before())
         await count.charge_old_jobs(old_jobs)
         await count.split_by_sharing()
         self._kept = await in_slices(kept_with_sources(self._blobs.state()))
@@ -152,8 +160,13 @@ class Ledger:
 class _Count:
     """New accounts while they are being added up, which takes many turns of the event loop."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(
+        self, blobs: Holdings, referenced: ReferencedBlobs, ledger: Ledger, will_fetch: Callable[[str], bool]
+    ) -> None:
         self._blobs = blobs
+        self._referenced = referenced
+        self._ledger = ledger
+        self._will_fetch = will_fetch
         self._state = blobs.state()
         self._slices = Slices()
         #: A listed data set counts only for the user who has added it, and not for the jobs that read it.
@@ -172,18 +185,18 @@ class _Count:
             await self._note_references(thing, digests)
             await self._charge_for(thing, self.accounts["user", data_set.user], digests)
         for schedule in list(self._state.schedules.values()):
-            thing, digests = Thing("schedule", schedule.name), await self._blobs.referenced.of_spec(schedule.spec)
+            thing, digests = Thing("schedule", schedule.name), await self._referenced.of_spec(schedule.spec)
             await self._note_references(thing, digests)
             await self._charge_for(thing, self.accounts["user", schedule.spec.user], digests - self._listed)
 
-    async def charge_jobs(self) -> list[tuple[Job, set[str]]]:
+    async def charge_jobs(self, old_before: float) -> list[tuple[Job, set[str]]]:
         """Charges each job's blobs to its user, tags and groups.
 
         Returns the old jobs that count for nobody, with their blobs.
         """
-        old_before, keepers = self._blobs.room.old_before(), await in_slices(kept_readers(self._state))
+        keepers = await in_slices(kept_readers(self._state))
         old_jobs = []
-        for job, digests in self._blobs.referenced.charged_by_job():
+        for job, digests in self._referenced.charged_by_job():
             await self._note_references(Thing("job", job.id), digests)
             is_old = job.finished_at is not None and job.finished_at < old_before and not job.spec.keep
             # An old job counts as a part of the kept jobs that have read it, which may be another user's.
@@ -204,7 +217,7 @@ class _Count:
         Call it after the other charges, since it leaves out the blobs that those count.
         """
         for job, digests in old_jobs:
-            small = [digest for digest in digests if digest not in self.sizes and self._blobs.ledger.is_small(digest)]
+            small = [digest for digest in digests if digest not in self.sizes and self._ledger.is_small(digest)]
             account, counted = self.old_accounts[job.spec.user], self.accounts["user", job.spec.user].digests
             account.jobs[job.id] = await self._charge(account, digests - self._listed - counted)
             self.old_small_bytes += sum(self.sizes[digest] for digest in small)
@@ -246,7 +259,7 @@ class _Count:
         """Adds blobs to an account. Returns the bytes of all of them, including those that the account had before."""
         total_bytes = 0
         for digest in digests:
-            size_bytes = self.sizes[digest] = self._blobs.ledger.size(digest)
+            size_bytes = self.sizes[digest] = self._ledger.size(digest)
             total_bytes += size_bytes
             if digest not in account.digests:
                 account.add(digest, size_bytes, on_hosts=self._is_on_hosts(digest))
@@ -255,7 +268,7 @@ class _Count:
 
     def _is_on_hosts(self, digest: str) -> bool:
         """Returns whether a blob counts against the hosts' budget, because the masters will not fetch it."""
-        if self._blobs.master_copies.will_fetch(digest):
+        if self._will_fetch(digest):
             return False
         return digest in self._blobs.copies.required or bool(self._blobs.copies.durable_holders(digest))
 

@@ -14,19 +14,18 @@ from collections import ChainMap, deque
 from collections.abc import Callable, Generator
 from functools import partial
 from itertools import compress
-from typing import TYPE_CHECKING
 
 from depalma.blob_files.chunked_files import RESUMABLE_IF_FULL_S
 from depalma.blob_files.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
+from depalma.blobs.admission import Admission
 from depalma.blobs.backlog import claims_on
 from depalma.blobs.commit_notes import note_on_holders
 from depalma.blobs.host_links import HostLink
+from depalma.blobs.interfaces import Transfers
+from depalma.blobs.references import ReferencedBlobs
 from depalma.event_loop import in_slices
 from depalma.model.digests import is_chunked
 from depalma.model.manifests import CHUNKED_FROM_BYTES
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +40,8 @@ _LEADER = ""
 class MasterCopies:
     """The masters' backlog during one term of leadership."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(self, blobs: Transfers, referenced: ReferencedBlobs, admission: Admission) -> None:
+        self._referenced, self._admission = referenced, admission
         self._blobs, self._files = blobs, blobs.store.chunked
         self._links, self._copies = blobs.hosts, blobs.copies
         self.backlog: dict[str, None] = {}  #: digests, in the order of their turns
@@ -132,7 +132,7 @@ class MasterCopies:
                 return  # Another caller's review has seen all that this one would, as when a whole lab shuts down.
             self._reviews_begun += 1
             lacking = self._copies.required if on_no_master is None else on_no_master
-            referenced = await self._blobs.referenced.scan() if lacking or self._links.durable_digests() else set()
+            referenced = await self._referenced.scan() if lacking or self._links.durable_digests() else set()
             await in_slices(self._review(referenced, lacking))
             self._reviews_done = self._reviews_begun
             if on_no_master is not None:
@@ -144,7 +144,7 @@ class MasterCopies:
         Otherwise only the next round of upkeep would find these.
         """
         await self._links.wait_after_election()
-        referenced = self._blobs.referenced
+        referenced = self._referenced
         large = set(filter(is_chunked, referenced.durable(await referenced.scan())))
         with contextlib.suppress(Unreachable):  # Without a majority, this master is about to stop leading.
             await self.review(await self._blobs.on_no_master(large))
@@ -177,8 +177,8 @@ class MasterCopies:
         self.backlog = dict.fromkeys(digest for digest in chosen if digest in copies.required)
         copies.repair(copies.required - self.backlog.keys())
         self._start_work(urgent, patient)
-        copies.to_note = self._blobs.referenced.short_lived.intersection(copies.staying)
-        self._blobs.tasks.start((self, note_on_holders), partial(note_on_holders, self._blobs))
+        copies.to_note = self._referenced.short_lived.intersection(copies.staying)
+        self._blobs.tasks.start((self, note_on_holders), partial(note_on_holders, self._blobs, self._referenced))
 
     def _choose(self) -> Generator[None, None, list[str]]:
         """Sets room aside for as many blobs as possible, and returns those that have room, in their order."""
@@ -194,11 +194,11 @@ class MasterCopies:
             yield
         if not sizes:
             return []
-        claims = yield from claims_on(self._blobs, set(sizes))
+        claims = yield from claims_on(self._blobs.state(), self._referenced, set(sizes))
         required = {digest: size for digest, size in sizes.items() if digest in self._copies.required}
         counted = ChainMap(self._reserved, self._files.sizes, self._files.part_sizes)
         chosen = []
-        for digest in claims.choose(required, counted, self._room_bytes(), self._blobs.admission.share_of_masters_left):
+        for digest in claims.choose(required, counted, self._room_bytes(), self._admission.share_of_masters_left):
             self._reserved[digest] = sizes[digest]
             chosen.append(digest)
             yield
@@ -227,7 +227,7 @@ class MasterCopies:
 
     async def _work_off(self, queue: deque[str], must_wait: Callable[[], bool]) -> None:
         """Fetches a queue's blobs one by one, pausing while `must_wait()`, as long as this leadership lasts."""
-        while queue and self._blobs.master_copies is self:
+        while queue and self._blobs.copies is self._copies:
             if must_wait():
                 await asyncio.sleep(_LOOK_S)
                 continue
@@ -261,7 +261,7 @@ class MasterCopies:
             self._progress.clear()
             await self._progress.wait()
         await self._copies.take_over_from(link)
-        await note_on_holders(self._blobs)
+        await note_on_holders(self._blobs, self._referenced)
 
     # ------------------------------------------------------------ one blob
 

@@ -6,11 +6,10 @@ code log need it. Administrators, who make backups, may read all blobs.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from depalma.blob_files.errors import UnknownBlob
+from depalma.blobs.interfaces import Masters, Requester
 from depalma.blobs.receipts import Receipts
-from depalma.blobs.references import EVERYBODY, Owner
+from depalma.blobs.references import EVERYBODY, Owner, ReferencedBlobs
 from depalma.model.data_sets import readers_of
 from depalma.model.digests import is_chunked
 from depalma.model.environments import digest_of
@@ -18,10 +17,6 @@ from depalma.model.sources import jobs_read_by
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.snapshot.new_cluster import blobs_of_code
-
-if TYPE_CHECKING:
-    from depalma.blobs.requester import Requester
-    from depalma.blobs.service import BlobService
 
 
 def is_restricted(caller: Requester) -> bool:
@@ -52,9 +47,9 @@ def _lets_read(owner: Owner | None, caller: Requester, state: ClusterState) -> b
 class Readers:
     """Decides this for one master. The synchronous methods are cheap, but their "no" may be out of date."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(self, blobs: Masters, referenced: ReferencedBlobs) -> None:
         self._blobs = blobs
-        self._referenced = blobs.referenced
+        self._referenced = referenced
         self.receipts = Receipts(blobs)
 
     # ------------------------------------------------------------ users

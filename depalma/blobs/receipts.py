@@ -11,15 +11,13 @@ import hashlib
 import logging
 from collections import OrderedDict
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import msgspec
 
+from depalma.blobs.interfaces import Masters
 from depalma.files.durable import replace_file
 from depalma.model.attachments import MOST_DIGESTS
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +42,7 @@ def _receipt(uploader: str, digest: str) -> str:
 class Receipts:
     """The receipts of one master. Their file is not synced: a receipt that is lost costs only another upload."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(self, blobs: Masters) -> None:
         self._blobs = blobs
         self._file = blobs.store.directory / "receipts"
         self._writing = asyncio.Lock()

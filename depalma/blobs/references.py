@@ -6,18 +6,16 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from depalma.blob_files.errors import BadBlob, UnknownBlob
 from depalma.blobs.attached import NeededPayload, payloads_of_job, payloads_of_spec, transient_results
-from depalma.model import JobSpec
+from depalma.model import JobSpec, Payload
+from depalma.model.attachments import Attached, Table
 from depalma.model.digests import is_chunked
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.snapshot.new_cluster import blobs_of_code, blobs_of_job, blobs_of_spec, printed_blobs_of_job
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 #: Tasks that are scanned before other work of the event loop gets a turn.
 _AT_ONCE = 1_000
@@ -36,6 +34,13 @@ class Owner(NamedTuple):
     data_set: tuple[str, str] | None = None  #: the name and user of the data set that the blob is a version of
 
 
+class Payloads(Protocol):
+    """Where the attachments that a payload names are looked up. `BlobService` explains each member."""
+
+    def has(self, digest: str) -> bool: ...
+    async def attachments(self, payload: Payload, stated: Attached | None = None) -> Table: ...
+
+
 class ReferencedBlobs:
     """The blobs that the state references, kept up to date by scanning only changed jobs.
 
@@ -43,7 +48,7 @@ class ReferencedBlobs:
     became half a second and caused an election.
     """
 
-    def __init__(self, state: Callable[[], ClusterState], blobs: BlobService) -> None:
+    def __init__(self, state: Callable[[], ClusterState], blobs: Payloads) -> None:
         self._blobs = blobs
         self._state = state
         self._changed: set[int] = set()

@@ -15,19 +15,18 @@ import heapq
 import logging
 import time
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from depalma.blob_files.errors import BadBlob
 from depalma.blob_files.file_ages import was_written_before
 from depalma.blobs.host_links import HostLink
+from depalma.blobs.interfaces import Masters
+from depalma.blobs.references import ReferencedBlobs
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits
 from depalma.model.restores import HOLD_S, CommitNote, HeldData, UnusedCheckpoint, highest_of_each_task
 from depalma.state.queries.noted_versions import is_unused, job_of
 from depalma.state.steps import Steps
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 log = logging.getLogger(__name__)
 
@@ -48,8 +47,9 @@ class _Found(NamedTuple):
 class RestoreHold:
     """The hold as one master sees it."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(self, blobs: Masters, referenced: ReferencedBlobs) -> None:
         self._blobs = blobs
+        self._referenced = referenced
         self._found: dict[HostLink, _Found] = {}
         self._on_followers: set[str] = set()  #: the noted archives that only they have
 
@@ -102,7 +102,7 @@ class RestoreHold:
 
         Superseded checkpoints and removed data are freed all the same.
         """
-        on_hosts, lasting = self._counted_on_hosts(), unreferenced - self._blobs.referenced.short_lived
+        on_hosts, lasting = self._counted_on_hosts(), unreferenced - self._referenced.short_lived
         return {digest for digest in lasting if digest in on_hosts or self.holds_here(digest)}
 
     async def look_for_former_cluster(self) -> None:
@@ -201,7 +201,7 @@ class RestoreHold:
         on_hosts = self._counted_on_hosts()
         if not self._is_on() or not (on_hosts or self._is_restored):
             return None
-        referenced = await blobs.referenced.scan()
+        referenced = await self._referenced.scan()
         held, here = on_hosts - referenced, blobs.store.chunked.sizes
         links = blobs.hosts.connected()
         sizes = {digest: link.blobs[digest].size_bytes for link in links for digest in held.intersection(link.blobs)}

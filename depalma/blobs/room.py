@@ -5,18 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from math import inf
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from depalma.blob_files.chunked_files import budget_of
+from depalma.blobs.freeing import Freeing
+from depalma.blobs.interfaces import Holdings
+from depalma.blobs.ledger import Ledger
+from depalma.blobs.references import ReferencedBlobs
+from depalma.blobs.restore_hold import RestoreHold
 from depalma.blobs.room_choice import Shortage, jobs_to_delete
 from depalma.event_loop import Slices, in_slices
 from depalma.model.digests import is_chunked
 from depalma.state.jobs import Job
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 #: The places of the masters. The others are named after their hosts, whose names have no spaces.
 _BUDGET, _DISK = "the budget", "the disk"
@@ -41,8 +43,21 @@ class OldJobs(Protocol):
 class Room:
     """Ends one shortage at a time, so that two uploads do not each delete for the same lack."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(
+        self,
+        blobs: Holdings,
+        referenced: ReferencedBlobs,
+        ledger: Ledger,
+        freeing: Freeing,
+        restore_hold: RestoreHold,
+        recent_uploads: Callable[[], set[str]],
+    ) -> None:
         self._blobs = blobs
+        self._referenced = referenced
+        self._ledger = ledger
+        self._freeing = freeing
+        self._restore_hold = restore_hold
+        self._recent_uploads = recent_uploads
         self.old_jobs: OldJobs | None = None  #: set by the master
         #: For the small blobs of old jobs. It ignores the setting, which may be tiny to send all large data to hosts.
         self.small_budget_bytes = budget_of(blobs.store.directory, configured_bytes=0)
@@ -70,7 +85,7 @@ class Room:
             candidates = await self._candidates()
             if not candidates:
                 return False
-            referenced = await self._blobs.referenced.scan()
+            referenced = await self._referenced.scan()
             shortage = self._shortage(digest, size_bytes, referenced, may_use_masters=may_use_masters)
             return await self._end(shortage, candidates, "the store needed room")
 
@@ -80,7 +95,7 @@ class Room:
         Small blobs are stored outside the budget, so no upload makes room by deleting them, and they would fill the
         masters' disks over the years.
         """
-        ledger, budget_bytes = self._blobs.ledger, self.small_budget_bytes
+        ledger, budget_bytes = self._ledger, self.small_budget_bytes
         if ledger.old_small_bytes <= budget_bytes:
             return
 
@@ -98,7 +113,7 @@ class Room:
 
         Returns False if even all candidates would not suffice, or none of the chosen jobs could be forgotten.
         """
-        referenced, slices = self._blobs.referenced, Slices()
+        referenced, slices = self._referenced, Slices()
         by_id = {job.id: job for job in candidates}
         staying = await referenced.outside_jobs()
         blobs_of: dict[int, Collection[str]] = dict.fromkeys(by_id, ())
@@ -114,7 +129,7 @@ class Room:
         referenced.short_lived.update(digest for job in chosen for digest in blobs_of[job] if is_chunked(digest))
         if chosen and not await self.old_jobs.expire([by_id[job] for job in chosen], reason):
             return False
-        await self._blobs.freeing.free_now()
+        await self._freeing.free_now()
         return True
 
     def _shortage(self, digest: str, size_bytes: int, referenced: set[str], *, may_use_masters: bool) -> Shortage:
@@ -128,9 +143,9 @@ class Room:
         room[_BUDGET] = blobs.budget_bytes - sum(files.sizes.values()) - sum(files.part_sizes.values())
         room[_DISK] = files.spare_bytes()
         # A reader, a backup or an election may delay the deletion of what was given up. No more jobs go meanwhile.
-        awaiting_jobs = blobs.uploads.recent() - blobs.referenced.short_lived
+        awaiting_jobs = self._recent_uploads() - self._referenced.short_lived
         given_up = {*files.sizes, *blobs.hosts.digests()} - referenced - awaiting_jobs - {digest}
-        for other in given_up - blobs.restore_hold.among(given_up):
+        for other in given_up - self._restore_hold.among(given_up):
             room.update(self._takes(other))
         machines = blobs.copies.usable_machines()
 

@@ -101,18 +101,22 @@ class BlobService:
         self._master_id = master_id
         self._leader_id = leader_id
         self.budget_bytes = budget_of(store.directory, budget_bytes)  #: for all chunked blobs
-        self.referenced = ReferencedBlobs(state, self)
-        self.readers = Readers(self)
-        self.uploads = Uploads(self)
-        self.freeing = Freeing(self)
-        self.restore_hold = RestoreHold(self)
-        self.room = Room(self)
-        self.ledger = Ledger(self)
-        self.admission = Admission(self, grace_s)
+        self.referenced = referenced = ReferencedBlobs(state, self)
+        self.readers = Readers(self, referenced)
+        self.freeing = Freeing(self, referenced)
+        self.restore_hold = RestoreHold(self, referenced)
+        self.ledger = Ledger(
+            self, referenced, lambda: self.room.old_before(), lambda digest: self.master_copies.will_fetch(digest)
+        )
+        self.admission = Admission(self, referenced, self.ledger, grace_s)
+        self.room: Room = Room(
+            self, referenced, self.ledger, self.freeing, self.restore_hold, lambda: self.uploads.recent()
+        )
+        self.uploads: Uploads = Uploads(self, self.readers, self.room, lambda: self.master_copies)
         self.leads = False
         self.hosts = HostLinks(state, DataLocations())  #: only a leader has any
         self.copies = HostCopies(self.hosts, copies)
-        self.master_copies = MasterCopies(self)
+        self.master_copies: MasterCopies = MasterCopies(self, referenced, self.admission)
         self._full_peers: set[str] = set()  #: those that had no room for the last blob
         self._trust = trust
         self.limit_bytes = limit_bytes
@@ -166,7 +170,7 @@ class BlobService:
         self.hosts = HostLinks(self.state, locations)
         self.copies = HostCopies(self.hosts, self.copies.wanted, min(self.limit_bytes, self.budget_bytes))
         self.copies.majority = self._majority
-        self.master_copies = MasterCopies(self)
+        self.master_copies = MasterCopies(self, self.referenced, self.admission)
         self._peer_copies.clear()  # The former leader may have freed blobs within their grace period.
 
     def set_token(self, token: str) -> None:

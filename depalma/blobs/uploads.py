@@ -14,16 +14,17 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from depalma.blob_files.chunked_files import RESUMABLE_IF_FULL_S, RESUMABLE_S
 from depalma.blob_files.errors import BadBlob, NoRoom, StoreFull, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
+from depalma.blobs.interfaces import Transfers
+from depalma.blobs.master_copies import MasterCopies
+from depalma.blobs.readers import Readers
+from depalma.blobs.room import Room
 from depalma.model.blob_protocol import INTERRUPTED, Admit, Begin, Introduction, Keep, Reply, Write, Written
 from depalma.model.manifests import CHUNKED_FROM_BYTES, Bytes, Manifest
-
-if TYPE_CHECKING:
-    from depalma.blobs.service import BlobService
 
 #: How long a commit waits for the masters that were asked first, before it asks all.
 _FIRST_COPIES_S = 1.0
@@ -73,8 +74,13 @@ class _Upload:
 class Uploads:
     """The uploads under way."""
 
-    def __init__(self, blobs: BlobService) -> None:
+    def __init__(
+        self, blobs: Transfers, readers: Readers, room: Room, master_copies: Callable[[], MasterCopies]
+    ) -> None:
         self._blobs = blobs
+        self._readers = readers
+        self._room = room
+        self._master_copies = master_copies  #: those of the present leadership
         self._files = blobs.store.chunked
         self._uploads: dict[tuple[str, str], _Upload] = {}  #: by digest and user
         self._late_s: dict[str, float] = {}  #: when a commit last waited in vain for a master
@@ -88,7 +94,7 @@ class Uploads:
         key = "begin", manifest.digest, sender.user
         begin = partial(self._begin, manifest, sender, base)
         make_room = partial(
-            self._blobs.room.make_in_store, manifest.digest, manifest.size_bytes, may_use_masters=sender.may_use_masters
+            self._room.make_in_store, manifest.digest, manifest.size_bytes, may_use_masters=sender.may_use_masters
         )
         return await self._blobs.tasks.run(key, lambda: self._with_room(begin, make_room))
 
@@ -111,11 +117,11 @@ class Uploads:
         if readable is not None and digest not in readable:
             # Chunks that are here may be another user's. Only sending them proves that this user has them too.
             if not reply.resumed:
-                await self._blobs.readers.note_first_sender(user, digest)
+                await self._readers.note_first_sender(user, digest)
             elif earlier:
                 await earlier.count_direct_writes()
                 owed.update(earlier.owed)
-            elif not await self._blobs.readers.was_first_sender(user, digest):
+            elif not await self._readers.was_first_sender(user, digest):
                 owed.update(range(len(manifest)))
         now_s = time.monotonic()
         self._uploads[digest, user] = _Upload(
@@ -139,7 +145,7 @@ class Uploads:
         """
         digest, size_bytes, copies = manifest.digest, manifest.size_bytes, self._blobs.copies
         order, is_begun_here = Begin(manifest.encoded, reusable), self._files.has_any_of(digest)
-        if is_begun_here or (sender.may_use_masters and self._blobs.master_copies.can_take(digest, size_bytes)):
+        if is_begun_here or (sender.may_use_masters and self._master_copies().can_take(digest, size_bytes)):
             if not is_begun_here and (host := await self._first_host(manifest, sender, reusable, hints)):
                 try:
                     return host, await host.call(order, _BEGIN_S + size_bytes / _SLOWEST_DISK_BYTES_PER_S)
@@ -147,7 +153,7 @@ class Uploads:
                     host.shun()
             # Other uploads may have taken the room, or brought chunks, while this one has waited.
             is_begun_here = self._files.has_any_of(digest)
-            if is_begun_here or self._blobs.master_copies.can_take(digest, size_bytes):
+            if is_begun_here or self._master_copies().can_take(digest, size_bytes):
                 with contextlib.suppress(NoRoom):
                     return None, Reply(missing=await self._files.begin(manifest, reusable), resumed=is_begun_here)
         await self._blobs.hosts.wait_for_hosts()
@@ -221,7 +227,7 @@ class Uploads:
         commit = partial(self._commit, digest, upload)
         # If the chunks are here, it was the other masters that had no room, and only hosts can help.
         may_use_masters = upload.host is not None and upload.may_use_masters
-        make_room = partial(self._blobs.room.make_in_store, digest, upload.size_bytes, may_use_masters=may_use_masters)
+        make_room = partial(self._room.make_in_store, digest, upload.size_bytes, may_use_masters=may_use_masters)
         await self._blobs.tasks.run(("commit", digest), lambda: self._with_room(commit, make_room))
 
     async def _commit(self, digest: str, upload: _Upload) -> None:
@@ -241,7 +247,7 @@ class Uploads:
             if upload.host not in self._blobs.hosts.holders(digest):
                 await _complete(upload.host, digest, upload.size_bytes)
             if upload.may_use_masters:
-                self._blobs.master_copies.reserve(digest, upload.size_bytes)
+                self._master_copies().reserve(digest, upload.size_bytes)
             await self._blobs.make_durable(digest, upload.size_bytes, may_use_masters=upload.may_use_masters)
         except (Unreachable, UnknownBlob) as error:
             raise BadBlob(str(error), code=INTERRUPTED) from error
@@ -264,7 +270,7 @@ class Uploads:
                 return await step()
             except StoreFull:
                 # What is on its way to the masters takes room twice, and no old result should go for that.
-                was_behind = await self._blobs.master_copies.relieve_hosts()
+                was_behind = await self._master_copies().relieve_hosts()
                 if not (await make_room() or was_behind):
                     raise
         return await step()

@@ -73,7 +73,7 @@ async def test_the_latest_receipts_outlive_a_torn_file_which_stays_small(
 
     for digest in digests:
         await master.blobs.readers.note_upload(ADA, digest)
-        assert Readers(master.blobs).is_known_reader(ADA, digest)
+        assert Readers(master.blobs, master.blobs.referenced).is_known_reader(ADA, digest)
 
     assert [digest for digest in digests if master.blobs.readers.is_known_reader(ADA, digest)] == digests[-3:]
     assert len((tmp_path / "receipts").read_bytes().split()) <= 6
