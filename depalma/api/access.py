@@ -11,30 +11,25 @@ because tokens also expire by the clock. Writes are never cancelled, as that wou
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 from msgspec import Struct
 
-from depalma.api.auth import UnknownToken, bearer_token
+from depalma.api.auth import Authentication, UnknownToken, bearer_token
 from depalma.api.caller import CALLER, SERVED, Caller, ServedRequest
 from depalma.api.permissions import check_host, check_job, check_role, logins_of
 from depalma.api.problems import Problem
 from depalma.api.route_permissions import Permission
+from depalma.api.services import Services
 from depalma.http_server import abort
-from depalma.leader.change_notifier import ANY
 from depalma.model.job_names import is_job_name
 from depalma.model.names import spellings
 from depalma.security.tokens import BROWSER, PERSONAL, TASK
 from depalma.state.jobs import Job
 
-if TYPE_CHECKING:
-    from depalma.api.context import Api
-
 #: How often the tokens of open requests are checked.
 CHECK_S = 0.2
-_CATCH_UP_S = 2.0
 #: Prefixes of the tokens whose validity depends on the replicated state, in which a follower may lag.
 _OF_THE_STATE = (f"{PERSONAL}_", f"{BROWSER}_", f"{TASK}_")
 #: The permissions that depend on who owns the job in the request's path.
@@ -72,10 +67,17 @@ def own_jobs_test() -> Callable[[Job], bool]:
 
 
 class Access:
-    """Decides for one master which requests are served."""
+    """Decides for one master which requests are served.
 
-    def __init__(self, api: Api) -> None:
-        self._api = api
+    `catch_up` returns once this master has applied every acknowledged change of tokens and roles.
+    """
+
+    def __init__(
+        self, services: Services, authentication: Authentication, catch_up: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._services = services
+        self._authentication = authentication
+        self._catch_up = catch_up
         self._watched: dict[asyncio.Task[object], _Watched] = {}
         self._timer: asyncio.TimerHandle | None = None
 
@@ -95,7 +97,7 @@ class Access:
         if not permission.roles:
             return
         try:
-            caller = self._api.authentication.by_request(request, token)
+            caller = self._authentication.by_request(request, token)
             check_role(caller, permission, request)
         except Problem as problem:
             # This master may not have applied a new token or role yet. An expired token, or one that does not depend on
@@ -103,7 +105,7 @@ class Access:
             if problem.code == "token_expired" or not token.startswith(_OF_THE_STATE):
                 raise
             await self._catch_up()
-            caller = self._api.authentication.by_request(request, token)
+            caller = self._authentication.by_request(request, token)
             check_role(caller, permission, request)
         CALLER.set(caller)
         if watch and caller.may_end and (task := asyncio.current_task()) is not None:
@@ -118,12 +120,12 @@ class Access:
         Errors: Problem of status 401, no_leader; ConsensusError.
         """
         try:
-            return self._api.authentication.by_token(token)
+            return self._authentication.by_token(token)
         except UnknownToken:
             if not token.startswith(_OF_THE_STATE):
                 raise
         await self._catch_up()
-        return self._api.authentication.by_token(token)
+        return self._authentication.by_token(token)
 
     def authorise(self, caller: Caller, permission: Permission, request: web.Request) -> None:
         """Sets and checks the caller as the middleware would, so that a read handler can be called directly.
@@ -147,7 +149,7 @@ class Access:
                 if permission is Permission.OUTPUT:
                     SERVED.get().read_job = job.id
         elif permission is Permission.HOST:
-            check_host(CALLER.get(), self._api.state, request.match_info["host"])
+            check_host(CALLER.get(), self._services.machine.state, request.match_info["host"])
 
     def job_in_path(self, request: web.Request) -> Job | None:
         """Returns the job that the path names by id, by name, as `last` or through a task; None if there is none."""
@@ -157,11 +159,11 @@ class Access:
             return self.last_job()
         if is_job_name(text):
             return self.job_named(text)
-        return self._api.state.jobs.get(int(text)) if text.isdecimal() and len(text) < 20 else None
+        return self._services.machine.state.jobs.get(int(text)) if text.isdecimal() and len(text) < 20 else None
 
     def last_job(self) -> Job | None:
         """Returns the newest job that the caller owns or has submitted; anybody's for a viewer or a nameless caller."""
-        jobs = reversed(self._api.state.jobs.values())
+        jobs = reversed(self._services.machine.state.jobs.values())
         if not _own_names() or CALLER.get().role == "viewer":
             return next(jobs, None)
         return next(filter(own_jobs_test(), jobs), None)
@@ -169,7 +171,7 @@ class Access:
     def job_named(self, name: str) -> Job | None:
         """Returns the caller's newest job of that name; anybody's for a caller without a name."""
         users, names = _own_names(), spellings(name)
-        jobs = (job for job in reversed(self._api.state.jobs.values()) if job.spec.name in names)
+        jobs = (job for job in reversed(self._services.machine.state.jobs.values()) if job.spec.name in names)
         return next((job for job in jobs if not users or job.spec.user in users), None)
 
     def confirm(self, caller: Caller, token: str) -> None:
@@ -177,7 +179,7 @@ class Access:
 
         Errors: Problem of status 401, rights_changed.
         """
-        if self._api.authentication.by_token(token) != caller:
+        if self._authentication.by_token(token) != caller:
             raise Problem("rights_changed", "your permissions were changed while the request was open; ask again")
 
     def confirm_open(self, caller: Caller, served: ServedRequest) -> None:
@@ -186,28 +188,10 @@ class Access:
         Errors: those of `confirm`, Problem not_authorised.
         """
         self.confirm(caller, served.token)
-        if (job := self._api.state.jobs.get(served.streamed_job)) is not None:
+        if (job := self._services.machine.state.jobs.get(served.streamed_job)) is not None:
             check_job(caller, Permission.FORWARD, job)
-        if (job := self._api.state.jobs.get(served.read_job)) is not None:
+        if (job := self._services.machine.state.jobs.get(served.read_job)) is not None:
             check_job(caller, Permission.OUTPUT, job)
-
-    async def _catch_up(self) -> None:
-        """Waits until this master has applied every acknowledged change of tokens and roles.
-
-        Errors: Problem no_leader.
-        """
-        api = self._api
-        leader = await api.leader()
-        if leader == api.services.master_id:
-            await api.services.barrier()
-            return
-        try:
-            async with asyncio.timeout(_CATCH_UP_S):
-                version = await api.services.blobs.version_of(leader)
-        except TimeoutError:
-            version = None
-        if version is None or not await api.wait_until(lambda: api.state.version >= version, (ANY,), _CATCH_UP_S):
-            raise Problem("no_leader", f"this master cannot check the token with leader {leader} now; ask again")
 
     def _forget(self, task: asyncio.Task[object]) -> None:
         self._watched.pop(task, None)

@@ -21,6 +21,7 @@ from depalma.api.permissions import logins_of, permitted
 from depalma.api.problems import Problem
 from depalma.api.redaction import Redaction, may_hold
 from depalma.api.request_parsing import LARGE_BODY_BYTES, BodyDecoder, query_integer, query_wait_s, read_body
+from depalma.api.schemas import PendingSignIn
 from depalma.api.storage_quotas import admit_work
 from depalma.event_loop import in_slices
 from depalma.leader.change_notifier import ANY, LEADER, Key, state_at_rest
@@ -39,12 +40,12 @@ if TYPE_CHECKING:
     from depalma.api.listener import Listener
     from depalma.api.route import Route
     from depalma.api.routes.result_streams import CompletionStreams
-    from depalma.api.routes.sign_ins import PendingSignIn
     from depalma.api.services import Services
     from depalma.state.jobs import Job
 
 LEADER_WAIT_S = 2.0
 POLL_S = 0.02
+_CATCH_UP_S = 2.0
 _json = msgspec.json.Encoder()
 _msgpack = msgspec.msgpack.Encoder()
 
@@ -70,7 +71,7 @@ class Api:
         self.listener: Listener | None = None  #: set by the master
         self.stopping = False  #: streams end now
         self.authentication = Authentication(services)
-        self.access = Access(self)
+        self.access = Access(services, self.authentication, self._catch_up)
         self.bodies = bodies
         self.sign_in_codes: dict[str, PendingSignIn] = {}  #: by the hash of the code
         self._code_names = CodeNames(services)
@@ -130,6 +131,23 @@ class Api:
             masters = len(known_masters(self.state, self.services.config))
             raise Problem("no_leader", f"none of the {masters} masters leads; a majority of them must be up")
         return replica.leader_id
+
+    async def _catch_up(self) -> None:
+        """Waits until this master has applied every acknowledged change of tokens and roles.
+
+        Errors: Problem no_leader.
+        """
+        leader = await self.leader()
+        if leader == self.services.master_id:
+            await self.services.barrier()
+            return
+        try:
+            async with asyncio.timeout(_CATCH_UP_S):
+                version = await self.services.blobs.version_of(leader)
+        except TimeoutError:
+            version = None
+        if version is None or not await self.wait_until(lambda: self.state.version >= version, (ANY,), _CATCH_UP_S):
+            raise Problem("no_leader", f"this master cannot check the token with leader {leader} now; ask again")
 
     async def body(self, request: web.Request) -> bytes:
         """Returns the request's body. Errors: Problem too_large, body_timeout, busy."""

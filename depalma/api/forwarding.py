@@ -14,8 +14,7 @@ from yarl import URL
 from depalma.api.body_budget import BodyBudget
 from depalma.api.caller import SERVED
 from depalma.api.problems import Problem
-from depalma.api.request_parsing import query_wait_s, read_body
-from depalma.api.route import PUBLIC_BODY_BYTES
+from depalma.api.request_parsing import PUBLIC_BODY_BYTES, query_wait_s, read_body
 from depalma.api.services import Services
 from depalma.leader.known_masters import urls
 from depalma.model.blob_protocol import FOR_MASTERS_HEADER

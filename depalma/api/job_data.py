@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from depalma.api.each_file import with_checked_tasks, with_followed_tasks
 from depalma.api.permissions import not_a_reader
 from depalma.api.problems import Problem, bad_field
+from depalma.api.services import RequestContext
 from depalma.api.submission import check_spec, prepare_payload
 from depalma.event_loop import Slices
 from depalma.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
@@ -22,9 +22,6 @@ from depalma.state.handlers.validation import spec_problem
 from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 
-if TYPE_CHECKING:
-    from depalma.api.context import Api
-
 
 def find_data_set(state: ClusterState, name: str) -> DataSet:
     """Returns the data set with this name. Errors: Problem unknown_data."""
@@ -34,14 +31,14 @@ def find_data_set(state: ClusterState, name: str) -> DataSet:
     return data_set
 
 
-def check_reader(api: Api, data: DataSet | DataVersion) -> None:
+def check_reader(api: RequestContext, data: DataSet | DataVersion) -> None:
     """Refuses a caller who may not read a data set now. Errors: Problem not_authorised."""
     readers = readers_of(api.state.data_sets, data.name, data.user)
     if not api.caller.reads_data(data.user, readers):
         raise not_a_reader(api.caller, f"data set {data.name[:80]}", f"data set {data.name[:80]}", readers)
 
 
-async def with_data_versions(api: Api, command: AnyLogCommand) -> AnyLogCommand:
+async def with_data_versions(api: RequestContext, command: AnyLogCommand) -> AnyLogCommand:
     """Pins the data sets of the jobs that a log command submits to their current versions, and checks their inputs.
 
     Errors: Problem, NoMajority.
@@ -60,7 +57,7 @@ async def with_data_versions(api: Api, command: AnyLogCommand) -> AnyLogCommand:
     return command
 
 
-async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSpec] = ()) -> JobSpec:
+async def spec_with_data_versions(api: RequestContext, spec: JobSpec, graph: Sequence[JobSpec] = ()) -> JobSpec:
     """Returns a spec with its data sets pinned to versions, after checking what it takes from other jobs.
 
     `graph` has all specs of the graph that the job belongs to. The negative job ids -1, -2, … refer to these.
@@ -79,7 +76,7 @@ async def spec_with_data_versions(api: Api, spec: JobSpec, graph: Sequence[JobSp
     return replace(spec, data=tuple([await _version_of(api, wanted) for wanted in spec.data]))
 
 
-async def _with_own_tree(api: Api, spec: JobSpec, own: EachFile) -> JobSpec:
+async def _with_own_tree(api: RequestContext, spec: JobSpec, own: EachFile) -> JobSpec:
     """Checks a job with a task for each file, and pins the tree of its files if that is known by now."""
     check_spec(spec)
     if own.paths and own.tree is None and spec.arguments is not None:
@@ -107,7 +104,7 @@ def _takes_data(spec: JobSpec) -> bool:
     return bool(spec.data) or takes_job_outputs(spec) or checkpoint_dependency(spec) is not None
 
 
-def _check_checkpoint(api: Api, spec: JobSpec) -> None:
+def _check_checkpoint(api: RequestContext, spec: JobSpec) -> None:
     """Refuses a job whose source has no usable checkpoint, which the state would accept and then cancel.
 
     An unknown source, or one that the caller may not read, passes here and is refused by later checks.
@@ -121,7 +118,7 @@ def _check_checkpoint(api: Api, spec: JobSpec) -> None:
             raise Problem("job_removed" if source.removed else "bad_field", f"checkpoint: {error}") from None
 
 
-def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
+def _check_has_files(api: RequestContext, dependency: Dependency, graph: Sequence[JobSpec]) -> None:
     """Refuses an input from a job or task that is already known to have no files.
 
     An unknown source, or one that the caller may not read, passes here and is refused by later checks.
@@ -146,7 +143,7 @@ def _check_has_files(api: Api, dependency: Dependency, graph: Sequence[JobSpec])
             raise Problem("unknown_task", f"inputs: job {source.name!r} of the graph has no task {task}")
 
 
-async def _version_of(api: Api, wanted: DataVersion) -> DataVersion:
+async def _version_of(api: RequestContext, wanted: DataVersion) -> DataVersion:
     """Returns the version of a data set that a job will read, if the caller may read it and its blob is durable."""
     tree = wanted.tree  # is given if the spec is that of an earlier job
     if tree is None:

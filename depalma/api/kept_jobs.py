@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
+from depalma.api.services import RequestContext
 from depalma.blob_files.errors import OverQuota
 from depalma.event_loop import Slices, in_slices
 from depalma.model import JobSpec
@@ -16,14 +16,11 @@ from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import MAX_KEPT_JOBS, MAX_KEPT_TASKS, kept_jobs, with_sources
 from depalma.state.snapshot.new_cluster import blobs_of_data_sets
 
-if TYPE_CHECKING:
-    from depalma.api.context import Api
-
 _ADVICE = "release a job with: depalmactl set JOB --no-keep"
 _MOST_NAMED = 3
 
 
-async def admit_keeping(api: Api, command: AnyLogCommand) -> None:
+async def admit_keeping(api: RequestContext, command: AnyLogCommand) -> None:
     """Checks the limits on kept jobs if a log command submits, extends or marks a job with `keep`.
 
     A kept job stays until it is removed, and so do the jobs whose files it read. They take the masters' memory and
@@ -66,7 +63,7 @@ async def admit_keeping(api: Api, command: AnyLogCommand) -> None:
             raise
 
 
-async def _check_memory(api: Api, kept: list[Job], new_specs: Sequence[JobSpec], added_tasks: int) -> None:
+async def _check_memory(api: RequestContext, kept: list[Job], new_specs: Sequence[JobSpec], added_tasks: int) -> None:
     """Refuses to keep more jobs or tasks than the masters' memory allows. The sources of kept jobs count too."""
     ids = (await in_slices(with_sources(kept))).union(*map(jobs_read_by, new_specs))
     held = list(filter(None, map(api.state.jobs.get, ids)))
@@ -83,7 +80,7 @@ async def _check_memory(api: Api, kept: list[Job], new_specs: Sequence[JobSpec],
     raise OverQuota(message)
 
 
-async def _check_quota(api: Api, user: str, kept: set[int]) -> None:
+async def _check_quota(api: RequestContext, user: str, kept: set[int]) -> None:
     """Refuses if the blobs of the jobs in `kept` exceed the user's storage quota.
 
     Only these jobs count, so that a user who is over the quota can still keep the one job that matters.

@@ -26,6 +26,8 @@ from depalma.model.users import HIDDEN
 from depalma.state.request_dedup import with_seen
 
 BODY_TIMEOUT_S = 30.0
+#: The largest body that is read, or forwarded, without a token.
+PUBLIC_BODY_BYTES = 64 * 1024
 MAX_WAIT_S = 600.0
 MAX_KEY_CHARACTERS = 128
 _MOST_DIGITS = 18

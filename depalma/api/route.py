@@ -15,7 +15,7 @@ from depalma.api.route_permissions import Permission
 if TYPE_CHECKING:
     from depalma.api.context import Api
 
-__all__ = ["PUBLIC_BODY_BYTES", "READ_QUERY", "Handler", "Mode", "Permission", "Route"]
+__all__ = ["READ_QUERY", "Handler", "Mode", "Permission", "Route"]
 
 Handler = Callable[["Api", web.Request], Awaitable[web.StreamResponse]]
 
@@ -29,8 +29,6 @@ class Mode(enum.Enum):
     LEADER = "by the leader only; other masters respond with 421 and its address"
 
 
-#: The largest body that is read, or forwarded, without a token.
-PUBLIC_BODY_BYTES = 64 * 1024
 #: Query parameters that every READ has.
 READ_QUERY = frozenset({"consistency", "wait", "index"})
 

@@ -371,3 +371,16 @@ class BlobStored(Struct, frozen=True):
 class Health(Struct, frozen=True):
     ok: bool
     detail: str = ""
+
+
+class SignedIn(Struct, frozen=True):
+    token: str
+    expires_at: float
+
+
+class PendingSignIn(Struct, frozen=True):
+    """The browser token that a sign-in code can be exchanged for, and when the code expires."""
+
+    sign_in: str  #: its id
+    answer: SignedIn
+    until: float

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from depalma.api.caller import Caller
 from depalma.api.event_loop_lag import EventLoopLag
 from depalma.audit.log import AuditArchive
 from depalma.blobs.service import BlobService
@@ -18,6 +19,7 @@ from depalma.leader.reuse.comparison import Comparer
 from depalma.model.views import BackupView
 from depalma.scheduler.placement import HostOffer
 from depalma.security.trust import Trust
+from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AnyLogCommand, Applied
 from depalma.state.commands.origin import Origin
 from depalma.state.machine import ClusterStateMachine
@@ -72,3 +74,14 @@ class Services(Protocol):
 
         Errors: NotLeader, OutcomeUnknown.
         """
+
+
+class RequestContext(Protocol):
+    """What the checks of a log command use of `Api`: the master, its state, and who sent the present request."""
+
+    @property
+    def services(self) -> Services: ...
+    @property
+    def state(self) -> ClusterState: ...
+    @property
+    def caller(self) -> Caller: ...

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from depalma.api.kept_jobs import admit_keeping
+from depalma.api.services import RequestContext
 from depalma.blob_files.errors import OverQuota
 from depalma.state.commands import AddSchedule, AddTasks, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.state.queue.quotas import Holder
 
-if TYPE_CHECKING:
-    from depalma.api.context import Api
 
-
-async def admit_work(api: Api, command: AnyLogCommand) -> None:
+async def admit_work(api: RequestContext, command: AnyLogCommand) -> None:
     """Refuses a log command that submits work for a user, group or tag over its storage quota, or keeps too much.
 
     Errors: OverQuota.

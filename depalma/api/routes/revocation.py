@@ -9,8 +9,8 @@ from aiohttp import web
 
 from depalma.api.context import Api, now
 from depalma.api.problems import Problem, shown
-from depalma.api.request_parsing import BodyDecoder, idempotency_key, query_flag, read_body
-from depalma.api.route import PUBLIC_BODY_BYTES, READ_QUERY, Mode, Permission, Route
+from depalma.api.request_parsing import PUBLIC_BODY_BYTES, BodyDecoder, idempotency_key, query_flag, read_body
+from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.routes.joining import ca_bundle, host_certificate
 from depalma.api.routes.master_secrets import certificate_of
 from depalma.joining import CredentialsAnswer, CredentialsRequest

@@ -16,8 +16,9 @@ from depalma.api.caller import CALLER
 from depalma.api.context import Api, now
 from depalma.api.permissions import refusal
 from depalma.api.problems import Problem
-from depalma.api.request_parsing import BodyDecoder, idempotency_key, read_body
-from depalma.api.route import PUBLIC_BODY_BYTES, Mode, Permission, Route
+from depalma.api.request_parsing import PUBLIC_BODY_BYTES, BodyDecoder, idempotency_key, read_body
+from depalma.api.route import Mode, Permission, Route
+from depalma.api.schemas import PendingSignIn, SignedIn
 from depalma.model.names import normalised
 from depalma.security.tokens import token_hash
 from depalma.state.commands import AddSignIn, EndSignIn
@@ -39,21 +40,8 @@ class CodeToRedeem(Struct, frozen=True, forbid_unknown_fields=True):
     code: str
 
 
-class SignedIn(Struct, frozen=True):
-    token: str
-    expires_at: float
-
-
 class SignedOut(Struct, frozen=True):
     ended: bool = True
-
-
-class PendingSignIn(Struct, frozen=True):
-    """The browser token that a sign-in code can be exchanged for, and when the code expires."""
-
-    sign_in: str  #: its id
-    answer: SignedIn
-    until: float
 
 
 _BEGIN, _REDEEM = BodyDecoder(SignInToBegin), BodyDecoder(CodeToRedeem)
