@@ -38,6 +38,7 @@ from depalma.model import AttemptRef
 from depalma.scheduler import kept_workers
 from depalma.scheduler.backfill import reserve
 from depalma.scheduler.call_series import series_of
+from depalma.scheduler.candidates import HostCandidate, HostOffer
 from depalma.scheduler.data_locality import data_of, hosts_with_workers
 from depalma.scheduler.fair_share import UNKNOWN_S, FairShare, PriorityQueue, QueueCursor
 from depalma.scheduler.gangs import could_start, gang_command, hold, room_at
@@ -45,7 +46,7 @@ from depalma.scheduler.lent_slots import keeping_slots, slots_by_host, waiting_t
 from depalma.scheduler.meeting_calls import MeetingCalls, is_worth_grouping
 from depalma.scheduler.near_results import BYTES_PER_S, nearer_hosts
 from depalma.scheduler.pauses import ALL_TASKS, JobPauses
-from depalma.scheduler.placement import Choice, HostCandidate, HostOffer, HostPool, choice
+from depalma.scheduler.placement import Choice, HostPool, choice
 from depalma.scheduler.preemption import highest_preempting
 from depalma.scheduler.stages import in_stages
 from depalma.state.cluster_state import ClusterState

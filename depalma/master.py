@@ -60,7 +60,7 @@ from depalma.leader.reuse.comparison import Comparer
 from depalma.loop_errors import error_in
 from depalma.model import MasterAddress
 from depalma.model.views import BackupView
-from depalma.scheduler.placement import HostOffer
+from depalma.scheduler.candidates import HostOffer
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import Trust
 from depalma.state.attempt_history import AttemptHistory

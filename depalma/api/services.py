@@ -17,7 +17,7 @@ from depalma.leader.change_notifier import ChangeNotifier
 from depalma.leader.rates import Rates
 from depalma.leader.reuse.comparison import Comparer
 from depalma.model.views import BackupView
-from depalma.scheduler.placement import HostOffer
+from depalma.scheduler.candidates import HostOffer
 from depalma.security.trust import Trust
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AnyLogCommand, Applied

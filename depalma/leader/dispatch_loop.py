@@ -21,8 +21,8 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.waiting_tasks import WaitingTasks
 from depalma.model import AttemptRef
+from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.first_tasks import FirstTasks
-from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
 from depalma.state.commands import (
     AddTasks,

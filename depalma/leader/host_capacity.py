@@ -9,8 +9,8 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.model import Load
+from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.foreign_load import foreign_share, is_gpu_busy
-from depalma.scheduler.placement import HostOffer
 
 #: Tasks that may wait on a host beyond its slots, whatever the plan would like.
 AHEAD_LIMIT = 1_000

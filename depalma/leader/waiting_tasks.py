@@ -11,8 +11,8 @@ from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.context import LeaderContext
 from depalma.model import AttemptRef
 from depalma.model.protocol import Waiting
+from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.lent_slots import is_limited, waiting_tasks
-from depalma.scheduler.placement import HostOffer
 from depalma.state.commands import CancelJobs
 from depalma.state.queue.nested_jobs import WaitingTask
 

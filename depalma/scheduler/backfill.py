@@ -16,66 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from math import inf
-from typing import TYPE_CHECKING
 
+from depalma.scheduler.candidates import SLACK_S, HostCandidate, Reservation
+from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queue.resource_requests import GPUS, MEMORY, ResourceRequest
+from depalma.state.queue.resource_requests import GPUS, ResourceRequest
 
-if TYPE_CHECKING:
-    from depalma.scheduler.placement import HostCandidate
-    from depalma.state.cluster_state import ClusterState
-
-#: The time to signal, kill, report and record a task that has reached its time limit.
-SLACK_S = 2.0
 #: How far a host is from having room for a task; the smallest is the nearest.
 Wait = tuple[float, float, float, str]
-
-
-class Reservation:
-    """What a host is reserved for."""
-
-    __slots__ = ("gives_back", "request", "start_at", "tasks")
-
-    def __init__(self, request: ResourceRequest, start_at: float, gives_back: float, tasks: int = 1) -> None:
-        self.request = request
-        self.tasks = tasks  #: how many tasks with the request must start here at once
-        self.gives_back = gives_back  #: the fewest slots that the end of any attempt on the host frees
-        self.start_at = start_at  #: when the task can start at the latest; inf = that is not known
-
-    def admits(self, request: ResourceRequest, candidate: HostCandidate, now: float) -> bool:
-        """Returns whether a task that fits the reserved host now can run there without delaying the waiting task."""
-        if request == self.request:
-            return True
-        if request.ends_within_s and self.start_at < inf and now + request.ends_within_s + SLACK_S <= self.start_at:
-            return True
-        kept = dict(self.request.needs)
-        slots = self.request.slots * self.tasks
-        if not candidate.host.has_room(self.request, candidate.taken):
-            # An attempt must end anyway to free resources, and that also frees its slots.
-            slots -= min(slots, self.gives_back)
-        if candidate.used + request.slots + slots > candidate.slots:
-            return False
-        host, taken = candidate.host, candidate.taken
-        needs = dict(request.needs)
-        if needs and (memory_bytes := host.memory_for(request, taken)):
-            needs[MEMORY], kept[MEMORY] = memory_bytes, host.memory_for(self.request, taken)
-        return all(
-            self._leaves_gpus(request, candidate)
-            if name == GPUS
-            else number + kept.get(name, 0) * self.tasks <= host.free(request, name, taken)
-            for name, number in needs.items()
-        )
-
-    def _leaves_gpus(self, request: ResourceRequest, candidate: HostCandidate) -> bool:
-        """Returns whether a task leaves enough GPUs for the reservation, or takes only GPUs that it cannot use."""
-        host, parts = candidate.host, dict(self.request.needs).get(GPUS, 0)
-        gpus = host.choose_gpus(request, candidate.taken) or ()
-        if not parts or host.gpu_fit(self.request).parts.keys().isdisjoint(gpus):
-            return True
-        taken = dict(candidate.taken)
-        for name, number in host.held_with(request, gpus):
-            taken[name] = taken.get(name, 0) + number
-        return host.free(self.request, GPUS, taken) >= parts * self.tasks
 
 
 def reserve(

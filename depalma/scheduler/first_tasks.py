@@ -16,10 +16,11 @@ from depalma.model import JobSpec, Report
 from depalma.model.each_file import lacks_tasks
 from depalma.model.environments import environment_key
 from depalma.model.sources import SourceGroup
+from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.data_locality import LEAST_BYTES, data_of, hosts_with_workers
 from depalma.scheduler.kept_workers import idle_workers
 from depalma.scheduler.near_results import large_results
-from depalma.scheduler.placement import HostOffer, HostPool, choice
+from depalma.scheduler.placement import HostPool, choice
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, AssignTasks, FinishTasks, SubmitJob
 from depalma.state.jobs import Job

@@ -19,8 +19,9 @@ from msgspec import Struct
 
 from depalma.model import MAX_TASKS
 from depalma.model.jobs import wants_gpus
+from depalma.scheduler.candidates import HostCandidate, HostOffer
 from depalma.scheduler.capacity_timeline import CapacityTimeline, Takes, level
-from depalma.scheduler.placement import HostCandidate, HostOffer, candidates_of
+from depalma.scheduler.placement import candidates_of
 from depalma.scheduler.queue_ahead import (
     Before,
     LimitedWork,

@@ -8,13 +8,9 @@ counts as theirs, whatever is measured there.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
 from depalma.model import GpuLoad, Load
-
-if TYPE_CHECKING:
-    from depalma.scheduler.placement import HostOffer
 
 #: From this load on, a GPU without a task counts as used by another program. A desktop alone draws less.
 GPU_PERCENT = 25.0
@@ -47,14 +43,3 @@ def allowed(slots: int, share: float, least_share: float) -> int:
     if excess <= NOISE or slots <= 1:
         return slots
     return max(1, slots - int(slots * excess))
-
-
-def busy_lines(hosts: Mapping[str, HostOffer]) -> Iterator[str]:
-    """Yields a line for each host whose slots or GPUs are reduced because other programs use them."""
-    least_share = least(host.foreign for host in hosts.values())
-    for name, host in sorted(hosts.items()):
-        slots = allowed(host.slots, host.foreign, least_share)
-        if slots < host.slots:
-            yield f"{name}: something else uses {host.foreign:.0%} of its CPUs, so {slots} of {host.slots} slots"
-        if host.busy_gpus:
-            yield f"{name}: something else uses GPU {', '.join(map(str, host.busy_gpus))}"

@@ -17,13 +17,14 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from depalma.model import AttemptRef
-from depalma.scheduler.backfill import Reservation, end_of
+from depalma.scheduler.backfill import end_of
+from depalma.scheduler.candidates import Reservation
 from depalma.state.commands import AssignGang
 from depalma.state.queue.eligibility import tasks_beside
 from depalma.state.queue.resource_requests import ResourceRequest
 
 if TYPE_CHECKING:
-    from depalma.scheduler.placement import HostCandidate
+    from depalma.scheduler.candidates import HostCandidate
     from depalma.state.cluster_state import ClusterState
 
 #: Hosts that the reason of an assignment names.

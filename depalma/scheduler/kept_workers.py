@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from depalma.model import AttemptRef
 from depalma.model.kept_state import keeps_state
-from depalma.scheduler.backfill import Reservation
-from depalma.scheduler.placement import HostCandidate, HostPool, numbers_of
+from depalma.scheduler.candidates import HostCandidate, Reservation
+from depalma.scheduler.placement import HostPool, numbers_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import RetireWorkers
 from depalma.state.kept_workers import KeptWorker

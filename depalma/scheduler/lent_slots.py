@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from depalma.scheduler.placement import HostOffer
+from depalma.scheduler.candidates import HostOffer
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.concurrency_limits import EVERYBODY

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from depalma.model.sources import Source
+from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.data_locality import LEAST_BYTES
 from depalma.scheduler.near_results import (
     MOST_PARTNERS,
@@ -24,7 +25,6 @@ from depalma.scheduler.near_results import (
     size_of,
     sources_of,
 )
-from depalma.scheduler.placement import HostOffer
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.sources import TaskId

@@ -13,8 +13,9 @@ from itertools import islice
 from typing import NamedTuple
 
 from depalma.model.sources import Source
+from depalma.scheduler.candidates import HostCandidate, HostOffer
 from depalma.scheduler.data_locality import LEAST_BYTES
-from depalma.scheduler.placement import HostCandidate, HostOffer, HostPool, choice
+from depalma.scheduler.placement import HostPool, choice
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import FinishedTask
 from depalma.state.jobs import Job

@@ -7,176 +7,25 @@ has the job's data (`scheduler/data_locality.py`), how full it is (least full fi
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from functools import cached_property
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property, lru_cache
 from heapq import heapify
-from itertools import islice
+from itertools import compress, count, islice, starmap, zip_longest
+from operator import is_not
 
-from msgspec import Struct
-
-from depalma.model import AttemptRef, Load
-from depalma.model.gpu_fractions import WHOLE
-from depalma.scheduler.backfill import Reservation, Wait, wait_of
+from depalma.model import AttemptRef
+from depalma.scheduler.backfill import Wait, wait_of
+from depalma.scheduler.candidates import HostCandidate, HostOffer
 from depalma.scheduler.foreign_load import allowed, least
-from depalma.scheduler.gpu_room import GpuRoom, gpu_room
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AssignTasks
-from depalma.state.hosts import Host
-from depalma.state.jobs import Job
-from depalma.state.queue.gpus import without
+from depalma.state.queue.host_index import HostIndex
 from depalma.state.queue.label_constraints import holds, rule_of
 from depalma.state.queue.resource_requests import GPUS, ResourceRequest
 
 #: Of the hosts whose GPUs are full, so many of the most promising are compared for a reservation.
 _SHORTLIST = 8
-
-
-class HostOffer(Struct, frozen=True, gc=False):
-    """What a connected host offers, as the leader knows it beyond the state."""
-
-    incarnation: str
-    slots: int
-    ahead: int = 0  #: most slots' worth of tasks that may wait there beyond the slots; 0 = none
-    load: Load = Load()
-    foreign: float = 0.0  #: share of its CPUs that something else uses, 0 to 1
-    holds: Collection[str] = ()  #: digests of large files that are there
-    busy_gpus: tuple[int, ...] = ()  #: those that something else uses
-
-
-class HostCandidate:
-    """A host in this round, with what is placed there."""
-
-    __slots__ = (
-        "ahead", "ahead_refs", "alternatives", "avoid", "calls", "cpu", "free_refs", "gang_refs", "gpus", "holds",
-        "host", "incarnation", "limit", "names_gpus", "number", "preferred_refs", "reserved", "retired", "short_slots",
-        "slots", "taken", "used", "was",
-    )  # fmt: skip
-
-    def __init__(self, host: Host, offer: HostOffer, least_busy: float, number: int = 0, lent: float = 0) -> None:
-        self.host = host
-        self.number = number  #: the host's bit in the `HostIndex`
-        self.incarnation = offer.incarnation
-        self.slots = offer.slots
-        self.limit = allowed(offer.slots, offer.foreign, least_busy)  #: slots that may be used now
-        self.ahead = offer.ahead  #: most slots' worth of tasks that may be queued beyond the slots
-        self.holds = offer.holds  #: digests of the large files that the host has
-        self.cpu = offer.load.cpu_percent
-        self.used: float = host.used - lent
-        self.was = self.used  #: the used slots when the round began
-        self.taken = host.taken  #: replaced when something is placed, never changed
-        self.avoid: tuple[int, ...] = ()  #: GPUs that other programs use, and no task gets
-        if offer.busy_gpus:
-            given = host.offered_gpus  # the machine may have more than it was said to have
-            self.avoid = tuple(gpu for gpu in offer.busy_gpus if gpu in given and not host.taken.get(gpu))
-            self.taken = without(host.taken, self.avoid)
-            self.taken[GPUS] = host.taken.get(GPUS, 0) + WHOLE * len(self.avoid)
-        self.reserved: Reservation | None = None  #: for a task that needs much
-        self.short_slots: float = -1  #: slots that short tasks hold; -1 = not counted yet
-        self.gpus: dict[AttemptRef, tuple[int, ...]] = {}  #: the GPUs of each attempt that is placed here
-        self.names_gpus = False  #: the assignments must name each task's GPUs; see `named_gpus`
-        self.free_refs: list[AttemptRef] = []
-        self.gang_refs: list[AttemptRef] = []  #: in free slots, with the rest of their gangs
-        self.ahead_refs: list[AttemptRef] = []
-        self.calls: dict[AttemptRef, list[AttemptRef]] = {}  #: for kept workers, by their names
-        self.retired: list[AttemptRef] = []  #: the kept workers that are to yield
-        #: Attempts in free slots that were placed for a special reason, by that reason and their alternative.
-        self.preferred_refs: dict[tuple[str, int], list[AttemptRef]] = {}
-        self.alternatives: dict[AttemptRef, int] | None = None  #: as which alternative, where it is one
-
-    def takes(self, request: ResourceRequest) -> bool:
-        """Returns whether the host has enough slots in all for the request, and its connected agent is the recorded
-        one.
-        """
-        return self.slots >= request.slots and self.host.incarnation == self.incarnation
-
-    def take(self, request: ResourceRequest, ref: AttemptRef) -> None:
-        """Books the GPUs, memory and other resources of a task that is placed here. The caller books the slots."""
-        gpus = self.host.choose_gpus(request, self.taken)
-        if gpus:
-            self.gpus[ref] = gpus
-            self.names_gpus |= self.host.cards_differ_for(request) or dict(request.needs)[GPUS] < WHOLE
-        taken = dict(self.taken)
-        for name, number in self.host.held_with(request, gpus or ()):
-            taken[name] = taken.get(name, 0) + number
-        self.taken = taken
-
-    def named_gpus(self, refs: Iterable[AttemptRef]) -> tuple[tuple[int, ...], ...]:
-        """Returns the GPUs that were chosen for each attempt, or `()` if the state can choose them in any order."""
-        # Assignments are applied in another order than they were planned, in which GPU fractions may not fit.
-        return tuple(self.gpus.get(ref, ()) for ref in refs) if self.names_gpus else ()
-
-    def held(self, ref: AttemptRef, request: ResourceRequest) -> Iterable[tuple[str | int, int]]:
-        """Returns the resources, other than slots, that an attempt which runs or was placed here holds."""
-        attempt = self.host.attempts.get(ref)
-        return self.host.held_with(request, attempt.gpus if attempt is not None else self.gpus.get(ref, ()))
-
-    def request_of(self, ref: AttemptRef, job: Job) -> ResourceRequest:
-        """Returns what an attempt that runs or was placed here takes."""
-        if not job.requests_differ:
-            return job.request
-        attempt = self.host.attempts.get(ref)
-        if attempt is not None:
-            return job.request_of(attempt)
-        return job.request.variants[(self.alternatives or {}).get(ref, 0)]
-
-    def note_alternative(self, ref: AttemptRef, alternative: int) -> None:
-        """Records which of its job's alternative resource requests an attempt that was placed here runs with."""
-        if self.alternatives is None:
-            self.alternatives = {}
-        self.alternatives[ref] = alternative
-
-    def refs(self, request: ResourceRequest, *, near: bool = False, alternative: int = 0) -> list[AttemptRef]:
-        """Returns the list to which a newly placed task is added. Each list becomes one assignment, with its own
-        reason.
-
-        `near` says that the host was chosen for the task's data. `alternative` is the one that the task runs as.
-        """
-        named = [f"as alternative {alternative}"] * bool(alternative)
-        if near:
-            return self.preferred_refs.setdefault(("; ".join(["its data is there already", *named]), alternative), [])
-        if not request.prefer and not request.pack:
-            return self.preferred_refs.setdefault((named[0], alternative), []) if alternative else self.free_refs
-        preferred = [text for text in request.prefer if holds(rule_of(text), self.host.labels)]
-        reasons = [f"as preferred: {', '.join(preferred)}"] * bool(preferred) + ["packed: fullest"] * request.pack
-        reasons = [*(reasons or ["nothing of what was preferred"]), *named]
-        return self.preferred_refs.setdefault(("; ".join(reasons), alternative), [])
-
-    def commands(self, hosts: int, now: float, term: int) -> Iterator[AssignTasks]:
-        """Yields the assignments for this host, each with the reason that users see. `hosts` is how many had room."""
-        name, level = self.host.name, self.host.priority
-        full = f"least full of {hosts} host{'s' * (hosts > 1)} with room, priority level {level}"
-        free = max(0, self.limit - self.was)
-        if self.limit < self.slots:
-            full += f"; {self.slots - self.limit} slots left to what else runs there"
-
-        def command(refs: list[AttemptRef], reason: str, alternative: int = 0) -> AssignTasks:
-            gpus = self.named_gpus(refs) if self.names_gpus else ()
-            return AssignTasks(term, name, self.incarnation, tuple(refs), now, reason, self.avoid, gpus, alternative)
-
-        if self.free_refs:
-            yield command(self.free_refs, f"{free:g} of {self.slots} slots were free; {full}")
-        for (why, alternative), refs in self.preferred_refs.items():
-            yield command(refs, f"{free:g} of {self.slots} slots were free; {why}; priority level {level}", alternative)
-        if self.ahead_refs:
-            yield command(self.ahead_refs, f"queued ahead: short tasks, all {self.slots} slots taken; {full}")
-        for worker, refs in self.calls.items():
-            reason = f"the worker of task {worker[0]}.{worker[1]} has kept its state"
-            yield AssignTasks(term, name, self.incarnation, tuple(refs), now, reason, worker=worker)
-
-    def placed(self) -> Iterator[AttemptRef]:
-        """Yields the attempts that this round has placed in the host's free slots, not those that are queued ahead."""
-        yield from self.free_refs
-        yield from self.gang_refs
-        for refs in self.preferred_refs.values():
-            yield from refs
-
-    def live(self, now: float) -> Iterator[tuple[AttemptRef, float]]:
-        """Yields each attempt that holds resources on the host or was placed there in this round, with its
-        start time."""
-        for ref, attempt in self.host.holders().items():
-            yield ref, attempt.assigned_at if attempt.started_at is None else attempt.started_at
-        for ref in self.placed():
-            yield ref, now
 
 
 def candidates_of(state: ClusterState, offers: Mapping[str, HostOffer]) -> list[HostCandidate]:
@@ -434,3 +283,46 @@ def choice(candidate: HostCandidate, request: ResourceRequest) -> Choice:
     preferred = sum(holds(rule_of(text), host.labels) for text in request.prefer) if request.prefer else 0
     full = candidate.used / candidate.limit
     return -preferred, -host.priority, -full if request.pack else full, candidate.cpu, host.name, candidate
+
+
+class GpuRoom:
+    """A cache of the hosts that are full for one GPU request. Hosts are named by their bits in the `HostIndex`.
+
+    Hosts whose cards are all taken mostly have free slots, so slots do not tell which hosts a round can pass over. Only
+    hosts that have changed are looked at again. This merely narrows the choice: the round checks each host that it
+    uses.
+    """
+
+    def __init__(self) -> None:
+        self.full = 0  #: the hosts that fit it, but lack room now
+        self._stamps: Sequence[object] = ()
+        self._waits: dict[int, Wait] = {}
+        self._in_order: list[tuple[Wait, int]] = []
+
+    def update(self, stamps: Sequence[object], wait_of: Callable[[int], Wait | None]) -> None:
+        """Refreshes the cache for the hosts that have changed, which is told by a new object in `stamps`.
+
+        `wait_of` returns how far a host is from having room for the GPU request, or None if the host is not full.
+        """
+        if stamps is self._stamps:
+            return
+        changed = compress(count(), starmap(is_not, zip_longest(stamps, self._stamps)))
+        self._stamps = stamps
+        for number in changed:
+            if number in self._waits:
+                del self._in_order[bisect_left(self._in_order, (self._waits.pop(number), number))]
+                self.full ^= 1 << number
+            if stamps[number] is not None and (wait := wait_of(number)) is not None:
+                self._waits[number] = wait
+                insort(self._in_order, (wait, number))
+                self.full |= 1 << number
+
+    def soonest(self, bits: int) -> Iterator[int]:
+        """Yields the numbers of the hosts in the mask `bits` whose GPUs are full, by how soon they will have room."""
+        return (number for _, number in self._in_order if bits >> number & 1)
+
+
+@lru_cache(maxsize=128)
+def gpu_room(index: HostIndex, request: ResourceRequest) -> GpuRoom:
+    """Returns the request's cache, which lasts from round to round. `index` only keeps clusters apart in the key."""
+    return GpuRoom()

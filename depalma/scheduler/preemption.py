@@ -18,8 +18,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.model import AttemptRef
+from depalma.scheduler.candidates import HostCandidate, HostOffer
 from depalma.scheduler.lent_slots import keeping_slots, waiting_tasks
-from depalma.scheduler.placement import HostCandidate, HostOffer, candidates_of, numbers_of
+from depalma.scheduler.placement import candidates_of, numbers_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.eligibility import may_start

@@ -139,7 +139,7 @@ class Host:
         self.used: float = 0  #: slots that its attempts take, including those queued ahead
         self.resources: dict[str, int] = {}  #: the amount of each counted resource
         self.taken: Taken = {}  #: what its attempts and workers have of all that is counted, and of each GPU
-        self.stamp = object()  #: is replaced when the host or `taken` changes (scheduler/gpu_room.py); derived
+        self.stamp = object()  #: is replaced when the host or `taken` changes (scheduler/placement.py); derived
         self.from_file = True  #: the cluster file lists it; False = added at run time
         self.drain: Drain | None = None
         self.person = ""  #: whose workstation it is

@@ -44,8 +44,8 @@ from depalma.model.quotes import Quotes
 from depalma.model.reuse import ReuseForecast
 from depalma.model.submit_directory import DirectoryChoice, statement_of
 from depalma.model.wire import SESSION_HEADER
+from depalma.scheduler.candidates import busy_lines
 from depalma.scheduler.forecast import start_lines
-from depalma.scheduler.foreign_load import busy_lines
 from depalma.scheduler.preemption import ending_lines
 from depalma.state.commands import AddTasks, CloseJob, SubmitJob
 from depalma.state.handlers.readers import readers_problem

@@ -10,8 +10,8 @@ import pytest
 from depalma import items
 from depalma.dispatcher import plan
 from depalma.model import Dependency, JobSpec, Load, Payload
+from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.first_tasks import FirstTasks
-from depalma.scheduler.placement import HostOffer
 from depalma.state import commands as c
 from depalma.state.machine import digest_of
 from tests.unit.state.conftest import Bench

@@ -8,7 +8,8 @@ import pytest
 
 from depalma.dispatcher import HostOffer, plan
 from depalma.model import GpuLoad, Load
-from depalma.scheduler.foreign_load import allowed, busy_lines, foreign_share, is_gpu_busy, least
+from depalma.scheduler.candidates import busy_lines
+from depalma.scheduler.foreign_load import allowed, foreign_share, is_gpu_busy, least
 from depalma.state import commands as c
 
 

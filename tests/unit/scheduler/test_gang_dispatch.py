@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from depalma.scheduler.backfill import SLACK_S
+from depalma.scheduler.candidates import SLACK_S
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain

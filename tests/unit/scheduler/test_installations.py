@@ -10,8 +10,8 @@ from depalma import __version__
 from depalma.model import HostFacts, Load, Payload
 from depalma.model.environments import FailureKind, Platform
 from depalma.model.jobs import Project
+from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.installations import Failure, InstallationPlan, InstallationPlanner, Installer
-from depalma.scheduler.placement import HostOffer
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.queries.installations import installing_text

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from depalma.model import JobSpec
-from depalma.scheduler.backfill import SLACK_S
+from depalma.scheduler.candidates import SLACK_S
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain
 from depalma.state.queue.label_constraints import broken, holds, rule_of

@@ -12,7 +12,7 @@ from depalma.jobarchive.usage import host_uses, job_use
 from depalma.model import JobSpec
 from depalma.model.accounting import grouped
 from depalma.model.jobs import Alternative, spec_as
-from depalma.scheduler.backfill import SLACK_S
+from depalma.scheduler.candidates import SLACK_S
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.commands import SetJobs

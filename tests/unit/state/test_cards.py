@@ -12,7 +12,7 @@ from depalma.leader.renamed_hosts import hand_over
 from depalma.model import JobSpec
 from depalma.model.cards import Card, is_model
 from depalma.model.job_changes import JobChanges, changed_spec
-from depalma.scheduler.placement import HostOffer
+from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import fit_of

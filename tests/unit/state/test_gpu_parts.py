@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from depalma.dispatcher import HostOffer, plan
 from depalma.model import JobSpec
 from depalma.model.gpu_fractions import WHOLE, normal, parts_of
-from depalma.scheduler.backfill import SLACK_S
+from depalma.scheduler.candidates import SLACK_S
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
 from depalma.state.queries.placement_reasons import explain

@@ -8,7 +8,7 @@ from depalma.dispatcher import plan
 from depalma.leader.hidden_gpus import with_gpus_hidden
 from depalma.model import JobSpec
 from depalma.model.cards import Card, CardFilter
-from depalma.scheduler.placement import HostOffer
+from depalma.scheduler.candidates import HostOffer
 from depalma.state.queries.gpus import statuses
 from depalma.state.queries.placement_reasons import fit_of
 from tests.unit.state.test_cards import GIB, given, note
