@@ -1,13 +1,16 @@
-"""Refuses the copy of a job whose stored script or function does not fit its new image, project or Python."""
+"""What the copy of a job keeps when it gets another image, project or Python, and when it is refused for that."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from depalma.api.problems import Problem
 from depalma.model import JobSpec
 from depalma.model.images import ANY_PYTHON, IMAGE_PYTHON
+from depalma.model.job_paths import HostCwd
 from depalma.model.typed_commands import first_word
 
 _NAME_IT_AGAIN = "name the script again, with any files of --input"
@@ -52,3 +55,26 @@ def _interpreter(spec: JobSpec) -> str:
 def _version(spec: JobSpec) -> str:
     """Returns the version of Python that a job's project records, such as `3.12`; empty if it records none."""
     return ".".join(spec.project.python.rstrip("t").split(".")[:2]) if spec.project else ""
+
+
+def completed_image_changes(earlier: JobSpec, changes: dict[str, Any]) -> dict[str, Any]:
+    """Completes changes that name an image, or remove it.
+
+    Removing the image also removes the entry point. The earlier digest without platforms means the same image, with
+    the packages, interpreter and choice of entry point that are stated. Errors: Problem.
+    """
+    image = changes["image"]
+    if image is None:
+        project = earlier.project if earlier.image and "project" not in changes else None
+        if project is not None and project.interpreter[:1] not in ("", "/"):
+            raise Problem("bad_field", "the project has used the packages of its image; send the project again")
+        return {"entrypoint": None} | changes
+    if earlier.image is None:
+        # The earlier job ran in the host's directory, which one of the same path in the image must not hide.
+        keeps_cwd = earlier.cwd not in ("", "/") and "cwd" not in changes
+        return {"host_cwd": HostCwd(earlier.cwd)} | changes if keeps_cwd else changes
+    if image.digest and image.digest == earlier.image.digest and not image.platforms:
+        image = replace(image, reference=earlier.image.reference, platforms=earlier.image.platforms)
+    if changes.keys().isdisjoint({"kind", "function"}):  # The stored function needs the same version of Python.
+        image = replace(image, python=image.python or earlier.image.python)
+    return changes | {"image": image}

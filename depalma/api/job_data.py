@@ -2,23 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
-from depalma.api.each_file import with_checked_tasks, with_followed_tasks
+from depalma import items
 from depalma.api.permissions import not_a_reader
-from depalma.api.problems import Problem, bad_field
+from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.services import RequestContext
 from depalma.api.submission import check_spec, prepare_payload
+from depalma.blobs.service import BlobService
 from depalma.event_loop import Slices
+from depalma.files import names
 from depalma.leader.job_outputs import NO_FILES, files_of, has_too_many_tasks, must_have_files
 from depalma.model.data_sets import DataSet, readers_of
-from depalma.model.each_file import lacks_tasks
-from depalma.model.jobs import DataVersion, Dependency, EachFile, JobSpec, checkpoint_dependency, takes_job_outputs
+from depalma.model.each_file import MAX_FILES, files_name, lacks_tasks
+from depalma.model.jobs import (
+    Columns,
+    DataVersion,
+    Dependency,
+    EachFile,
+    JobSpec,
+    checkpoint_dependency,
+    takes_job_outputs,
+)
+from depalma.model.map_template import TemplateError, refuse_own_arguments
+from depalma.model.typed_commands import template_of
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddSchedule, AnyLogCommand, SubmitGraph, SubmitJob
 from depalma.state.handlers.validation import spec_problem
+from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of
 from depalma.state.queue.inherited_checkpoints import NoCheckpoint, versions_for
 
@@ -49,7 +63,7 @@ async def with_data_versions(api: RequestContext, command: AnyLogCommand) -> Any
     if isinstance(command, SubmitGraph) and any(map(_takes_data, command.specs)):
         await api.services.barrier()
         specs, slices = [], Slices()
-        graph = with_followed_tasks(api.state.jobs, command.specs)
+        graph = _with_followed_tasks(api.state.jobs, command.specs)
         for spec in graph:
             specs.append(await spec_with_data_versions(api, spec, graph))
             await slices.pause_if_due()
@@ -61,10 +75,10 @@ async def spec_with_data_versions(api: RequestContext, spec: JobSpec, graph: Seq
     """Returns a spec with its data sets pinned to versions, after checking what it takes from other jobs.
 
     `graph` has all specs of the graph that the job belongs to. The negative job ids -1, -2, … refer to these.
-    They must have passed `with_followed_tasks`.
+    They must have passed `_with_followed_tasks`.
     """
     if not graph:
-        (spec,) = with_followed_tasks(api.state.jobs, [spec])
+        (spec,) = _with_followed_tasks(api.state.jobs, [spec])
     if spec.each_file is not None:
         spec = await _with_own_tree(api, spec, spec.each_file)
     _check_checkpoint(api, spec)
@@ -88,7 +102,7 @@ async def _with_own_tree(api: RequestContext, spec: JobSpec, own: EachFile) -> J
         tree = await prepare_payload(tree, "each_file.tree", api.services.blobs)
     # Later jobs rely on `packed_from`, so only the leader sets it.
     own = replace(own, data=data, tree=tree, packed_from="")
-    return await with_checked_tasks(api.services.blobs, replace(spec, each_file=own))
+    return await _with_checked_tasks(api.services.blobs, replace(spec, each_file=own))
 
 
 def _with_job_name(one: Dependency, graph: Sequence[JobSpec]) -> Dependency:
@@ -156,3 +170,61 @@ async def _version_of(api: RequestContext, wanted: DataVersion) -> DataVersion:
         check_reader(api, wanted)
     # This also keeps the blob from being collected if the data set is removed before the job is in the log.
     return replace(wanted, tree=await prepare_payload(tree, f"data set {wanted.name}", api.services.blobs))
+
+
+def _with_followed_tasks(jobs: Mapping[int, Job], specs: Sequence[JobSpec]) -> list[JobSpec]:
+    """Marks the commands that get their tasks from the job which they follow task by task.
+
+    These are all that say nothing about their tasks, and follow a job with a task for each file. `specs` are a graph,
+    or one job.
+    """
+    marked = list(specs)
+    followers: dict[int, list[int]] = {}  #: their places, by the id of the job or by its number in the graph
+    for place, spec in enumerate(specs):
+        if _states_no_tasks(spec):
+            for one in filter(lambda one: one.each, spec.after):
+                followers.setdefault(one.job, []).append(place)
+    givers = [(job, jobs[job].spec) for job in followers if job in jobs]
+    givers += [(-1 - place, spec) for place, spec in enumerate(specs)]
+    for job, giver in givers:
+        for place in followers.get(job, ()) if giver.each_file and not (giver.first_index or giver.indices) else ():
+            if (spec := marked[place]).each_file is None:
+                columns = replace(giver.columns or Columns(), literal_braces=(spec.columns or Columns()).literal_braces)
+                after = tuple(replace(one, gives_tasks=one.each and one.job == job) for one in spec.after)
+                marked[place] = replace(spec, each_file=EachFile(paths=()), columns=columns, after=after)
+                givers.append((-1 - place, marked[place]))
+    return marked
+
+
+def _states_no_tasks(spec: JobSpec) -> bool:
+    is_array = spec.count != 1 or spec.is_array or spec.first_index or spec.indices
+    return spec.kind == "command" and spec.arguments is None and not is_array
+
+
+async def _with_checked_tasks(blobs: BlobService, spec: JobSpec) -> JobSpec:
+    """Returns a spec whose command has the replacement strings of a map, after checking it. Errors: Problem."""
+    spec = replace(spec, columns=spec.columns or Columns())
+    if (packed := spec.arguments) is not None:
+        if spec.count > MAX_FILES:
+            raise bad_field("arguments", f"{spec.count:,} tasks", f"at most {MAX_FILES:,} with files of their own")
+        await asyncio.to_thread(_check_names, spec, await blobs.read(packed.digest) if packed.digest else packed.inline)
+    try:
+        await asyncio.to_thread(template_of, spec)
+        refuse_own_arguments(spec.line)
+    except TemplateError as error:
+        raise Problem("bad_field", f"{'line' if spec.line else 'argv'}: {error}") from None
+    return spec
+
+
+def _check_names(spec: JobSpec, packed: bytes) -> None:
+    """Refuses arguments by which two tasks would have their results in one directory, or a task would have none."""
+    taken: set[str] = set()
+    why = "the results of a task with files of its own are kept under its values, as a path"
+    for position in range(spec.count):
+        name = files_name(spec, items.read(packed, position))
+        if problem := names.path_problem(name) or ("given twice" if name in taken else ""):
+            raise Problem("bad_field", f"arguments: {why}, and {shown(name)} is {problem}")
+        taken.add(name)
+    for name in taken:
+        for parent in taken.intersection(names.parents_of(name)):
+            raise Problem("bad_field", f"arguments: {why}, and {shown(name)} lies within {shown(parent)}")

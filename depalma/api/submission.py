@@ -6,26 +6,37 @@ The state checks every spec again when it applies it; checking here keeps refuse
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
+from operator import attrgetter
 
 import msgspec
+from msgspec import Struct
+from msgspec.structs import astuple
 
 from depalma import items
 from depalma.api.caller import CALLER
-from depalma.api.option_checks import check_options
 from depalma.api.plain_uploads import store_inline
 from depalma.api.problems import Problem, bad_field
 from depalma.blobs.service import BlobService, UnknownBlob, is_digest
 from depalma.model import INLINE_LIMIT_BYTES, MAX_TASKS, JobSpec, Payload
 from depalma.model.attachments import NOTHING, Table, attached_to, digests_in, table_of
 from depalma.model.digests import is_chunked
+from depalma.model.function_names import check_module_names
+from depalma.model.mail import checked_types, recipients_of
 from depalma.model.map_template import TemplateError
 from depalma.model.path_claims import claims_problem
 from depalma.model.typed_commands import template_of
 from depalma.state.handlers.validation import spec_problem
-from depalma.upgrades.job_variables import without_passed_on
+from depalma.upgrades.job_variables import retired_variable_problem, without_passed_on
 
 MAX_COLUMNS = 999_999
 MAX_HEADINGS_CHARACTERS = 131_072
+_MOST_CHARACTERS = 131_072
+_FIELDS = (
+    "mail_type", "mail_user", "parent", "log_levels", "keep_state", "private_workers", "submit_directory", "host_cwd",
+    "outside_image", "slurm_script", "client", "preload", "calls_per_worker", "unset_env",
+)  # fmt: skip
+_values_of = attrgetter(*_FIELDS)
 
 
 async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
@@ -38,7 +49,7 @@ async def prepare_spec(spec: JobSpec, blobs: BlobService) -> JobSpec:
         raise Problem("bad_field", "a job with `hosts` cannot take futures as arguments: pass their result() instead")
     spec = await prepare_command(without_passed_on(spec))
     if _is_ready(spec) and spec_problem(spec) is None and not claims_problem(spec):
-        check_options(spec)
+        _check_options(spec)
         return spec
     arguments = spec.arguments
     if arguments is not None:
@@ -97,7 +108,7 @@ def check_spec(spec: JobSpec) -> None:
         raise Problem(wrong.code, wrong.message)
     if problem := claims_problem(spec):
         raise Problem("bad_field", problem)
-    check_options(spec)
+    _check_options(spec)
 
 
 def _is_ready(spec: JobSpec) -> bool:
@@ -194,3 +205,55 @@ def _check_payload(payload: Payload, field: str) -> None:
         check_digest(payload.digest, f"{field}.digest")
     elif payload.size_bytes not in (0, len(payload.inline)):
         raise bad_field(f"{field}.size_bytes", payload.size_bytes, f"the length of inline ({len(payload.inline)})")
+
+
+def _check_options(spec: JobSpec) -> None:
+    """Refuses mail that cannot be sent, values that the log or a task cannot hold, and variables that are options now.
+
+    Errors: Problem bad_field.
+    """
+    if spec.env and (problem := retired_variable_problem(spec.env)):
+        raise Problem("bad_field", problem)
+    if spec.unset_env and spec.kind != "function":
+        raise Problem("bad_field", "unset_env: given for a command; allowed: for functions")
+    values = _values_of(spec)
+    if not any(values):
+        return
+    for field, value in zip(_FIELDS, values, strict=True):
+        try:
+            if value:
+                _check(field, value)
+        except ValueError as error:
+            raise Problem("bad_field", f"{field}: {error}") from None
+
+
+def _check(field: str, value: object) -> None:
+    """Errors: ValueError."""
+    parts = list(_parts(value))
+    texts = [part for part in parts if isinstance(part, str)]
+    if len(joined := "".join(texts)) > _MOST_CHARACTERS or "\0" in joined:
+        raise ValueError(f"allowed: at most {_MOST_CHARACTERS} characters together, no NUL")
+    if any(isinstance(part, int) and not -(1 << 63) <= part < 1 << 64 for part in parts):
+        raise ValueError("allowed: numbers of at most 64 bits")
+    if field == "mail_type":
+        checked_types(texts)
+    elif field == "unset_env" and ("=" in joined or not all(texts)):
+        raise ValueError("allowed: names that are not empty and have no '='")
+    elif field == "preload":
+        check_module_names(texts)
+    elif field == "calls_per_worker" and isinstance(value, int) and value < 0:
+        raise ValueError("allowed: 0 or more")
+    elif field == "mail_user" and joined:
+        recipients_of(",".join(texts))
+
+
+def _parts(value: object) -> Iterator[object]:
+    """Yields the texts and numbers within a value."""
+    if isinstance(value, dict):
+        yield from value
+        yield from value.values()
+    elif isinstance(value, tuple | Struct):
+        for part in value if isinstance(value, tuple) else astuple(value):
+            yield from _parts(part)
+    else:
+        yield value

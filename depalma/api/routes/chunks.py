@@ -8,7 +8,7 @@ from aiohttp import web
 
 from depalma.api.bulk_bodies import whole_body
 from depalma.api.context import Api
-from depalma.api.polling import within_one_poll
+from depalma.api.long_responses import within_one_poll
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route

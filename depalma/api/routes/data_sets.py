@@ -6,9 +6,10 @@ from aiohttp import web
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from depalma.api.caller import Caller
 from depalma.api.context import Api, now
 from depalma.api.job_data import check_reader, find_data_set
-from depalma.api.job_packing import store_data_set
+from depalma.api.long_responses import within_one_poll
 from depalma.api.permissions import check_job, refusal
 from depalma.api.previews import PREVIEW_QUERY, digest_of, previewed
 from depalma.api.problems import Problem
@@ -17,9 +18,12 @@ from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import Empty
 from depalma.api.submission import prepare_payload
 from depalma.blob_files.errors import BadBlob
+from depalma.blobs.service import BlobService
 from depalma.leader.job_outputs import MAX_SOURCE_TASKS, NO_FILES, JobFiles, has_too_many_tasks, named_files_of
+from depalma.leader.job_packing import pack_tree, upload_tree
 from depalma.model import Dependency, JobSpec, Payload
 from depalma.model.amounts import counted, size_text
+from depalma.model.blob_protocol import HOST_AWAY, NOT_PACKED, Packed
 from depalma.model.data_sets import DataSet, DataSetView
 from depalma.model.id_lists import ids_text
 from depalma.model.previews import Preview
@@ -28,6 +32,8 @@ from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataS
 from depalma.state.handlers.data_sets import data_set_problem
 from depalma.state.handlers.validation import name_problem
 from depalma.state.queue.awaited_ends import advice_on_parts, end_of
+
+_PENDING = Packed(pending=True)
 
 
 class DataSetToAdd(Struct, frozen=True, forbid_unknown_fields=True):
@@ -99,7 +105,7 @@ async def add_from_job(api: Api, request: web.Request) -> web.StreamResponse:
     await _check_can_add(api, name)
     files = await _files_to_add(api, wanted.job, wanted.task)
     try:
-        tree = await store_data_set(api.services.blobs, files, api.caller)
+        tree = await _store_data_set(api.services.blobs, files, api.caller)
     except BadBlob as error:
         raise Problem(error.code, f"the files of job {wanted.job} cannot be stored: {error}") from error
     if tree.pending:
@@ -234,6 +240,30 @@ def _view(api: Api, data_set: DataSet) -> DataSetView:
         hosts = [host for host in api.state.hosts if data_set.tree.digest in locations.of(host)]
     view = DataSetView(**asdict(data_set), hosts=tuple(sorted(hosts)))
     return view if api.caller.reads_data(data_set.user, data_set.readers) else replace(view, tree=Payload())
+
+
+async def _store_data_set(blobs: BlobService, files: JobFiles, caller: Caller) -> Packed:
+    """Packs a job's files into a tree, and stores that as if the caller had uploaded it.
+
+    Callers repeat the call while its result is pending. Errors: BadBlob, with FILES_GONE if a later try cannot help.
+    """
+    try:
+        packed = await pack_tree(blobs.hosts, files)
+        if packed is None:
+            return _PENDING
+        tree = packed.tree
+        if not await blobs.admission.admit_upload(caller, tree.digest, tree.size_bytes):
+            await within_one_poll(blobs.copies.ensure(tree.digest, tree.size_bytes))  # The masters' share is used up.
+        elif not await upload_tree(blobs.hosts, packed):
+            return _PENDING
+    except TimeoutError:
+        return _PENDING
+    except BadBlob as error:
+        if error.code == HOST_AWAY:
+            raise BadBlob(str(error), code=NOT_PACKED) from error
+        raise
+    await blobs.readers.note_upload(caller, tree.digest)
+    return tree
 
 
 ROUTES = (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from depalma.api.context import Api
-from depalma.api.job_images import find_image
+from depalma.api.job_pinning import find_image
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route

@@ -9,10 +9,10 @@ import msgspec
 from aiohttp import web
 
 from depalma.api.context import Api
+from depalma.api.long_responses import live_response
 from depalma.api.problems import Problem
 from depalma.api.request_parsing import query_flag, query_integer, query_wait_s
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
-from depalma.api.streaming import live_response
 from depalma.leader.change_notifier import ANY
 from depalma.leader.task_failures import with_failures
 from depalma.model.views import EventPage

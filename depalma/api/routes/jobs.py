@@ -10,8 +10,7 @@ from msgspec.structs import replace
 
 from depalma.api.context import Api, now
 from depalma.api.job_actions import with_actions
-from depalma.api.job_directories import with_settled_directories
-from depalma.api.job_images import with_pinned_image
+from depalma.api.job_pinning import with_pinned_image, with_settled_directories
 from depalma.api.permissions import check_job, permitted_spec
 from depalma.api.problems import Problem, bad_field, shown
 from depalma.api.request_parsing import BodyDecoder, idempotency_key, integer, query_choice, query_wait_s
@@ -30,8 +29,7 @@ from depalma.api.schemas import (
 )
 from depalma.api.submission import check_spec, prepare_command, prepare_items, prepare_spec
 from depalma.api.views.function_jobs import function_jobs
-from depalma.api.views.job_details import with_details
-from depalma.api.views.lifetimes import lifetimes_of
+from depalma.api.views.job_details import lifetimes_of, with_details
 from depalma.leader.dry_run import trial_in_steps
 from depalma.leader.shared_directories import choose_directory
 from depalma.leader.task_failures import with_failures

@@ -21,12 +21,12 @@ from msgspec.structs import replace
 
 from depalma.api.caller import CALLER
 from depalma.api.context import Api
+from depalma.api.long_responses import live_response
 from depalma.api.permissions import check_job
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import MAX_KEY_CHARACTERS, BodyDecoder, integer
 from depalma.api.route import Mode, Permission, Route
 from depalma.api.services import Services
-from depalma.api.streaming import live_response
 from depalma.blobs.references import owner_of
 from depalma.consensus import NotLeader
 from depalma.event_loop import Slices

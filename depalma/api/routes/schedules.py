@@ -9,8 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.api.context import Api, now
-from depalma.api.job_directories import with_settled_directories
-from depalma.api.job_images import with_pinned_image
+from depalma.api.job_pinning import with_pinned_image, with_settled_directories
 from depalma.api.problems import Problem, bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import READ_QUERY, Mode, Permission, Route

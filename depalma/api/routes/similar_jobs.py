@@ -14,7 +14,6 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import asdict, replace
 
-from depalma.api import image_copies
 from depalma.api.command_copies import (
     NO_COMMAND,
     check_image_command,
@@ -24,7 +23,7 @@ from depalma.api.command_copies import (
     with_values_of,
 )
 from depalma.api.context import Api
-from depalma.api.copied_software import check_software
+from depalma.api.copied_software import check_software, completed_image_changes
 from depalma.api.form_scripts import FormScript, form_script
 from depalma.api.job_previews import ids_named
 from depalma.api.newer_inputs import checkpoint_option, warning_of_newer_inputs
@@ -372,7 +371,7 @@ def _copy_of(earlier: JobSpec, changes: dict[str, Any]) -> JobSpec:
         spec = replace(spec, count=1, first_index=0, indices=(), is_array=False, arguments=None, columns=None)
     changes = changes | {"after": _dependencies(earlier, changes)}
     if "image" in changes:
-        changes = image_copies.completed_changes(earlier, changes)
+        changes = completed_image_changes(earlier, changes)
     spec = changed_spec(spec, changes | {"env": earlier.env | changes.get("env", {})})
     # A client offers its directory with each script, since it does not see what the copy inherits. The inputs do
     # not count here, because the script itself is one of them.

@@ -10,8 +10,7 @@ import pytest
 from msgspec import Struct, structs
 
 from depalma.api.caller import NOBODY, Caller
-from depalma.api.hidden_fields import shown_to, structs_in
-from depalma.api.redaction import Redaction
+from depalma.api.redaction import Redaction, shown_to, structs_in
 from depalma.api.route import Permission
 from depalma.model import EventView, JobSpec, Payload
 from depalma.model.images import Image, ImageAnswer, PlatformImage

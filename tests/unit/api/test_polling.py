@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from depalma.api import polling
+from depalma.api import long_responses
 from depalma.blob_files.errors import Unreachable
 from depalma.blob_files.shared_tasks import SharedTasks
 
@@ -14,7 +14,7 @@ ROUND_TRIP_S = 0.002
 
 
 async def test_a_failure_that_takes_as_long_as_a_poll_is_reported(monkeypatch):
-    monkeypatch.setattr(polling, "POLL_S", POLL_S)
+    monkeypatch.setattr(long_responses, "POLL_S", POLL_S)
     tasks = SharedTasks()
 
     async def connect():
@@ -24,7 +24,7 @@ async def test_a_failure_that_takes_as_long_as_a_poll_is_reported(monkeypatch):
     async def poll():
         for _ in range(100):
             with contextlib.suppress(TimeoutError):
-                await polling.within_one_poll(tasks.run("blob", connect))
+                await long_responses.within_one_poll(tasks.run("blob", connect))
             await asyncio.sleep(ROUND_TRIP_S)
 
     with pytest.raises(Unreachable):

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.api.copied_software import check_software
-from depalma.api.image_copies import completed_changes
+from depalma.api.copied_software import check_software, completed_image_changes
 from depalma.api.problems import Problem
 from depalma.model import JobSpec
 from depalma.model.images import Image
@@ -23,8 +22,8 @@ def copy_function(earlier, copy):
 
 def test_a_function_needs_its_python_in_a_new_image_too_but_a_command_does_not():
     earlier = JobSpec(kind="function", **IN_IMAGE)
-    assert completed_changes(earlier, {"image": Image("new")})["image"] == Image("new", python="3.12")
-    assert completed_changes(earlier, {"image": Image("new"), "kind": "command"})["image"] == Image("new")
+    assert completed_image_changes(earlier, {"image": Image("new")})["image"] == Image("new", python="3.12")
+    assert completed_image_changes(earlier, {"image": Image("new"), "kind": "command"})["image"] == Image("new")
 
 
 @pytest.mark.parametrize("earlier", [ON_HOST, IN_IMAGE, IN_PROJECT])

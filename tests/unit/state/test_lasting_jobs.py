@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from depalma import config
-from depalma.api.views.lifetimes import lifetimes_of
+from depalma.api.views.job_details import lifetimes_of
 from depalma.model import Dependency, Payload
 from depalma.model.checkpoints import Checkpoint
 from depalma.model.job_changes import JobChanges
@@ -137,8 +137,8 @@ def test_large_arguments_are_promised_only_if_none_was_given_up_before_the_job_w
 
 
 def test_a_job_with_too_many_tasks_is_not_promised_room(bench, monkeypatch):
-    monkeypatch.setattr("depalma.api.views.lifetimes.MAX_OLD_TASKS", 3)
-    monkeypatch.setattr("depalma.api.views.lifetimes.MAX_KEPT_TASKS", 2)
+    monkeypatch.setattr("depalma.api.views.job_details.MAX_OLD_TASKS", 3)
+    monkeypatch.setattr("depalma.api.views.job_details.MAX_KEPT_TASKS", 2)
     for tasks, lasts, can_be_kept in [(2, True, True), (3, True, False), (4, False, False)]:
         job = bench.state.jobs[run(bench, model=True, tasks=tasks)]
         how_long = lifetimes_of(job, config.Settings(), bench.now)[0].how_long

@@ -18,7 +18,7 @@ import cloudpickle
 import pytest
 
 from depalma.api.client_hello import is_of_browser
-from depalma.api.views.file_changes import file_change
+from depalma.api.views.code import file_change
 from depalma.client.functions import pack_call
 from depalma.model import output_lines
 from depalma.model.call_text import MAX_CHARACTERS, call_text
