@@ -51,10 +51,10 @@ from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.jobarchive.curve_collector import CurveSource
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import AT_REST, CODE, HOSTS, LEADER, ChangeNotifier, Key, state_at_rest
+from depalma.leader.context import CommandRefused
 from depalma.leader.known_masters import known_masters, urls
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
-from depalma.leader.refusals import CommandRefused
 from depalma.leader.retention import JobRetention
 from depalma.leader.reuse.comparison import Comparer
 from depalma.loop_errors import error_in

@@ -23,8 +23,8 @@ IMPURE = frozenset(["time", "random", "uuid", "os", "socket", "threading", "asyn
 PURE = (
     "model/", "items.py", "back_off.py", "dispatcher.py", "scheduler/", "state/", "agent/core/",
     "agent/scratch/needs.py", "agent/projects/needs.py",
-    "agent/host/load_history.py", "leader/leases.py", "leader/idle_jobs.py", "leader/code_lag.py",
-    "leader/failure_attribution.py", "leader/failure_causes.py", "blobs/chains.py",
+    "agent/host/load_history.py", "leader/leases.py", "leader/stalls.py",
+    "leader/failure_attribution.py", "blobs/chains.py",
     "consensus/append_filter.py", "consensus/replication.py", "consensus/messages.py", "consensus/envelope.py",
     "jobarchive/record.py", "jobarchive/usage.py", "jobarchive/search.py", "jobarchive/ranges.py",
     "history/recorder.py", "web/patches.py", "api/client_hello.py", "jobarchive/results.py",

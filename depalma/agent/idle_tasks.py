@@ -3,7 +3,7 @@
 Output does not count as use: a clock in a forgotten terminal would hold a GPU for ever.
 
 A member of a gang often waits while another works. So it is judged only when the leader says for how long all members
-have been idle (`leader/idle_gangs.py`), and never while there is no leader.
+have been idle (`leader/gang_members.py`), and never while there is no leader.
 """
 
 from __future__ import annotations

@@ -105,7 +105,7 @@ from depalma.consensus import (
 )
 from depalma.errors import Rejected
 from depalma.leader.change_notifier import LEADER
-from depalma.leader.refusals import CommandRefused
+from depalma.leader.context import CommandRefused
 from depalma.model.credential_headers import EXPIRES_HEADER, WARN_S
 from depalma.model.version_headers import VERSION_HEADER
 

@@ -31,6 +31,8 @@ async def find_image(api: Api, reference: str) -> ImageAnswer:
 async def with_pinned_image(api: Api, spec: JobSpec) -> JobSpec:
     """Returns the spec with its image pinned to a digest, if it names only a reference.
 
+    Jobs of the web UI and of plain HTTP do.
+
     Errors: Problem bad_field if no host can get the image without a login.
     """
     if spec.image is None or spec.image.digest or not spec.image.reference:
@@ -43,7 +45,10 @@ async def with_pinned_image(api: Api, spec: JobSpec) -> JobSpec:
 
 
 async def with_settled_directories(api: Api, specs: Sequence[JobSpec]) -> tuple[JobSpec, ...]:
-    """Returns the valid specs of one submission, with the choice in each `submit_directory`. Errors: Problem."""
+    """Returns the valid specs of one submission, with the choice in each `submit_directory`. Errors: Problem.
+
+    The choice is whether a command runs in its caller's directory, and on which hosts.
+    """
     places: dict[tuple[SubmitDirectory, str], list[int]] = {}
     for place, spec in enumerate(specs):
         if spec.submit_directory is not None and may_run_at_caller(spec):

@@ -217,7 +217,10 @@ def _fields_with(kind: type[Struct], kinds: frozenset[type]) -> tuple[str, ...]:
 
 
 def shown_to[S: Struct](audience: Audience, view: S) -> S:
-    """Returns `view` with every field, at any depth, replaced that the audience may not see."""
+    """Returns `view` with every field, at any depth, replaced that the audience may not see.
+
+    The audiences are in model/visibility.py. The replacements are values that clients can still decode.
+    """
     changes = {}
     kind: type = type(view)
     for name, default, shown in _filters(kind, audience):

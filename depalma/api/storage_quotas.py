@@ -58,6 +58,8 @@ async def admit_work(api: RequestContext, command: AnyLogCommand) -> None:
 async def _admit_keeping(api: RequestContext, command: AnyLogCommand) -> None:
     """Checks the limits on kept jobs if a log command submits, extends or marks a job with `keep`.
 
+    The limits are the user's quota, and what the masters' memory allows.
+
     A kept job stays until it is removed, and so do the jobs whose files it read. They take the masters' memory and
     their user's storage quota.
 

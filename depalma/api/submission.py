@@ -210,6 +210,8 @@ def _check_payload(payload: Payload, field: str) -> None:
 def _check_options(spec: JobSpec) -> None:
     """Refuses mail that cannot be sent, values that the log or a task cannot hold, and variables that are options now.
 
+    The state takes these options as they are, since stored jobs may have any value there.
+
     Errors: Problem bad_field.
     """
     if spec.env and (problem := retired_variable_problem(spec.env)):

@@ -16,7 +16,7 @@ import msgspec
 
 from depalma.errors import DepalmaError
 from depalma.history.database import HistoryDatabase
-from depalma.jobarchive.curve_database import CurveDatabase, CurveRow
+from depalma.jobarchive.curves import CurveDatabase, CurveRow
 from depalma.jobarchive.database import Database, Dropped
 from depalma.jobarchive.record import Record
 

@@ -11,14 +11,16 @@ import contextlib
 import logging
 import time
 from collections import ChainMap, deque
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Container, Generator, Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import IntEnum
 from functools import partial
 from itertools import compress
+from math import inf
 
 from depalma.blob_files.chunked_files import RESUMABLE_IF_FULL_S
 from depalma.blob_files.errors import BadBlob, NoMajority, NoRoom, UnknownBlob, Unreachable
 from depalma.blobs.admission import Admission
-from depalma.blobs.backlog import claims_on
 from depalma.blobs.commit_notes import note_on_holders
 from depalma.blobs.host_links import HostLink
 from depalma.blobs.interfaces import Transfers
@@ -26,6 +28,7 @@ from depalma.blobs.references import ReferencedBlobs
 from depalma.event_loop import in_slices
 from depalma.model.digests import is_chunked
 from depalma.model.manifests import CHUNKED_FROM_BYTES
+from depalma.state.cluster_state import ClusterState
 
 log = logging.getLogger(__name__)
 
@@ -194,7 +197,7 @@ class MasterCopies:
             yield
         if not sizes:
             return []
-        claims = yield from claims_on(self._blobs.state(), self._referenced, set(sizes))
+        claims = yield from _claims_on(self._blobs.state(), self._referenced, set(sizes))
         required = {digest: size for digest, size in sizes.items() if digest in self._copies.required}
         counted = ChainMap(self._reserved, self._files.sizes, self._files.part_sizes)
         chosen = []
@@ -349,3 +352,70 @@ class MasterCopies:
         if digest in link.blobs:  # Otherwise it was freed on its way.
             self._blocked_until_s[master, link.host] = time.monotonic() + _AGAIN_S
         return False
+
+
+class Turn(IntEnum):
+    """A blob's priority in the masters' backlog, the lowest first.
+
+    Later ones are more likely to be freed while they wait.
+    """
+
+    OF_ENDED_JOB = 0
+    OTHER = 1
+    NEWEST_CHECKPOINT = 2
+    OLDER_CHECKPOINT = 3
+
+
+@dataclass
+class Claims:
+    """What refers to the blobs of the backlog, which decides which of them reach the masters, and in which order."""
+
+    turns: dict[str, Turn] = field(default_factory=dict)
+    uploaders: dict[str, str] = field(default_factory=dict)  #: the user of each blob that no task has made
+
+    def note_turn(self, digest: str, turn: Turn) -> None:
+        """Records the priority of one reference to a blob. The most urgent of its references counts."""
+        self.turns[digest] = min(turn, self.turns.get(digest, turn))
+
+    def choose(
+        self, sizes: Mapping[str, int], counted: Container[str], room_bytes: int, share_left: Callable[[str], float]
+    ) -> Iterator[str]:
+        """Yields the blobs that the masters are to fetch from hosts, the most urgent first, as far as room lasts.
+
+        Small blobs and those in `counted` need no further room. `share_left` says how many more bytes of a user's
+        uploads the masters take.
+        """
+        shares = {user: share_left(user) for user in set(self.uploaders.values())}
+        for digest in sorted(sizes, key=lambda digest: self.turns.get(digest, Turn.OTHER)):
+            size_bytes, user = sizes[digest], self.uploaders.get(digest, "")
+            if size_bytes >= CHUNKED_FROM_BYTES and digest not in counted:
+                if size_bytes > min(room_bytes, shares.get(user, inf)):
+                    continue
+                room_bytes -= size_bytes
+                shares[user] = shares.get(user, inf) - size_bytes
+            yield digest
+
+
+def _claims_on(state: ClusterState, referenced: ReferencedBlobs, digests: set[str]) -> Generator[None, None, Claims]:
+    """Finds the priority and the uploader of each of these blobs, from the jobs and data sets that refer to them."""
+    claims = Claims()
+    for job in list(state.jobs.values()):
+        yield
+        of_job = digests.intersection(referenced.of_job(job.id))
+        if not of_job:
+            continue
+        uploaded = of_job & referenced.sent_with(job)
+        claims.uploaders.update(dict.fromkeys(uploaded, job.spec.user))
+        turns = dict.fromkeys(uploaded, Turn.OTHER)
+        for kept in job.resumption.checkpoints.values() if job.resumption else ():
+            for version in kept.versions:
+                if version is not kept.current:
+                    turns.update(dict.fromkeys(version.digests, Turn.OLDER_CHECKPOINT))
+            if kept.current is not None and not job.is_final:
+                turns.update(dict.fromkeys(kept.current.digests, Turn.NEWEST_CHECKPOINT))
+        for digest in of_job:
+            claims.note_turn(digest, turns.get(digest, Turn.OF_ENDED_JOB if job.is_final else Turn.OTHER))
+            yield
+    for data_set in state.data_sets.values():
+        claims.uploaders[data_set.tree.digest] = data_set.user
+    return claims

@@ -15,7 +15,6 @@ from collections.abc import Iterable
 from typing import Protocol
 
 from depalma.consensus.append_filter import AppendAccepted, filter_append
-from depalma.consensus.batching import Batching
 from depalma.consensus.clock import Clock
 from depalma.consensus.election import JOINED_MISMATCH, CandidateLog, ElectionTiming, PreVoteRound
 from depalma.consensus.envelope import NO_OP
@@ -35,9 +34,9 @@ from depalma.consensus.messages import (
     Vote,
     VoteReply,
 )
+from depalma.consensus.pacing import LATE_S, Batching, TickSchedule
 from depalma.consensus.pysyncobj_adapter import ELECTION_DUE, Raft
 from depalma.consensus.snapshot import Snapshot, SnapshotStore, reconcile
-from depalma.consensus.tick_schedule import LATE_S, TickSchedule
 
 logger = logging.getLogger(__name__)
 

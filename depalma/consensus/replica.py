@@ -25,10 +25,10 @@ from depalma.consensus.errors import (
 )
 from depalma.consensus.identity import ReplicaIdentity, claim
 from depalma.consensus.membership import Members
+from depalma.consensus.pacing import SLACK_S
 from depalma.consensus.settings import Callback, ReplicaSettings, StateMachine
 from depalma.consensus.snapshot import Snapshot
 from depalma.consensus.snapshotter import ForkedSnapshots
-from depalma.consensus.tick_schedule import SLACK_S
 from depalma.consensus.transport import PeerConnections
 from depalma.security.certificates import CertificateFiles
 

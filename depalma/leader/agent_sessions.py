@@ -26,9 +26,8 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.environments import EnvironmentService
 from depalma.leader.exec_sessions import ExecSessions
 from depalma.leader.failure_review import FailureReview
-from depalma.leader.gang_members import GangMembers
+from depalma.leader.gang_members import GangMembers, idle_answers
 from depalma.leader.host_health import HostHealth
-from depalma.leader.idle_gangs import idle_answers
 from depalma.leader.kept_workers import end_retired
 from depalma.leader.known_masters import urls
 from depalma.leader.leases import Leases

@@ -7,9 +7,10 @@ from typing import Protocol
 
 from depalma.blobs.service import BlobService
 from depalma.config import ClusterConfig, Secrets
+from depalma.errors import Rejected
 from depalma.leader.rates import Rates
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import AnyLogCommand, Applied
+from depalma.state.commands import AnyLogCommand, Applied, LogCommandRejected
 from depalma.state.steps import Steps
 
 
@@ -65,3 +66,14 @@ class LeaderContext(Protocol):
 
     async def confirm_leadership(self) -> None:
         """Like `barrier`, but does not wait for a long log command to be applied. Errors: NotLeader, OutcomeUnknown."""
+
+
+class CommandRefused(Rejected):
+    """The state has refused a log command.
+
+    `job` is the job that the state does not have, if that is the cause; else 0.
+    """
+
+    def __init__(self, outcome: LogCommandRejected) -> None:
+        super().__init__(outcome.message, code=outcome.code)
+        self.job = outcome.job

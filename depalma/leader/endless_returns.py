@@ -59,5 +59,5 @@ def _is_hopeless(job: Job, report: Report, setbacks: Setbacks, hosts: Iterable[H
     if at - setbacks.since >= LONGEST_S:
         return True
     if report.fault is not None and report.fault.kind in (faults.NO_ROOM, faults.SOURCE_AWAY):
-        return False  # A host may come back, or have room once its tasks have ended, which no_room.py waits for.
+        return False  # A host may come back, or have room once its tasks have ended, which missing_data.py waits for.
     return all(host.name in setbacks.hosts for host in hosts if host.facts and suits(job.request, host))

@@ -15,15 +15,20 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.endless_returns import MOST_SETBACKS, EndlessReturns
 from depalma.leader.failure_attribution import (
+    HANGING,
+    NO_ROOM,
     OUTLIVES_S,
+    QUICK_S,
+    UNPREPARED,
+    Cause,
     FailureAttribution,
     Verdict,
+    cause_of,
+    duration_s,
     hosts_at_fault,
     past_attempts,
 )
-from depalma.leader.failure_causes import HANGING, NO_ROOM, QUICK_S, UNPREPARED, Cause, cause_of, duration_s
-from depalma.leader.missing_data import MissingData
-from depalma.leader.no_room import NoRoomRecord
+from depalma.leader.missing_data import MissingData, NoRoomRecord
 from depalma.leader.task_failures import FailureReader
 from depalma.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef, Report, faults

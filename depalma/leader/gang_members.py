@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef, Report, faults
 from depalma.model.faults import Fault
-from depalma.model.protocol import AskMember, MemberState, RendezvousOffer, RendezvousStep
+from depalma.model.progress import TaskSample
+from depalma.model.protocol import AskMember, GangIdle, MemberState, RendezvousOffer, RendezvousStep
 from depalma.model.rendezvous import Offer, next_step
-from depalma.state.jobs import Attempt
+from depalma.state.cluster_state import ClusterState
+from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.gangs import gang_of, members
 
 _ANSWER_S = 5.0
@@ -118,3 +120,33 @@ class GangMembers:
             return {}
         indices = (job.first + position for position in members(job, gang_of(job, task)))
         return {(job_id, index, each.number): each for index in indices if (each := job.running.get(index))}
+
+
+def idle_answers(state: ClusterState, samples: Iterable[TaskSample]) -> Iterator[GangIdle]:
+    """Yields, for each idle gang member among one host's samples, for how long its whole gang has been idle.
+
+    Their agents warn and end the members.
+    """
+    by_gang: dict[tuple[int, int], float | None] = {}
+    for sample in samples:
+        job = state.jobs.get(sample.job)
+        if not sample.idle_s or job is None or not job.request.gang:
+            continue
+        gang = gang_of(job, sample.task)
+        if (job.id, gang) not in by_gang:
+            by_gang[job.id, gang] = _idle_s(state, job, gang)
+        if (idle_s := by_gang[job.id, gang]) is not None:
+            yield GangIdle((sample.job, sample.task, sample.attempt), idle_s)
+
+
+def _idle_s(state: ClusterState, job: Job, gang: int) -> float | None:
+    """Returns for how long all running members of a gang have been idle; None if that is not known for one of them."""
+    samples, times = state.samples.get(job.id, {}), []
+    for position in members(job, gang):
+        attempt, sample = job.running.get(job.first + position), samples.get(job.first + position)
+        if attempt is None:
+            continue
+        if sample is None or sample.attempt != attempt.number or sample.idle_s is None:
+            return None
+        times.append(sample.idle_s)
+    return min(times, default=None)

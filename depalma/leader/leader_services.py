@@ -17,17 +17,16 @@ from depalma.errors import Rejected
 from depalma.event_loop import sleep_aligned
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.checkpoints import note_resumed_versions
-from depalma.leader.code_lag import LaggingHosts
 from depalma.leader.context import LeaderContext
 from depalma.leader.dispatch_loop import DispatchLoop
 from depalma.leader.file_tasks import FileTasks
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.host_reconciler import HostReconciler
-from depalma.leader.idle_jobs import IdleJobs
 from depalma.leader.kept_workers import end_private_workers, unneeded_workers
 from depalma.leader.leases import Leases
 from depalma.leader.retention import JobRetention
 from depalma.leader.reuse.service import ReuseService
+from depalma.leader.stalls import IdleJobs, LaggingHosts
 from depalma.leader.storage_holds import keep_storage_holds
 from depalma.leader.timers import keep_time
 from depalma.leader.webhook_delivery import WebhookDeliveries

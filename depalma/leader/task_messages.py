@@ -17,8 +17,7 @@ from depalma.leader.context import LeaderContext
 from depalma.leader.hidden_gpus import hides_gpus, may_have_gpus, with_gpus_hidden
 from depalma.leader.job_outputs import attempt_outputs_for, has_attempt_outputs, job_outputs_for
 from depalma.leader.kept_workers import note_private_workers
-from depalma.leader.source_results import TABLE_LIMIT_BYTES, with_results, with_table_as_blob
-from depalma.leader.task_blobs import blobs_named
+from depalma.leader.task_inputs import TABLE_LIMIT_BYTES, blobs_named, with_results, with_table_as_blob
 from depalma.model import INLINE_LIMIT_BYTES, AttemptRef, Payload, faults
 from depalma.model.attachments import NOTHING, Attached, Table, attached_to
 from depalma.model.code_tree import CodeEntry

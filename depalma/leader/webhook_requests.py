@@ -13,8 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 import depalma
-from depalma.leader.webhook_text import chat_text
-from depalma.model import EventView
+from depalma.model import EventView, JobSpec
 from depalma.state.jobs import Job
 from depalma.state.outbox import Webhook
 from depalma.state.snapshot.new_cluster import NUMBERS_JUMP
@@ -26,6 +25,10 @@ JITTER = 0.25
 MAX_RETRY_AFTER_S = 3600.0
 
 _json = msgspec.json.Encoder()
+#: A message has at most six values, so it stays below Discord's limit of 2,000 characters.
+_VALUE_CHARACTERS = 250
+#: A backtick would end the code span. Slack reads `<!channel>` and `<URL|label>` even inside of one.
+_HARMLESS = str.maketrans("`<>", "'‹›")
 
 
 class Outcome(NamedTuple):
@@ -50,7 +53,7 @@ def body_of(
     """Returns the JSON of one delivery, the same for each retry as long as the state has its job."""
     spec = job.spec if job is not None else None
     about = None if spec is None else {"name": spec.name, "user": spec.user, "tags": spec.tags}
-    text = chat_text(cluster, event, spec, missing)
+    text = _chat_text(cluster, event, spec, missing)
     return _json.encode(
         {
             "id": number,
@@ -117,3 +120,37 @@ def plain(text: str, limit: int = 200) -> str:
     """Returns text from another machine, shortened and without characters that could disturb a terminal or a log."""
     shown = "".join(character if character.isprintable() else "?" for character in text)
     return shown if len(shown) <= limit else shown[: limit - 1] + "…"
+
+
+def _chat_text(cluster: str, event: EventView, spec: JobSpec | None, missing: int | None) -> str:
+    """Returns an event as a message that Slack, Discord and Mattermost show alike.
+
+    What users have written is in code spans, where it formats nothing and notifies nobody.
+    """
+    words = [_code(cluster), event.kind]
+    if event.task is not None:
+        words.append(f"task {event.job}.{event.task}")
+    elif event.job is not None:
+        words.append(f"job {event.job}")
+    if spec is not None and spec.name:
+        words.append(_code(spec.name))
+    if spec is not None and spec.user:
+        words.append(f"of {_code(spec.user)}")
+    if event.host:
+        words.append(f"on {_code(event.host)}")
+    lines = [" ".join(words)]
+    details = ", ".join(f"{key}: {value}" for key, value in event.detail.items() if value not in (None, ""))
+    if details:
+        lines.append(_code(details))
+    if event.failure is not None:
+        lines.append(f"Cause: {_code(event.failure.cause)}")
+    if missing:
+        lines.append(f"Earlier events that were dropped: {missing}")
+    return "\n".join(lines)
+
+
+def _code(text: str) -> str:
+    """Returns text as a Markdown code span: shortened, on one line, without characters that could end the span."""
+    shown = "".join(character if character.isprintable() else " " for character in text[:_VALUE_CHARACTERS])
+    ellipsis = "…" if len(text) > _VALUE_CHARACTERS else ""
+    return f"`{shown.translate(_HARMLESS) or ' '}{ellipsis}`"

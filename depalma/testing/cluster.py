@@ -31,9 +31,9 @@ from depalma.consensus.errors import (
     TransferFailed,
 )
 from depalma.consensus.messages import Append, decode
+from depalma.consensus.pacing import TICK_S
 from depalma.consensus.settings import Member, ReplicaSettings, StateMachine
 from depalma.consensus.snapshotter import InlineSnapshots
-from depalma.consensus.tick_schedule import TICK_S
 from depalma.testing.clock import ManualClock, SkewedClock, Timeline
 from depalma.testing.disk import SimDisk
 from depalma.testing.network import SimNetwork, Weather

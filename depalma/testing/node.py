@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from depalma.consensus.core import Core
 from depalma.consensus.errors import JournalDamaged, OutcomeUnknown, Removed, SnapshotDamaged
+from depalma.consensus.pacing import SLACK_S
 from depalma.consensus.settings import Callback, StateMachine
-from depalma.consensus.tick_schedule import SLACK_S
 from depalma.testing.clock import SkewedClock
 from depalma.testing.disk import PowerCut, SimDisk
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.consensus.batching import BATCH_BYTES, BATCH_S
-from depalma.consensus.tick_schedule import TICK_S
+from depalma.consensus.pacing import BATCH_BYTES, BATCH_S, TICK_S
 from tests.sim.calm import Cluster, acknowledged, started
 
 

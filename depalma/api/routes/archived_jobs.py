@@ -15,7 +15,7 @@ from depalma.api.problems import Problem
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Handler, Mode, Permission, Route
 from depalma.jobarchive.archive import ArchivePaused, ArchiveStatus
-from depalma.jobarchive.curve_database import Cursor, CurvePage
+from depalma.jobarchive.curves import Cursor, CurvePage
 from depalma.jobarchive.peers import CURVES_PATH, KEEP_PATH, RECORDS_PATH, KeepAnswer, KeepRequest, RecordsRequest
 from depalma.jobarchive.record import Record
 from depalma.model import JobView

@@ -18,8 +18,7 @@ from depalma.blob_files.errors import BadBlob
 from depalma.blob_files.pulling import Holder
 from depalma.blob_files.sending import send_bytes
 from depalma.blobs.freeing import FREEING_PATH, FreeingRequest
-from depalma.blobs.readers import is_restricted
-from depalma.blobs.receipts import RECEIPTS_PATH, ReceiptRequest
+from depalma.blobs.readers import RECEIPTS_PATH, ReceiptRequest, is_restricted
 from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
 from depalma.files.buffers import recycle

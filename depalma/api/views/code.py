@@ -92,7 +92,10 @@ async def _changes(api: Api, name: str, old: CodeEntry | None, new: CodeEntry | 
 
 
 def _archive_changes(name: str, old: Path | None, new: Path | None) -> list[FileChange]:
-    """Returns the first MAX_FILES + 1 files of an entry that differ. Errors: ArchiveError."""
+    """Returns the first MAX_FILES + 1 files of an entry that differ. Errors: ArchiveError.
+
+    It blocks, within bounds of time and memory, so it belongs in a thread.
+    """
     before, after = _digests(old), _digests(new)
     paths = sorted(path for path in before.keys() | after.keys() if before.get(path) != after.get(path))[
         : MAX_FILES + 1

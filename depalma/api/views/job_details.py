@@ -184,7 +184,10 @@ def _withheld_hosts(api: Api, job: Job) -> dict[str, str]:
 
 
 def lifetimes_of(job: Job, settings: Settings, now: float) -> tuple[Lifetime, ...]:
-    """Returns how long a job's stored data, left files and logs are kept; nothing until the job has ended."""
+    """Returns how long a job's stored data, left files and logs are kept; nothing until the job has ended.
+
+    These are the words that `show` and the web UI print.
+    """
     if job.finished_at is None:
         return ()
     in_store = {

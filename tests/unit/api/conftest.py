@@ -34,10 +34,10 @@ from depalma.http_server import HttpServerConnections
 from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import CODE, HOSTS, LEADER, ChangeNotifier, Key
+from depalma.leader.context import CommandRefused
 from depalma.leader.host_capacity import HostCapacity
 from depalma.leader.leases import Leases
 from depalma.leader.rates import Rates
-from depalma.leader.refusals import CommandRefused
 from depalma.model import HostFacts, JobSpec, LoadHistory, Report, protocol
 from depalma.model.lease import lease_times
 from depalma.model.protocol import AskLoadHistory, AskOutput, AskProcesses, Hello, LoadHistoryAnswer, Output, Processes

@@ -6,7 +6,7 @@ from math import inf
 import msgspec
 
 from depalma.agent.blobs.right_of_way import RightOfWay
-from depalma.blobs.backlog import Claims, Turn
+from depalma.blobs.master_copies import Claims, Turn
 from depalma.ctl.commands.doctor_storage import room_findings
 from depalma.model.storage import StorageView
 

@@ -9,7 +9,7 @@ import pytest
 
 from depalma import __version__
 from depalma.api.caller import Caller
-from depalma.blobs import receipts
+from depalma.blobs import readers
 from depalma.blobs.readers import Readers
 from depalma.model import HostFacts, JobSpec, Payload, Report
 from depalma.model.sources import Source, SourceGroup
@@ -67,7 +67,7 @@ async def test_a_new_leader_lets_a_host_read_the_results_that_are_its_arguments(
 async def test_the_latest_receipts_outlive_a_torn_file_which_stays_small(
     master: Keeping, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(receipts, "MOST_RECEIPTS", 3)
+    monkeypatch.setattr(readers, "MOST_RECEIPTS", 3)
     (tmp_path / "receipts").write_bytes(b"\0\xff12")
     digests = [f"{number:064x}" for number in range(20)]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from depalma.leader.code_lag import LaggingHosts
+from depalma.leader.stalls import LaggingHosts
 from depalma.state.hosts import CodeLag, Host
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from depalma.items import pack
-from depalma.leader.idle_jobs import IdleJobs
+from depalma.leader.stalls import IdleJobs
 from depalma.model import JobSpec, Payload
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddTasks, AnyLogCommand, Applied, CancelJobs, SubmitJob

@@ -14,8 +14,7 @@ from depalma.leader.dry_run import trial
 from depalma.model import Dependency, HostFacts, JobSpec, Report
 from depalma.model.jobs import Alternative
 from depalma.model.policy_views import TrialView
-from depalma.scheduler.capacity_timeline import CapacityTimeline, level
-from depalma.scheduler.forecast import start_lines
+from depalma.scheduler.forecast import CapacityTimeline, level, start_lines
 from depalma.state import commands as c
 from depalma.state.commands import HoldJobs
 from depalma.state.machine import ClusterStateMachine, digest_of

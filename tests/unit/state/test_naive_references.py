@@ -11,8 +11,8 @@ import pytest
 from depalma import items
 from depalma.leader.dry_run import first_states
 from depalma.model import FINAL_STATES, Dependency, JobSpec, Payload
-from depalma.scheduler.capacity_timeline import CapacityTimeline, level
 from depalma.scheduler.fair_share import FairShare, PriorityQueue
+from depalma.scheduler.forecast import CapacityTimeline, level
 from depalma.state import commands as c
 from depalma.state import completions, steps
 from depalma.state.completions import Completions

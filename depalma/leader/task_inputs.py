@@ -1,4 +1,4 @@
-"""Collects the results that a task gets as arguments, in the form that `shipping/source_results.py` reads."""
+"""Collects what a task needs beside its message: the results that it gets as arguments, and the blobs to fetch."""
 
 from __future__ import annotations
 
@@ -8,10 +8,12 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from depalma.blobs.service import BlobService
+from depalma.model import JobSpec
 from depalma.model.protocol import Assignment
 from depalma.model.sources import Source
 from depalma.state.cluster_state import ClusterState
 from depalma.state.queue.sources import outcome_of
+from depalma.state.snapshot.new_cluster import blobs_of_spec
 from depalma.state.steps import Steps, batches
 
 #: A larger table of results goes as a blob, since it has to fit into one message to a worker.
@@ -20,7 +22,10 @@ _PROTOCOL = 5
 
 
 def with_results(state: ClusterState, assignment: Assignment, sources: Iterable[Source]) -> Steps[Assignment | None]:
-    """Returns the assignment with the results of its sources; None if one is not there, as it is computed again."""
+    """Returns the assignment with the results of its sources; None if one is not there, as it is computed again.
+
+    They have the form that `shipping/source_results.py` reads.
+    """
     table: dict[int, bytes | str] = {}
     for batch in batches(sources):
         for source in batch:
@@ -42,3 +47,15 @@ async def with_table_as_blob(assignment: Assignment, host: str, blobs: BlobServi
     digest = await blobs.put_bytes(assignment.source_results)
     await blobs.readers.note_made_for(host, digest)
     return replace(assignment, attached=(*assignment.attached, digest), source_results=pickle.dumps(digest, _PROTOCOL))
+
+
+def blobs_named(specs: Iterable[JobSpec], tasks: Iterable[Assignment]) -> set[str]:
+    """Returns the digests of all blobs that these job specs and assignments refer to."""
+    found: set[str] = set()
+    for spec in specs:
+        found.update(blobs_of_spec(spec))
+    for task in tasks:
+        if task.attached or task.user_code or task.argument_blob or task.checkpoint:
+            found.update(task.attached, task.user_code, (task.argument_blob, task.checkpoint))
+    found.discard("")
+    return found
