@@ -84,7 +84,7 @@ class Lab:
         """Runs the jobs of a day, and what is due in it."""
         from depalma.leader.retention import JobRetention
         from depalma.state.commands import SubmitJob
-        from depalma.state.commands.origin import Origin
+        from depalma.state.commands.base import Origin
 
         master, first = self.master, self.master.state.next_job
         await self._change_code(number)

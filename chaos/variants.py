@@ -16,7 +16,7 @@ from depalma.leader.leases import Leases
 from depalma.master import Master
 from depalma.model import HostFacts
 from depalma.state.commands import AnyLogCommand, Applied, CommitCheckpoint, LogCommandRejected
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.handlers import checkpoints
 from depalma.state.machine import ClusterStateMachine, Outcome
 from depalma.state.steps import Steps

@@ -29,7 +29,7 @@ from depalma.security.tokens import proof, token_hash
 from depalma.security.trust import MastersOnly
 
 if TYPE_CHECKING:
-    from depalma.state.revocations import Revocations
+    from depalma.state.host_trust import Revocations
 
 _PREFIX = "depalma-join-1."
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")

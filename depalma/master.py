@@ -78,7 +78,7 @@ from depalma.state.commands import (
     encode,
 )
 from depalma.state.commands import LogCommandRejected as RefusedCommand
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.completions import SharedOutcome
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine

@@ -28,7 +28,7 @@ from depalma.leader.change_notifier import ANY, LEADER, Key, state_at_rest
 from depalma.leader.known_masters import known_masters, urls
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddCode, AddSchedule, AnyLogCommand, Applied, ForgetJobs, RemoveSchedule
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.steps import listed
 from depalma.upgrades.previous_client import is_previous_client
 from depalma.upgrades.stored_names import as_stored

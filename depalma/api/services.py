@@ -21,7 +21,7 @@ from depalma.scheduler.candidates import HostOffer
 from depalma.security.trust import Trust
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AnyLogCommand, Applied
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from depalma.state.cluster_state import ClusterState
 from depalma.state.handlers.readers import drop_reader
-from depalma.state.revocations import Revocations
+from depalma.state.host_trust import Revocations
 from depalma.state.users import User, Users
 
 

@@ -12,7 +12,7 @@ from depalma.leader.context import LeaderContext
 from depalma.model.storage_holds import OVER_QUOTA, PARENTS_WAIT, RESULTS_WAIT, StorageHold
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import SetStorageHolds
-from depalma.state.queries.storage_waits import awaiting_room_by_user
+from depalma.state.queries.waits import awaiting_room_by_user
 
 log = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from depalma.model import JobSpec
 from depalma.state.commands import AddSchedule, AddTasks, AnyLogCommand, ChangeMasters, ExecTask, SubmitGraph, SubmitJob
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.event_secrets import program_of
 
 KEEP_ENTRIES = 10_000

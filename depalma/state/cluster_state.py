@@ -13,12 +13,12 @@ from depalma.model.progress import TaskSample
 from depalma.model.restores import Restore
 from depalma.model.storage_holds import StorageHold
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.event_log import Detail, EventLog
 from depalma.state.handlers.timers import Timers
+from depalma.state.host_trust import Invitation, Revocations
 from depalma.state.hosts import Host
 from depalma.state.invariants import check
-from depalma.state.invitations import Invitation
 from depalma.state.jobs import Job
 from depalma.state.outbox import Webhooks
 from depalma.state.queue.concurrency_limits import ConcurrencyLimits
@@ -32,7 +32,6 @@ from depalma.state.queue.resource_requests import ResourceRequest
 from depalma.state.queue.storage_holds import follow_holds
 from depalma.state.queue.user_shares import FairShares, UserUsage
 from depalma.state.request_dedup import RequestDedup
-from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
 from depalma.state.steps import Steps, at_once
 from depalma.state.unmet_needs import UnmetNeed

@@ -25,7 +25,7 @@ from depalma.state.commands import (
     LogEntry,
     RetryJobs,
 )
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.upgrades.host_sentences import problem_in
 from depalma.upgrades.mail_sentences import says_dropped
 from depalma.upgrades.values import upgraded

@@ -22,7 +22,7 @@ from depalma.api.problems import STATUS as STATUS_OF_ERROR_CODES
 from depalma.errors import ConfigError
 from depalma.model import ERROR_CODES as ERROR_CODES_OF_TASKS
 from depalma.remote import EXIT_IN_USE, EXIT_USAGE
-from depalma.state.queries.event_kinds import KINDS as EVENT_KINDS
+from depalma.state.queries.events import KINDS as EVENT_KINDS
 from tests.compat.command_surface import command_surface, script_surface
 from tests.compat.comparison import Facts, Owners, Surface
 from tests.compat.live_surface import live_surface

@@ -15,7 +15,7 @@ from msgspec import msgpack
 
 from depalma.model.characters import is_printable
 from depalma.state import commands as c
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from tests.determinism.other_python import unicode_tables
 from tests.determinism.planted_commands import new_stage, planted_examples, planted_history
 from tests.support.seeds import SEED

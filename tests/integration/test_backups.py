@@ -39,7 +39,7 @@ from depalma.files.chunking import manifest_of
 from depalma.master import Master
 from depalma.model import Payload
 from depalma.state.commands import AddUser, CancelJobs, ForgetJobs, RevokeHost, RevokeTokens
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from tests.support.one_master import COMMAND, eventually, running_master, submit
 
 DAY_S = 86_400

@@ -32,7 +32,7 @@ from depalma.state.commands import (
     SetJobs,
     SuspendJobs,
 )
-from depalma.state.commands.outcomes import no_such_job
+from depalma.state.commands.base import no_such_job
 from depalma.state.handlers.job_changes import was_cancelled
 from depalma.state.handlers.job_control import lives, retry_problem
 from depalma.state.queries.never_starts import never_warnings

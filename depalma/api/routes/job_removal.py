@@ -18,7 +18,7 @@ from depalma.model.amounts import size_text
 from depalma.model.previews import Preview
 from depalma.model.storage import JobsRemoved
 from depalma.state.commands import RemoveJobs
-from depalma.state.handlers.job_removal import removal_problem
+from depalma.state.handlers.submissions import removal_problem
 from depalma.state.queries.lasting_jobs import kept_with_sources
 from depalma.state.snapshot.new_cluster import was_submitted
 from depalma.state.steps import listed

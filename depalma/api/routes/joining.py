@@ -33,7 +33,7 @@ from depalma.security.certificates import CA_FILE, HOSTS_FILE, HOSTS_KEY_FILE, C
 from depalma.security.pem_files import read_pem
 from depalma.security.tls_tunnel import MESSAGE_BYTES, TlsTunnel, TunnelFailed
 from depalma.state.commands import InviteHost, JoinHost
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 
 log = logging.getLogger(__name__)
 

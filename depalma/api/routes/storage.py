@@ -22,7 +22,7 @@ from depalma.model.restores import HeldData
 from depalma.model.storage import HostedBlob, HostStorage, OldJob, StorageView, UserStorage
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import with_sources
-from depalma.state.queries.storage_waits import awaiting_room_by_user
+from depalma.state.queries.waits import awaiting_room_by_user
 from depalma.state.steps import Steps
 
 _MOST_LISTED = 100

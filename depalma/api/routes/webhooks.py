@@ -25,7 +25,7 @@ from depalma.model.amounts import counted
 from depalma.model.views import WebhookSaved
 from depalma.state.commands import AddWebhook, RemoveWebhook, ReplayWebhook, SetWebhook, TryWebhook
 from depalma.state.outbox import OWN_KINDS, Webhook, matches
-from depalma.state.queries.event_kinds import KINDS
+from depalma.state.queries.events import KINDS
 from depalma.state.snapshot.new_cluster import NUMBERS_JUMP
 
 _ADD = BodyDecoder(WebhookToAdd)

@@ -14,7 +14,7 @@ from depalma.api.routes.cluster import master_views
 from depalma.model import MasterView
 from depalma.model.amounts import counted
 from depalma.state.hosts import Host
-from depalma.state.queries.storage_waits import awaiting_room_by_user
+from depalma.state.queries.waits import awaiting_room_by_user
 
 #: The states of hosts that raise an alert. `down` and `drained` do not, because they are intended.
 _TROUBLED = frozenset({"suspect", "lost", "lagging", "kicked"})

@@ -19,9 +19,8 @@ from depalma.model import Dependency, JobSpec
 from depalma.model.sources import source_jobs
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
-from depalma.state.queries.failure_groups import FailureGroups
 from depalma.state.queries.job_matches import JobMatches, JobSearch
-from depalma.state.queries.job_statistics import JobFigures
+from depalma.state.queries.job_statistics import FailureGroups, JobFigures
 from depalma.state.steps import Steps, batches
 
 KEEP_S = 30.0

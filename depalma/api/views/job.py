@@ -19,7 +19,7 @@ from depalma.model.call_text import call_text, shortened
 from depalma.model.job_views import FailedTask, FailureGroup, Failures, JobUsage, TaskArgument, TaskMap, Timeline
 from depalma.model.task_parameters import named_argument
 from depalma.state.jobs import Job
-from depalma.state.queries.task_map import task_map
+from depalma.state.queries.job_statistics import task_map
 from depalma.upgrades.commands import with_columns_in
 
 #: Failures that one request puts into groups: a tenth of a second for calls, more for commands.

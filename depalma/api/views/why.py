@@ -30,13 +30,13 @@ from depalma.state.handlers.job_changes import change_problem
 from depalma.state.handlers.validation import spec_problem
 from depalma.state.jobs import Job
 from depalma.state.queries.explanation import needs_text
-from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.obstacles import obstacles
 from depalma.state.queries.placement_reasons import waiting_reason
 from depalma.state.queries.progress import job_warnings
 from depalma.state.queries.queue_position import jobs_ahead, position_lines, queues_in_turn
 from depalma.state.queries.verdict import repeated_returns
+from depalma.state.queries.waits import installing_text
 from depalma.state.queue.eligibility import room_of_gang
 from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.ready_jobs import UserQueues

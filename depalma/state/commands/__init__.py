@@ -11,10 +11,9 @@ import msgspec
 
 from depalma import errors
 from depalma.model.releases import RELEASE, release_name
-from depalma.state.commands.base import LogCommand
-from depalma.state.commands.code import AckCode, AddCode, FailCode, LagCode
+from depalma.state.commands.base import Applied, AssignOutcome, FinishOutcome, LogCommand, LogCommandRejected, Origin
+from depalma.state.commands.code import AckCode, AddCode, FailCode, FailQueuedTasks, LagCode, NoteEnvironments
 from depalma.state.commands.data_sets import AddDataSet, RemoveDataSet, SetDataSet
-from depalma.state.commands.environments import FailQueuedTasks, NoteEnvironments
 from depalma.state.commands.hosts import (
     AddHost,
     AddToGroup,
@@ -57,16 +56,13 @@ from depalma.state.commands.jobs import (
     SuspendJobs,
 )
 from depalma.state.commands.masters import ChangeMasters, NoteFailedBackup
-from depalma.state.commands.origin import Origin
-from depalma.state.commands.outcomes import Applied, AssignOutcome, FinishOutcome, LogCommandRejected
-from depalma.state.commands.reuse import ReuseTasks
 from depalma.state.commands.schedules import AddSchedule, RemoveSchedule, TickSchedule
 from depalma.state.commands.scheduling_policy import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
-from depalma.state.commands.storage import AwaitRoom, SetStorageHolds
 from depalma.state.commands.tasks import (
     AdoptCheckpoints,
     AssignGang,
     AssignTasks,
+    AwaitRoom,
     CommitCheckpoint,
     ExecTask,
     FinishTasks,
@@ -76,6 +72,8 @@ from depalma.state.commands.tasks import (
     ReleaseWorkers,
     RequeueTasks,
     RetireWorkers,
+    ReuseTasks,
+    SetStorageHolds,
     StartTasks,
 )
 from depalma.state.commands.users import (

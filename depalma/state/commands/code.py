@@ -1,4 +1,4 @@
-"""The code log: entries, and how far each host is. [pure]"""
+"""The software on hosts: the code log and how far each host is, and the environments of projects. [pure]"""
 
 from __future__ import annotations
 
@@ -56,4 +56,22 @@ class LagCode(LogCommand, frozen=True, tag="code.lag"):
     index: int
     reason: str
     kicked: bool
+    at: float
+
+
+class NoteEnvironments(LogCommand, frozen=True, tag="host.note_environments"):
+    """All environments that a host has, and that it is installing, by their keys (model/environments.py)."""
+
+    host: str
+    incarnation: str
+    ready: tuple[str, ...]
+    installing: tuple[str, ...]
+    at: float
+
+
+class FailQueuedTasks(LogCommand, frozen=True, tag="task.fail_queued"):
+    """Fails the tasks that these jobs have in the queue, without an attempt or a retry: no host can run them."""
+
+    jobs: tuple[int, ...]
+    error: str
     at: float

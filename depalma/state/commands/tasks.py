@@ -1,4 +1,4 @@
-"""What becomes of tasks: given to hosts, started, ended, entered. [pure]"""
+"""What becomes of tasks: given to hosts, started, reused, held for storage, ended, entered. [pure]"""
 
 from __future__ import annotations
 
@@ -146,4 +146,34 @@ class ReleaseWorkers(LogCommand, frozen=True, tag="worker.release"):
 
     host: str
     workers: tuple[AttemptRef, ...]
+    at: float
+
+
+class ReuseTasks(LogCommand, frozen=True, tag="task.reuse"):
+    """Gives queued tasks of a job their keys, and ends those that equal an earlier task with its result.
+
+    It is refused as a whole if anything has changed, and the leader then compares again.
+    """
+
+    job: int
+    indices: tuple[int, ...]  #: of its tasks, ascending
+    keys: bytes  #: of these tasks, one after the other
+    equal: tuple[tuple[int, int, int], ...]  #: a task, and the job and the index of the earlier one
+    at: float
+
+
+class AwaitRoom(LogCommand, frozen=True, tag="task.await_room"):
+    """These attempts have ended, and wait on their host for room in the store. They take nothing else any more."""
+
+    host: str
+    incarnation: str
+    tasks: tuple[AttemptRef, ...]
+    at: float
+    outcomes: tuple[str, ...] = ()  #: how each of the `tasks` has ended
+
+
+class SetStorageHolds(LogCommand, frozen=True, tag="order.hold_for_storage"):
+    """Replaces all holds. Each has the fields of a `StorageHold`."""
+
+    holds: tuple[tuple[str, str, str], ...]
     at: float

@@ -1,4 +1,4 @@
-"""Commands about the code log: add an entry, acknowledge it, fall behind. [pure]
+"""Commands about the software on hosts: the code log, and the environments of projects. [pure]
 
 A host's code index rises with its acknowledgements, one an entry. A host that fails at an entry, or does not come on,
 is marked as lagging (`Host.lag`); one that lags for too long is kicked out: it gets no work at all. Both end by
@@ -10,9 +10,14 @@ from __future__ import annotations
 from depalma.model.code_tree import ARCHIVE_KINDS, COMMAND, CodeEntry, command_digest
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AckCode, AddCode, Applied, FailCode, LagCode, LogCommandRejected
+from depalma.state.commands.code import FailQueuedTasks, NoteEnvironments
 from depalma.state.event_log import Detail
+from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
 from depalma.state.handlers.validation import bad_digest, bad_field, code_name_problem, range_problem
 from depalma.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag, CodeRun, Host
+from depalma.state.jobs import MAX_ERROR
+from depalma.state.steps import Steps, batches
+from depalma.state.task_states import FAILED, QUEUED
 
 _MAX_WORDS_BYTES = 65_536
 _MAX_TIMEOUT_S = 7 * 86_400.0
@@ -222,3 +227,34 @@ def _host(state: ClusterState, name: str, incarnation: str) -> Host | LogCommand
 
 def _unknown_index(state: ClusterState, index: int) -> LogCommandRejected:
     return LogCommandRejected("unknown_index", f"there is no code index {index}; the newest is {state.code_index}")
+
+
+def note_environments(state: ClusterState, command: NoteEnvironments) -> Applied | LogCommandRejected:
+    """Records which project environments a host has installed and is installing, as its agent has reported."""
+    host = state.hosts.get(command.host)
+    refusal = refusal_for(host, command.host, command.incarnation, ("up", "suspect"))
+    if host is None or refusal:
+        return refusal or unknown_host(command.host)
+    host.environments = frozenset(command.ready)
+    host.installing = frozenset(command.installing)
+    state.changes.hosts.add(host.name)
+    return Applied(None, state.version)
+
+
+def fail_queued_tasks(state: ClusterState, command: FailQueuedTasks) -> Steps[Applied | LogCommandRejected]:
+    """Fails all queued tasks of the named jobs without an attempt, because no host can install their environment.
+
+    Jobs that are not ready any more are skipped.
+    """
+    if not 0 < len(command.error) <= MAX_ERROR:
+        return bad_field("error", len(command.error), f"1 to {MAX_ERROR} characters")
+    # They are chosen before any fails, since that may release others.
+    jobs = [state.jobs[job] for job in dict.fromkeys(command.jobs) if job in state.jobs and state.jobs[job].ready]
+    for job in jobs:
+        for positions in batches(job.positions_of(QUEUED)):
+            job.fail_queued(positions, command.at, command.error)
+            refs = tuple((job.id, job.first + position, 0) for position in positions)
+            state.events.add("task.finished", command.at, refs=refs, words=bytes([FAILED]) * len(refs))
+            yield
+        yield from state.settle_in_steps(job, command.at)
+    return Applied(None, state.version)

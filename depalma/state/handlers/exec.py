@@ -6,7 +6,7 @@ from depalma.model import AttemptRef
 from depalma.model.exec_protocol import MAX_COMMAND_BYTES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, ExecTask, LogCommandRejected
-from depalma.state.commands.outcomes import no_such_job
+from depalma.state.commands.base import no_such_job
 from depalma.state.event_log import Detail
 from depalma.state.event_secrets import SHELL, program_of
 from depalma.state.handlers.validation import bad_field

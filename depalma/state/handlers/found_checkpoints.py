@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from depalma.model.restores import CommitNote
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AdoptCheckpoints, Applied, LogCommandRejected
-from depalma.state.commands.outcomes import no_such_job
+from depalma.state.commands.base import no_such_job
 from depalma.state.handlers.validation import bad_digest, range_problem
 from depalma.state.jobs import Job
 from depalma.state.queue.awaited_ends import end_of

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from graphlib import CycleError, TopologicalSorter
 
 import msgspec
 
@@ -14,11 +15,12 @@ from depalma.state.handlers.readers import readers_problem
 from depalma.state.handlers.submissions import create
 from depalma.state.handlers.validation import bad_field, spec_problem
 from depalma.state.queue.dependencies import begin, each_problem
-from depalma.state.queue.job_graph import find_cycle, predecessors_of
 from depalma.state.queue.sources import in_graph, sources_problem
 from depalma.state.steps import Steps
 
 _NAMED_OF_CYCLE = 20
+#: For each job that waits for others of its graph, the positions of these.
+_Predecessors = Mapping[int, Sequence[int]]
 
 
 def submit_graph(state: ClusterState, command: SubmitGraph) -> Steps[Applied | LogCommandRejected]:
@@ -66,7 +68,7 @@ def check_acyclic(specs: Sequence[JobSpec]) -> LogCommandRejected | None:
     The leader calls this before it proposes a graph; `submit_graph` must not. Releases before 0.4 missed some cycles,
     and their logs have to replay to the state that they gave.
     """
-    cycle = find_cycle(predecessors_of(specs))
+    cycle = find_cycle(_predecessors_of(specs))
     if not cycle:
         return None
     labels = [job_label(specs, place) for place in cycle]
@@ -119,3 +121,39 @@ def job_label(specs: Sequence[JobSpec], place: int) -> str:
 def _within(specs: Sequence[JobSpec], place: int, wrong: LogCommandRejected) -> LogCommandRejected:
     """Returns the refusal with the graph's job at `place` named in front of its message."""
     return LogCommandRejected(wrong.code, f"{job_label(specs, place)}: {wrong.message}")
+
+
+def _predecessors_of(specs: Sequence[JobSpec]) -> _Predecessors:
+    """Returns who waits for whom. Dependencies on jobs outside the graph are left out.
+
+    Jobs are named by their position in the graph. This, and each search through the result, takes time in proportion
+    to the jobs and dependencies.
+    """
+    return {
+        position: [-1 - job for job in _awaited(spec) if job < 0]
+        for position, spec in enumerate(specs)
+        if spec.after or spec.sources
+    }
+
+
+def _awaited(spec: JobSpec) -> list[int]:
+    """Returns the jobs that a spec waits for or takes results from. A negative number names a job of the same graph."""
+    return [one.job for one in spec.after] + [source.job for group in spec.sources for source in group.sources]
+
+
+def find_cycle(predecessors: _Predecessors) -> list[int]:
+    """Returns jobs of which each waits for the next, with the first again at the end; nothing if there is no cycle."""
+    try:
+        TopologicalSorter(predecessors).prepare()
+    except CycleError as error:
+        cycle: list[int] = error.args[1]
+        return cycle[::-1]  # graphlib lists each job before the one that waits for it
+    return []
+
+
+def total_depth(predecessors: _Predecessors) -> int:
+    """Returns the sum, over all jobs, of the longest chain of jobs that each waits for. Errors: CycleError."""
+    depths: dict[int, int] = {}
+    for job in TopologicalSorter(predecessors).static_order():
+        depths[job] = max((depths[earlier] + 1 for earlier in predecessors.get(job, ())), default=0)
+    return sum(depths.values())

@@ -17,7 +17,7 @@ from depalma.state.commands import (
     SetJobs,
     SuspendJobs,
 )
-from depalma.state.commands.outcomes import no_such_job
+from depalma.state.commands.base import no_such_job
 from depalma.state.event_log import Detail
 from depalma.state.handlers.job_changes import (
     change_job,

@@ -10,7 +10,7 @@ from depalma.model import Report, faults
 from depalma.model.sources import Source, SourceGroup
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, RecomputeResult
-from depalma.state.commands.outcomes import no_such_job
+from depalma.state.commands.base import no_such_job
 from depalma.state.completions import FinishedTask
 from depalma.state.jobs import Job
 from depalma.state.queue import sources

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from depalma.model.reuse import KEY_BYTES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, ReuseTasks
-from depalma.state.commands.outcomes import no_such_job
+from depalma.state.commands.base import no_such_job
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import positions_with
 from depalma.state.resumption import TaskCheckpoints

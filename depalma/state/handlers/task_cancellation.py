@@ -1,4 +1,4 @@
-"""The command that cancels single tasks, while the rest of their jobs goes on. [pure]"""
+"""Commands that stop single tasks while the rest of their jobs goes on: cancel, requeue. [pure]"""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from depalma.state.cancelled_tasks import CancelledTasks
 from depalma.state.cluster_state import ClusterState
-from depalma.state.commands import Applied, CancelTasks, LogCommandRejected, PruneTasks
-from depalma.state.commands.outcomes import no_such_job
-from depalma.state.handlers.validation import bad_field
+from depalma.state.commands import Applied, CancelTasks, LogCommandRejected, PruneTasks, RequeueTasks
+from depalma.state.commands.base import no_such_job
+from depalma.state.handlers.validation import bad_field, text_problem
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import gang_of, members
 from depalma.state.steps import Steps
@@ -74,3 +74,25 @@ def tasks_problem(state: ClusterState, command: CancelTasks | PruneTasks) -> Log
         if not job.has(index):
             return LogCommandRejected("unknown_task", job.no_such_task(index))
     return None if len(command.by) <= 200 else bad_field("by", command.by, "at most 200 characters")
+
+
+def requeue_tasks(state: ClusterState, command: RequeueTasks) -> Applied | LogCommandRejected:
+    """Marks running tasks for requeuing. The leader ends their attempts, and `finishing.py` queues them again."""
+    if known := state.dedup.find("requeue_tasks", command.request):
+        return Applied(known.value, state.version)
+    if wrong := text_problem("by", command.by):
+        return wrong
+    job = state.jobs.get(command.job)
+    if job is None:
+        return no_such_job(command.job)
+    if not job.spec.restartable:
+        return LogCommandRejected("not_restartable", f"job {job.id} is not restartable, so its tasks cannot run again")
+    indices = job.running if command.indices is None else command.indices
+    reason = f"queued again by {command.by}" if command.by else "queued again on request"
+    marked = {index: reason for index in indices if index in job.running and not job.is_cancelled(index)}
+    if marked:
+        resumption = job.ensure_resumption()
+        resumption.requeuing = resumption.requeuing | marked
+        state.changes.jobs.add(job.id)
+    state.dedup.keep("requeue_tasks", command.request, len(marked), command.at)
+    return Applied(len(marked), state.version)

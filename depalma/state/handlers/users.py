@@ -1,4 +1,4 @@
-"""Commands about users: who they are, their tokens, and their workstations. [pure]"""
+"""Commands about users: who they are, their tokens, the sign-ins of their browsers, and their workstations. [pure]"""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from depalma.model.owner_policy import HostPause
 from depalma.model.users import ROLES
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
+    AddSignIn,
     AddToken,
     AddUser,
     Applied,
+    EndSignIn,
     LogCommandRejected,
     NoteTokenUses,
     PauseHost,
@@ -28,7 +30,7 @@ from depalma.state.handlers.readers import drop_reader
 from depalma.state.handlers.schedules import drop_schedule
 from depalma.state.handlers.validation import bad_digest, bad_field, range_problem
 from depalma.state.hosts import Host
-from depalma.state.users import Token, User
+from depalma.state.users import SignIn, Token, User
 
 MAX_USERS = 10_000
 MAX_TOKENS = 100  #: of one user
@@ -36,6 +38,9 @@ _MAX_BY = 200
 #: As for accounts of the operating system. No capitals and no other alphabets: `Ann` would pass for `ann`.
 _NAME = re.compile(r"[a-z_][a-z0-9._-]{0,31}")
 TOKEN_ID = re.compile(r"[0-9a-f]{12}")
+#: Of one token; a further sign-in ends the oldest.
+MAX_SIGN_INS = 1_000
+_MAX_LOGIN = 200
 
 
 def user_name_problem(field: str, name: str) -> LogCommandRejected | None:
@@ -230,3 +235,31 @@ def _change_host(state: ClusterState, host: Host, field: str, value: object, at:
         setattr(host, field, value)
         state.events.add("host.changed", at, host=host.name, detail={"fields": field})
         state.changes.hosts.add(host.name)
+
+
+def add_sign_in(state: ClusterState, command: AddSignIn) -> Applied | LogCommandRejected:
+    """Adds a sign-in, and forgets those that have expired.
+
+    The state lists the sign-ins that hold, not those that have ended. So signing out only ever frees memory, and a
+    sign-in that is dropped for any reason is refused.
+    """
+    if len(command.login) > _MAX_LOGIN:
+        return bad_field("login", command.login, f"at most {_MAX_LOGIN} characters")
+    if wrong := range_problem("expires_at", command.expires_at, 0.0, LATEST_AT):
+        return wrong
+    state.sign_ins = {key: one for key, one in state.sign_ins.items() if one.expires_at > command.at}
+    siblings = [one for one in state.sign_ins.values() if one.parent == command.parent]
+    if len(siblings) >= MAX_SIGN_INS:
+        del state.sign_ins[siblings[0].id]
+    state.sign_ins[command.id] = SignIn(command.id, command.parent, command.login, command.expires_at)
+    return Applied(None, state.version)
+
+
+def end_sign_in(state: ClusterState, command: EndSignIn) -> Applied | LogCommandRejected:
+    """Forgets a sign-in."""
+    if known := state.dedup.find("user.sign_out", command.request):
+        return Applied(known.value, state.version)
+    if state.sign_ins.pop(command.id, None) is None:
+        return LogCommandRejected("unknown_token", "there is no sign-in with this id; it may have ended already")
+    state.dedup.keep("user.sign_out", command.request, None, command.at)
+    return Applied(None, state.version)

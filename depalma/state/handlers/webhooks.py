@@ -1,4 +1,4 @@
-"""Commands about webhooks: make, change, remove, replay, and how far deliveries are. [pure]"""
+"""Commands about webhooks and mail: make, change, remove, replay, and how far deliveries are. [pure]"""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ import msgspec
 
 from depalma.model.characters import ascii_int
 from depalma.model.mail import MAIL_WEBHOOK
+from depalma.state import mail
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import (
     AddWebhook,
     Applied,
     DeliverWebhooks,
     LogCommandRejected,
+    QueueMail,
     RemoveWebhook,
     ReplayWebhook,
     SetWebhook,
@@ -38,6 +40,7 @@ _URL = re.compile(r"https?://(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(?::(?P<port>
 _MAYBE_KEY = re.compile(r"(?<=//).{4,}(?=@)|(?<=[^:/][/?#]).{4,}", re.DOTALL)
 _SECRET = re.compile(r"[!-~]{16,200}")
 _KIND = re.compile(r"\*|[a-z_]+\.(?:\*|[a-z_]+)")
+_KEEP = 10_000
 
 
 def add_webhook(state: ClusterState, command: AddWebhook) -> Applied | LogCommandRejected:
@@ -244,3 +247,18 @@ def _shown_url(state: ClusterState, url: str) -> str:
 
 def _unknown(name: str) -> LogCommandRejected:
     return LogCommandRejected("unknown_webhook", f"there is no webhook {name}")
+
+
+def queue_mail(state: ClusterState, command: QueueMail) -> Applied | LogCommandRejected:
+    """Turns mail on, and queues the warnings about time limits that are due.
+
+    Mail waits in the outbox of a webhook of its own, which the first call creates.
+    """
+    if MAIL_WEBHOOK not in state.webhooks.by_name:
+        state.webhooks.add(Webhook(MAIL_WEBHOOK, "smtp:", (), (), (), (), "", _KEEP, command.at, "", state.version))
+        if state.events.fresh is None:
+            state.events.fresh = []
+    for job, index, percent in list(mail.due_warnings(state, command.at)):
+        state.webhooks.by_name[MAIL_WEBHOOK].begun[job.id][index] = percent
+        mail.queue(state, job, index, f"has reached {percent}% of its time limit", command.at)
+    return Applied(None, state.version)

@@ -6,19 +6,22 @@ and the job may change meanwhile.
 
 from __future__ import annotations
 
+import re
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from itertools import accumulate, pairwise
 from math import ceil, floor, fsum, inf, isfinite, log2
 from operator import sub
 
 from depalma.model.cluster_views import PastTask
-from depalma.model.job_views import JobUsage, Measured, Timeline
-from depalma.state.completions import Columns
+from depalma.model.job_views import JobUsage, Measured, TaskMap, Timeline
+from depalma.state.completions import Columns, FinishedTask
 from depalma.state.jobs import Job
-from depalma.state.task_states import CANCELLED, FAILURES, PRUNED, SUCCEEDED
+from depalma.state.task_states import CANCELLED, FAILURES, PRUNED, SUCCEEDED, WORDS
 
 #: Rows of one slice: less than a millisecond.
 ROWS = 1_000
@@ -28,6 +31,14 @@ _NOT_MEASURED = array("f", [-1.0]).tobytes()
 _LEAST_STEP_S = 2.0**-10
 #: Reads a run's timestamps again from the job's columns, so that the run need not keep a copy.
 _Source = Callable[[], Iterable[float]]
+#: The state, exit code, signal and message of a task.
+_Key = tuple[str, int | None, int | None, str]
+_MAX_GROUPS = 1_000
+EXAMPLES = 5
+_MESSAGE_CHARACTERS = 300
+_ERROR_CHARACTERS = 4_000
+#: What differs between tasks that fail for one reason: quoted text, file names, and words with a digit.
+_VARYING = re.compile(r"""(?<!\w)'[^']*'|"[^"]*"|(?<![\w./-])[\w.-]*(?:[\d/]|\.[a-z]{1,4}\b(?!\.))[\w./-]*""")
 
 
 class _Run:
@@ -302,3 +313,92 @@ def _still_running(job: Job, at: float) -> Iterator[PastTask]:
     for index, attempt in job.running.items():
         if attempt.started_at is not None and attempt.started_at <= at:
             yield PastTask(f"{job.id}.{index}", attempt.host, attempt.number, attempt.started_at, None, "running")
+
+
+def task_map(job: Job, first: int, count: int, cells: int) -> Generator[None, None, TaskMap]:
+    """Counts the states of up to `count` tasks from index `first` on, in at most `cells` cells. Yields
+    between slices."""
+    start = min(max(0, first - job.first), job.total)
+    states = job.states[start : start + count]
+    per_cell = max(1, -(-len(states) // cells))
+    cells = -(-len(states) // per_cell)
+    places = {code: place for code in range(len(WORDS)) if (place := states.find(code)) >= 0}
+    words = {code: job.state_of(job.first + start + place) for code, place in places.items()}
+    columns: dict[str, list[int]] = {word: [0] * cells for word in words.values()}
+    # Tasks run in about the order of their index, so most of a job is a few stretches of one state each.
+    stretches = [(0, cells, list(words))] if cells else []
+    while stretches:
+        low, high, codes = stretches.pop()
+        begin, end = low * per_cell, min(high * per_cell, len(states))
+        codes = [code for code in codes if states.find(code, begin, end) >= 0]
+        if len(codes) == 1:
+            columns[words[codes[0]]][low:high] = [per_cell] * (high - low - 1) + [end - (high - 1) * per_cell]
+        elif high - low > 16:
+            stretches += [(low, (low + high) // 2, codes), ((low + high) // 2, high, codes)]
+        else:
+            for code in codes:
+                for cell in range(low, high):
+                    columns[words[code]][cell] += states.count(code, cell * per_cell, (cell + 1) * per_cell)
+        yield
+    return TaskMap(job.first + start, len(states), per_cell, columns)
+
+
+@dataclass(slots=True)
+class Group:
+    """Tasks that failed alike; message and error are those of the first."""
+
+    number: int
+    message: str
+    state: str
+    error: str
+    count: int = 0
+    hosts: Counter[str] = field(default_factory=Counter)
+    examples: list[tuple[int, str]] = field(default_factory=list)  #: task and host
+
+
+class FailureGroups:
+    """Failed tasks by their message, so far. Tasks that would begin more than MAX_GROUPS are only counted."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._groups: dict[_Key, Group] = {}
+        self._by_message: dict[_Key, Group] = {}
+
+    def add(self, index: int, record: FinishedTask | None, stderr: str = "", argument: str = "") -> None:
+        """Adds a failed task to the group with the same ending and a similar message. Without a `record`, the task was
+        retried meanwhile, and is only counted.
+        """
+        self.count += 1
+        if record is None:
+            return
+        error = stderr.strip() or record.error.strip()
+        message = ": ".join(filter(None, (_last_line(record.error), "" if record.exception else _last_line(stderr))))
+        ending = record.state, record.exit_code, record.signal
+        key = *ending, _general(message, argument)
+        # A word of a message may equal the argument by chance, so identical messages count first.
+        group = self._by_message.get((*ending, message)) or self._groups.get(key)
+        if group is None:
+            if len(self._groups) >= _MAX_GROUPS:
+                return
+            message = message or record.state
+            group = self._groups[key] = Group(len(self._groups), message, record.state, error[-_ERROR_CHARACTERS:])
+            self._by_message[(*ending, message)] = group
+        group.count += 1
+        group.hosts[record.host] += 1
+        if len(group.examples) < EXAMPLES:
+            group.examples.append((index, record.host))
+
+    def largest(self, most: int) -> list[Group]:
+        """Returns the groups with the most tasks."""
+        return sorted(self._groups.values(), key=lambda group: -group.count)[:most]
+
+
+def _general(message: str, argument: str) -> str:
+    """Returns a message without the words that differ between tasks, and without the punctuation around words."""
+    own = set(re.split(r"[\s=']+", argument))
+    general = " ".join(word for word in message.split() if word.strip(":,.()") not in own)
+    return re.sub(r"[ :,.()]", "", _VARYING.sub("", general))
+
+
+def _last_line(text: str) -> str:
+    return text.strip().rpartition("\n")[2][:_MESSAGE_CHARACTERS]

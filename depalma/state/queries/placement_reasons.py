@@ -15,10 +15,9 @@ from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.printable_text import moment
 from depalma.state.queries.deadlocks import deadlock_lines
-from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import no_host_cause
 from depalma.state.queries.queue_position import limit_text, position_lines, reached_limits
-from depalma.state.queries.storage_waits import storage_reason
+from depalma.state.queries.waits import installing_text, storage_reason
 from depalma.state.queue.dependencies import waiting_for
 from depalma.state.queue.eligibility import misfit, room_of_gang
 from depalma.state.queue.gangs import ending_line, gang_line

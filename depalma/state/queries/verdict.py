@@ -12,12 +12,12 @@ from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
-from depalma.state.queries.installations import installing_text
 from depalma.state.queries.never_starts import never_warning
 from depalma.state.queries.obstacles import public_reason
 from depalma.state.queries.placement_reasons import waiting_reason
 from depalma.state.queries.queue_position import jobs_ahead, reached_limits
 from depalma.state.queries.views import job_reason
+from depalma.state.queries.waits import installing_text
 from depalma.state.queue.dependencies import waiting_for
 from depalma.state.queue.eligibility import misfit, suits, tasks_beside
 from depalma.state.queue.quotas import SLOTS, amount, holders_of, in_words

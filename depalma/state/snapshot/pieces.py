@@ -12,11 +12,10 @@ from depalma.state.attempt_history import AttemptHistory
 from depalma.state.audit import AuditEntry
 from depalma.state.completions import CompletionsRecord
 from depalma.state.event_log import EventRecord
-from depalma.state.invitations import Invitation
+from depalma.state.host_trust import Invitation, Revocations
 from depalma.state.jobs import Chunk
 from depalma.state.outbox import Outgoing, Webhook
 from depalma.state.request_dedup import Answer
-from depalma.state.revocations import Revocations
 from depalma.state.schedule import Schedule
 from depalma.state.snapshot.records import (
     HostRecord,

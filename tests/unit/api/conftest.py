@@ -55,7 +55,7 @@ from depalma.state.commands import (
     encode,
 )
 from depalma.state.commands import LogCommandRejected as RefusedCommand
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.machine import ClusterStateMachine
 from depalma.state.steps import Steps, at_once
 from depalma.web.app import make_app

@@ -13,7 +13,7 @@ from depalma.leader.timers import tick_of
 from depalma.model import JobSpec
 from depalma.model.jobs import DataVersion
 from depalma.state import commands as c
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from tests.unit.api.conftest import wait_until
 from tests.unit.api.test_api_users import JOB, WORDS, Lab, token_of
 from tests.unit.api.test_api_users import lab as lab

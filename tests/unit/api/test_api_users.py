@@ -498,7 +498,7 @@ async def test_a_sign_in_ends_alone_and_the_log_names_who_acted(lab: Lab) -> Non
 
 
 async def test_sign_ins_are_bounded_and_end_with_a_restore(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("depalma.state.handlers.sign_ins.MAX_SIGN_INS", 3)
+    monkeypatch.setattr("depalma.state.handlers.users.MAX_SIGN_INS", 3)
     state, of_bob = lab.bench.master.state, await lab.sign_in("bob")
     oldest, *newer = [await lab.sign_in("ann") for _ in range(4)]
     await lab(oldest, "GET /v1/jobs", None, 401)

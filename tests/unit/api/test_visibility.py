@@ -34,8 +34,8 @@ from depalma.model.visibility import Audience
 from depalma.model.working_directory import DirectoryReport
 from depalma.security.tokens import task_token
 from depalma.state import commands as c
-from depalma.state.commands.environments import FailQueuedTasks
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
+from depalma.state.commands.code import FailQueuedTasks
 from depalma.web.app import ROUTES
 from depalma.web.watchers import MAX_WATCHES
 from tests.unit.api.conftest import SECRETS, Agent, Bench, wait_until

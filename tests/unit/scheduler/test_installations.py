@@ -14,7 +14,7 @@ from depalma.scheduler.candidates import HostOffer
 from depalma.scheduler.installations import Failure, InstallationPlan, InstallationPlanner, Installer
 from depalma.scheduler.preemption import preemptions
 from depalma.state import commands as c
-from depalma.state.queries.installations import installing_text
+from depalma.state.queries.waits import installing_text
 
 PROJECT = Project(environment=Payload(digest="e" * 64, size_bytes=9), package_count=84)
 KEY = "@" + "e" * 64

@@ -20,8 +20,7 @@ from depalma.state import commands as c
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine, digest_of
-from depalma.state.queries.event_kinds import KINDS
-from depalma.state.queries.events import events_after
+from depalma.state.queries.events import KINDS, events_after
 from depalma.state.task_states import TRANSITIONS
 from tests.support.random_policy import BAD_SPECS, order_command, some_cards, some_needs, some_resources
 from tests.unit.state.code_makers import CodeMakers
@@ -92,7 +91,7 @@ class Bench:
         fresh = {
             record.kind for record in takewhile(lambda one: one.first >= event, reversed(self.state.events.records))
         }
-        assert fresh <= set(KINDS), f"events of kinds that are not in state/queries/event_kinds.py: {fresh}"
+        assert fresh <= set(KINDS), f"events of kinds that are not in state/queries/events.py: {fresh}"
         self._check_moves(words)
         self._check_outcomes(command, outcome)
         return outcome

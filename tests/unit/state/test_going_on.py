@@ -9,7 +9,7 @@ from depalma.model import Dependency
 from depalma.model.checkpoints import Checkpoint
 from depalma.state import commands as c
 from depalma.state.jobs import Job
-from depalma.state.queries.failure_groups import FailureGroups
+from depalma.state.queries.job_statistics import FailureGroups
 from depalma.state.steps import at_once
 
 

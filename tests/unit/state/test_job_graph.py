@@ -10,8 +10,7 @@ import pytest
 
 from depalma.model import Dependency, JobSpec
 from depalma.model.graph_size import MAX_GRAPH
-from depalma.state.handlers.graphs import check_acyclic
-from depalma.state.queue.job_graph import find_cycle, total_depth
+from depalma.state.handlers.graphs import check_acyclic, find_cycle, total_depth
 
 
 def specs_of(**waits_for):

@@ -17,7 +17,7 @@ from depalma.state import commands as c
 from depalma.state import completions, steps
 from depalma.state.completions import Completions
 from depalma.state.jobs import Job
-from depalma.state.queries.task_map import task_map
+from depalma.state.queries.job_statistics import task_map
 from depalma.state.queue.gangs import failed_members
 from depalma.state.steps import at_once
 from depalma.state.task_states import BLOCKED, FAILURES, WORDS

@@ -6,7 +6,7 @@ import random
 from typing import Any
 
 from depalma.state import commands as c
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.machine import ClusterStateMachine
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, SECRET, SPEC, set_stage

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from depalma.state import commands as c
-from depalma.state.queries.event_kinds import KINDS
+from depalma.state.queries.events import KINDS
 from tests.unit.state.conftest import Bench
 from tests.unit.state.fuzzed_values import fuzzed
 from tests.unit.state.kind_examples import ACCEPTED, AGAIN, EVENTS, NEVER_REFUSED, REFUSED, set_stage

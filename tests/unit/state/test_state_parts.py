@@ -14,7 +14,7 @@ from depalma.model.output_tail import OutputTail
 from depalma.state.attempt_history import KEEP_ATTEMPTS, KEEP_TAILS, AttemptHistory, PastAttempt
 from depalma.state.completions import Completions
 from depalma.state.event_log import EventLog
-from depalma.state.queue.sorted_keys import SortedKeys
+from depalma.state.queue.ready_jobs import SortedKeys
 
 NOTE = (1, "h1", 0, None, "", 3, "digest", "because")
 

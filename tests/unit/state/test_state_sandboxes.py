@@ -10,7 +10,7 @@ from depalma.model import JobSpec
 from depalma.model.isolation import Isolation
 from depalma.model.jobs import Alternative
 from depalma.state import commands as c
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.queries.never_starts import never_warning
 
 

@@ -12,7 +12,7 @@ from depalma.model import HostFacts, JobSpec, Report
 from depalma.model.job_changes import JobChanges
 from depalma.model.releases import RELEASE, release_name
 from depalma.state import commands as c
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.machine import ClusterStateMachine, UnknownLogCommand
 from depalma.upgrades.log_entries import RaiseFeatureLevel
 from tests.support.seeds import SEED
