@@ -26,7 +26,8 @@ from depalma.model.quotes import ALL_QUOTES
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.completions import Completions, CompletionsRecord, SharedOutcome
-from depalma.state.jobs import NOTHING_DONE, Job
+from depalma.state.job_record import NOTHING_DONE
+from depalma.state.jobs import Job
 from depalma.state.queries.task_results import task_results
 from depalma.state.queries.views import command_of, job_cause, job_reason
 from depalma.state.snapshot.records import JobRecord, job_of, job_record

@@ -22,9 +22,10 @@ from depalma.state.event_log import Detail
 from depalma.state.handlers.host_lifecycle import unknown_host
 from depalma.state.handlers.kept_workers import join_worker, open_worker
 from depalma.state.hosts import Host
+from depalma.state.job_record import GangRun
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue.eligibility import misfit
-from depalma.state.queue.gangs import GangRun, gang_of, members
+from depalma.state.queue.gangs import gang_of, members
 from depalma.state.queue.gpus import without
 from depalma.state.queue.quotas import holders_of
 from depalma.state.queue.resource_requests import ResourceRequest

@@ -15,7 +15,7 @@ from depalma.state.event_log import Detail
 from depalma.state.handlers.host_lifecycle import refusal_for, unknown_host
 from depalma.state.handlers.validation import bad_digest, bad_field, code_name_problem, range_problem
 from depalma.state.hosts import KEEP_ACKNOWLEDGEMENTS, KEEP_RUNS, CodeLag, CodeRun, Host
-from depalma.state.jobs import MAX_ERROR
+from depalma.state.job_tasks import MAX_ERROR
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import FAILED, QUEUED
 

@@ -24,9 +24,10 @@ from depalma.state.commands import Applied, FinishOutcome, FinishTasks, LogComma
 from depalma.state.event_log import MOVED, RETURNED
 from depalma.state.handlers import checkpoints, gang_files, lost_results, pruning
 from depalma.state.hosts import Host
+from depalma.state.job_record import GangRun
 from depalma.state.jobs import Attempt, Job
 from depalma.state.queue import memory_ranges
-from depalma.state.queue.gangs import GangRun, gang_of, members
+from depalma.state.queue.gangs import gang_of, members
 from depalma.state.steps import Steps
 from depalma.state.task_states import BLOCKED, CANCELLED, FAILED, LOST, OUTCOMES, PRUNED, SUCCEEDED, TIMED_OUT, WORDS
 from depalma.upgrades import checkpoint_failures

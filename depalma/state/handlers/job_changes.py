@@ -14,7 +14,8 @@ from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import LogCommandRejected
 from depalma.state.handlers.readers import readers_problem
 from depalma.state.handlers.validation import spec_problem
-from depalma.state.jobs import NOTHING_ADDED, Job
+from depalma.state.job_record import NOTHING_ADDED
+from depalma.state.jobs import Job
 from depalma.state.queue.gangs import failed_members, members
 from depalma.state.steps import Steps, batches
 from depalma.state.task_states import CANCELLED, FAILED, FAILURES, FINAL_CODES, QUEUED, SUCCEEDED

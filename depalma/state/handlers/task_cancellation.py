@@ -45,7 +45,7 @@ def _cancel(state: ClusterState, job: Job, indices: list[int], command: CancelTa
         _end_gangs(job, indices, reason) if job.request.gang else sorted({index - job.first for index in indices})
     )
     cancelled = CancelledTasks(state, job, command.at, reason)
-    yield from job.cancel_tasks(positions, reason, cancelled)
+    yield from job.cancel_tasks(positions, reason, cancelled.cancel)
     cancelled.add_events()
     if job.waits and not (job.queued or job.open):  # nothing is left that could wait
         yield from state.cancel_in_steps(job, command.at, command.by)

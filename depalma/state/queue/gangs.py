@@ -11,25 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from msgspec import Struct
-
 from depalma.model import AttemptRef
 from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.state.jobs import Job
 from depalma.state.task_states import BLOCKED, FAILURES, QUEUED, WORDS
 
 _IS_FAILURE = bytes(code in FAILURES for code in range(256))
-
-
-class GangRun(Struct, gc=False, array_like=True):
-    """One run of a gang: from when its members were given to hosts until none of them is on one any more."""
-
-    hosts: tuple[str, ...]  #: of its members, in order of rank
-    live: int  #: members that are on their hosts
-    ending: str = ""  #: why the rest is to end, with a member's error; empty = all is well so far
-    again: bool = False  #: the whole gang is run again then
-    code: int = 0  #: and has used up a retry of this kind (FAILED, TIMED_OUT, LOST); 0 = of none
-    unwritten_outputs: tuple[int, ...] = ()  #: those that the reports of all ended members have in common
 
 
 def gang_of(job: Job, index: int) -> int:

@@ -272,7 +272,9 @@ def cancel_group(state: ClusterState, job: Job, number: int, cancellation: Cance
     yield from _stop_waiting(state, job.id, job.sources, number)
     reason, need = cancellation
     cancelled = CancelledTasks(state, job, at, reason)
-    yield from job.cancel_tasks(_positions(job, job.sources.groups[number], QUEUED, BLOCKED), reason, cancelled, need)
+    yield from job.cancel_tasks(
+        _positions(job, job.sources.groups[number], QUEUED, BLOCKED), reason, cancelled.cancel, need
+    )
     cancelled.add_events()
     if job.waits and not (job.queued or job.open or job.cancelled):  # nothing is left that could wait
         yield from state.cancel_in_steps(job, at, reason=reason)

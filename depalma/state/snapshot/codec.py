@@ -18,7 +18,8 @@ from depalma.state.attempt_history import AttemptHistory
 from depalma.state.audit import AuditEntry
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import CompletionsRecord
-from depalma.state.jobs import NOTHING_DONE, Job
+from depalma.state.job_record import NOTHING_DONE
+from depalma.state.jobs import Job
 from depalma.state.queue.storage_holds import follow_holds
 from depalma.state.snapshot.pieces import (
     AnyPiece,

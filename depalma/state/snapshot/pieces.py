@@ -13,7 +13,7 @@ from depalma.state.audit import AuditEntry
 from depalma.state.completions import CompletionsRecord
 from depalma.state.event_log import EventRecord
 from depalma.state.host_trust import Invitation, Revocations
-from depalma.state.jobs import Chunk
+from depalma.state.job_record import Chunk
 from depalma.state.outbox import Outgoing, Webhook
 from depalma.state.request_dedup import Answer
 from depalma.state.schedule import Schedule

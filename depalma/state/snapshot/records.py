@@ -18,10 +18,10 @@ from depalma.state.attempt_history import AttemptHistory
 from depalma.state.cluster_state import ClusterState
 from depalma.state.completions import Completions, CompletionsRecord
 from depalma.state.hosts import CodeLag, CodeRun, Drain, Host, OwnerPresence
+from depalma.state.job_record import NOTHING_ADDED, Chunk, GangRun
 from depalma.state.job_sources import JobSources
-from depalma.state.jobs import NOTHING_ADDED, Attempt, Chunk, Job, Suspension
+from depalma.state.jobs import Attempt, Job, Suspension
 from depalma.state.kept_workers import KeptWorker
-from depalma.state.queue.gangs import GangRun
 from depalma.state.queue.user_shares import UserUsageRecord
 from depalma.state.resumption import Resumption
 from depalma.state.task_keys import TaskKeys, TaskKeysRecord

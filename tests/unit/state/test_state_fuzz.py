@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from depalma.state import commands, jobs
+from depalma.state import commands, job_tasks
 from depalma.state.machine import ClusterStateMachine, UnknownLogCommand, digest_of
 from depalma.state.snapshot.new_cluster import blobs_of_job
 from depalma.state.task_states import QUEUED
@@ -43,7 +43,7 @@ def test_random_commands(seed, make_bench, make_fuzzer):
 @pytest.mark.parametrize("seed", range(SEED + 900, SEED + 904))
 def test_random_commands_where_much_comes_back(seed, make_bench, make_fuzzer, monkeypatch):
     """A cursor that goes back again and again leaves the order as it is; the invariants know what stands where."""
-    monkeypatch.setattr(jobs, "MAX_REQUEUED", 1)
+    monkeypatch.setattr(job_tasks, "MAX_REQUEUED", 1)
     bench = make_bench()
     fuzzer = make_fuzzer(bench, random.Random(seed))
     for step in range(RUN):

@@ -9,7 +9,8 @@ import pytest
 from depalma.state import commands as c
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.invariants import BrokenInvariant
-from depalma.state.queue.gangs import GangRun, check_gangs
+from depalma.state.job_record import GangRun
+from depalma.state.queue.gangs import check_gangs
 from depalma.state.task_states import FAILED, QUEUED, RUNNING, SUCCEEDED
 
 
