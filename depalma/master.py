@@ -51,16 +51,16 @@ from depalma.jobarchive.archive import ArchiveLimits, JobArchive
 from depalma.jobarchive.curve_collector import CurveSource
 from depalma.leader.agent_sessions import AgentSessions
 from depalma.leader.change_notifier import AT_REST, CODE, HOSTS, LEADER, ChangeNotifier, Key, state_at_rest
+from depalma.leader.context import CommandRefused
 from depalma.leader.known_masters import known_masters, urls
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
-from depalma.leader.refusals import CommandRefused
 from depalma.leader.retention import JobRetention
 from depalma.leader.reuse.comparison import Comparer
 from depalma.loop_errors import error_in
 from depalma.model import MasterAddress
 from depalma.model.views import BackupView
-from depalma.scheduler.placement import HostOffer
+from depalma.scheduler.candidates import HostOffer
 from depalma.security.certificates import CertificateFiles
 from depalma.security.trust import Trust
 from depalma.state.attempt_history import AttemptHistory
@@ -78,7 +78,7 @@ from depalma.state.commands import (
     encode,
 )
 from depalma.state.commands import LogCommandRejected as RefusedCommand
-from depalma.state.commands.origin import Origin
+from depalma.state.commands.base import Origin
 from depalma.state.completions import SharedOutcome
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine

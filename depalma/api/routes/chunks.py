@@ -8,7 +8,7 @@ from aiohttp import web
 
 from depalma.api.bulk_bodies import whole_body
 from depalma.api.context import Api
-from depalma.api.polling import within_one_poll
+from depalma.api.long_responses import within_one_poll
 from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder
 from depalma.api.route import Mode, Permission, Route
@@ -18,8 +18,7 @@ from depalma.blob_files.errors import BadBlob
 from depalma.blob_files.pulling import Holder
 from depalma.blob_files.sending import send_bytes
 from depalma.blobs.freeing import FREEING_PATH, FreeingRequest
-from depalma.blobs.readers import is_restricted
-from depalma.blobs.receipts import RECEIPTS_PATH, ReceiptRequest
+from depalma.blobs.readers import RECEIPTS_PATH, ReceiptRequest, is_restricted
 from depalma.blobs.service import HELD_PATH
 from depalma.blobs.uploads import Sender
 from depalma.files.buffers import recycle
