@@ -60,10 +60,10 @@ from depalma.agent.workers.worker_handle import (
     WorkerHandle,
 )
 from depalma.model import AttemptRef, JobSpec, Report, faults
-from depalma.model.exception_lines import SEARCHED_BYTES, exception_in
 from depalma.model.faults import Fault
 from depalma.model.in_task import report_file_name
 from depalma.model.jobs import JOB_SLOT
+from depalma.model.output_lines import SEARCHED_BYTES, exception_in
 from depalma.model.protocol import UNAWAITED, EndPrivateWorkers, PrivateWorkersEnded
 from depalma.model.typed_commands import needs_slot
 from depalma.upgrades.previous_monitor import for_previous_monitor

@@ -19,7 +19,7 @@ import msgspec
 from depalma.agent.core.agent_core import AgentCore
 from depalma.agent.sampler import Sampler
 from depalma.model import AttemptRef
-from depalma.model.nesting import CLUSTER_VARIABLES
+from depalma.model.in_task import CLUSTER_VARIABLES
 from depalma.model.task_access import TaskAccess
 from depalma.security.trust import Trust
 

@@ -106,8 +106,7 @@ from depalma.consensus import (
 from depalma.errors import Rejected
 from depalma.leader.change_notifier import LEADER
 from depalma.leader.refusals import CommandRefused
-from depalma.model.credential_headers import EXPIRES_HEADER, WARN_S
-from depalma.model.version_headers import VERSION_HEADER
+from depalma.model.http_headers import EXPIRES_HEADER, VERSION_HEADER, WARN_S
 
 log = logging.getLogger(__name__)
 

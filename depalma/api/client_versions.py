@@ -6,8 +6,8 @@ import re
 
 from depalma import __version__
 from depalma.api.problems import Problem
+from depalma.model.http_headers import PRODUCT
 from depalma.model.releases import RELEASE, is_served, release_name, release_of
-from depalma.model.version_headers import PRODUCT
 from depalma.upgrades.previous_client import version_of_previous_client
 
 _CLIENT = re.compile(PRODUCT + r"([0-9]{1,3}\.[0-9]{1,2}[\w.+-]{0,40})", re.ASCII)

@@ -19,7 +19,7 @@ from depalma.api.route import PUBLIC_BODY_BYTES
 from depalma.api.services import Services
 from depalma.leader.known_masters import urls
 from depalma.model.blob_protocol import FOR_MASTERS_HEADER
-from depalma.model.credential_headers import LOGIN_HEADER
+from depalma.model.http_headers import LOGIN_HEADER
 from depalma.model.manifests import MAX_MANIFEST_BYTES
 from depalma.model.protocol import HOST_HEADER
 from depalma.model.wire import SESSION_HEADER

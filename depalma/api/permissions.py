@@ -17,7 +17,7 @@ from depalma.api.caller import SERVED, Caller
 from depalma.api.problems import Problem
 from depalma.api.route_permissions import Permission
 from depalma.model import JobSpec
-from depalma.model.credential_headers import LOGIN_HEADER
+from depalma.model.http_headers import LOGIN_HEADER
 from depalma.model.job_changes import JobChanges
 from depalma.model.names import normalised
 from depalma.model.ports import ALL_USERS

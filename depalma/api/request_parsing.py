@@ -18,7 +18,7 @@ from aiohttp import web
 from depalma.api.body_entries import MAX_ENTRIES, first_entries, has_too_many_entries
 from depalma.api.caller import CALLER
 from depalma.api.problems import Problem, bad_field, shown
-from depalma.model.graph_size import MAX_GRAPH, TOO_MANY_JOBS
+from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS
 from depalma.model.names import with_normalised_names
 from depalma.model.quantities import Ambiguous, parse_duration, parse_memory, parse_size, parse_size_range
 from depalma.model.times import is_compact_date, parse_past

@@ -32,8 +32,8 @@ from depalma.consensus.snapshot_format import Header
 from depalma.deploy.keeper import clusters_directory
 from depalma.deploy.messages import REPLY_MARK, Rehearsal
 from depalma.errors import DepalmaError, NoLeader
+from depalma.model.http_headers import UPGRADER
 from depalma.model.releases import RELEASE, is_served
-from depalma.model.version_headers import UPGRADER
 from depalma.security.certificates import CA_FILE
 from depalma.security.trust import Trust
 from depalma.state.machine import ClusterStateMachine

@@ -31,7 +31,7 @@ from depalma.model.blob_protocol import (
     Read,
     Reply,
 )
-from depalma.model.lost_data import silent_holders, where_it_may_be
+from depalma.model.digests import silent_holders, where_it_may_be
 from depalma.model.manifests import Manifest
 from depalma.state.cluster_state import ClusterState
 

@@ -15,7 +15,7 @@ from depalma.client.http.connections import NEEDS_CA
 from depalma.errors import ConfigError
 from depalma.files import whole_files
 from depalma.model import saved_text
-from depalma.model.nesting import AGENT_SOCKET
+from depalma.model.in_task import AGENT_SOCKET
 
 if TYPE_CHECKING:
     from depalma.client.context_file import Context

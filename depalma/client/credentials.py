@@ -1,4 +1,4 @@
-"""Who runs this client, and what to tell them when their token ends soon (model/credential_headers.py)."""
+"""Who runs this client, and what to tell them when their token ends soon (model/http_headers.py)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import os
 import time
 from urllib.parse import quote
 
-from depalma.model.nesting import JOB_USER
+from depalma.model.in_task import JOB_USER
 
 
 def logins() -> str:

@@ -19,9 +19,8 @@ from depalma.client.job_results import JobResults
 from depalma.client.specs import JobOptions, PreparedJob
 from depalma.errors import DepalmaError
 from depalma.model import Dependency
-from depalma.model.graph_size import MAX_GRAPH, TOO_MANY_JOBS
 from depalma.model.id_lists import parse_ids
-from depalma.model.jobs import Columns
+from depalma.model.jobs import MAX_GRAPH, TOO_MANY_JOBS, Columns
 from depalma.model.map_rows import argument_of
 from depalma.model.map_template import REPLACEMENT, count_places, refuse_own_arguments
 from depalma.model.names import normalised

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from depalma.errors import ConfigError
 from depalma.model.images import HOST_CWD
+from depalma.model.in_task import JOB_IMAGE
 from depalma.model.job_paths import HostCwd
-from depalma.model.nesting import JOB_IMAGE
 
 
 def host_cwd(cwd: str, *, was_relative: bool) -> HostCwd | None:

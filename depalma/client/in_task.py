@@ -13,8 +13,7 @@ from functools import lru_cache
 from typing import Any
 
 from depalma.errors import CheckpointFailed
-from depalma.model.in_task import CHECKPOINT_VARIABLE, SOCKET_SUFFIX
-from depalma.model.nesting import AGENT_SOCKET, own_attempt
+from depalma.model.in_task import AGENT_SOCKET, CHECKPOINT_VARIABLE, SOCKET_SUFFIX, own_attempt
 
 #: `should_stop` asks at most this often, so that a loop may call it at every step.
 _ASK_EVERY_S = 0.2

@@ -21,10 +21,10 @@ from depalma.client.job_inputs import data_version, is_job_or_task, split_inputs
 from depalma.client.login import login_name
 from depalma.model.arrays import MAX_HOSTS, Array, on_hosts, parse_array
 from depalma.model.function_names import check_module_names
+from depalma.model.in_task import AGENT_SOCKET, JOB_USER, own_attempt
 from depalma.model.job_names import is_job_name
 from depalma.model.jobs import MAX_TASKS, OPTIONS, Alternative, DataVersion, Dependency, EachFile, Parent
 from depalma.model.mail import checked_types, recipients_of
-from depalma.model.nesting import AGENT_SOCKET, JOB_USER, own_attempt
 from depalma.model.quantities import Ambiguous, SizeRange, parse_size, parse_size_range
 from depalma.model.signals import SignalOption, parse_signal_option
 

@@ -19,9 +19,9 @@ from depalma.client.routes import jobs as job_routes
 from depalma.client.routes import storage as storage_routes
 from depalma.client.routes import users as user_routes
 from depalma.errors import Rejected
+from depalma.model.in_task import JOB_USER
 from depalma.model.job_names import is_job_name
 from depalma.model.jobs import Dependency, merged_dependencies
-from depalma.model.nesting import JOB_USER
 
 
 def newest_named(name: str) -> ApiCall[int | None]:

@@ -8,7 +8,7 @@ import re
 import sys
 from functools import partial
 
-from depalma.model import missing_modules, read_only_data
+from depalma.model import error_advice
 from depalma.shipping import exception_parts, installed, merging_keys, results
 from depalma.shipping.exception_parts import add_note, set_field
 from depalma.shipping.results import Data
@@ -37,7 +37,7 @@ def remote_exception(data: Data, host: str, traceback: str) -> BaseException | N
         if is_new and _is_of_old_cloudpickle(error):
             add_note(error, "The job's project or image has an old cloudpickle. Functions need version 3.0 or newer.")
         if is_new and (
-            advice := read_only_data.advice(f"{type(error).__module__}: {exception_parts.message_of(error)}")
+            advice := error_advice.read_only_advice(f"{type(error).__module__}: {exception_parts.message_of(error)}")
         ):
             add_note(error, f"Hint: {advice}.")
     if python != results.PYTHON:
@@ -100,9 +100,9 @@ def _advice(module: str, python: str, project: str) -> str:
     from depalma.client.project.workspace import members_with  # loads the parser of TOML
 
     if members := members_with(module):
-        return f"It was not installed: {missing_modules.member_advice(members, in_python=True)}."
+        return f"It was not installed: {error_advice.member_advice(members, in_python=True)}."
     requirement = installed.requirement_for(module)
-    how = missing_modules.advice(requirement or top, json.loads(project) if project else None, in_python=True)
+    how = error_advice.module_advice(requirement or top, json.loads(project) if project else None, in_python=True)
     if requirement:
         return f"It belongs to the package {requirement}: {how}."
     return f"If it is a package, {how}. If it is your own, name it in an import statement."

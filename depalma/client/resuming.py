@@ -13,7 +13,7 @@ import aiohttp
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.http.transport import Exchange, Request, Response, SendTo
 from depalma.errors import DepalmaError, NoLeader
-from depalma.model.version_headers import USER_AGENT
+from depalma.model.http_headers import USER_AGENT
 from depalma.model.views import ExecGranted
 from depalma.streams.dial import dial
 from depalma.streams.stream import Stream

@@ -11,7 +11,7 @@ from functools import cache
 import msgspec
 
 from depalma.errors import ConfigError
-from depalma.model.nesting import AGENT_SOCKET, CLUSTER_VARIABLES
+from depalma.model.in_task import AGENT_SOCKET, CLUSTER_VARIABLES
 from depalma.model.task_access import TaskAccess
 
 

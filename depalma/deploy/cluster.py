@@ -28,8 +28,8 @@ from depalma.errors import DepalmaError, Rejected
 from depalma.files import whole_files
 from depalma.model import saved_text
 from depalma.model.health import AGENT_WAITS
+from depalma.model.http_headers import UPGRADER
 from depalma.model.releases import RELEASE, is_served, release_of
-from depalma.model.version_headers import UPGRADER
 from depalma.security.certificates import CA_FILE
 
 __all__ = ["Deployment", "MachineOutcome", "Options"]

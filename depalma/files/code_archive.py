@@ -21,9 +21,15 @@ from depalma.files.trees import MAX_LAYERS, Kind, Member, Tree
 from depalma.model.digests import is_chunked
 from depalma.model.jobs import JobSpec, Payload, Project
 from depalma.model.manifests import Chunk, Manifest
-from depalma.model.package_sources import decides_packages, inline_metadata
 from depalma.model.path_claims import OWN_DIRECTORY
-from depalma.model.projects import FETCHED_FILES, FETCHED_LOCK, Environment, FetchedSettings
+from depalma.model.projects import (
+    FETCHED_FILES,
+    FETCHED_LOCK,
+    Environment,
+    FetchedSettings,
+    decides_packages,
+    inline_metadata,
+)
 
 _PIECE_BYTES = 1 << 20
 #: A script and a lock are held in memory.

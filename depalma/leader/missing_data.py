@@ -17,9 +17,8 @@ from depalma.blob_files.errors import Unreachable
 from depalma.leader.checkpoint_search import CheckpointSearch
 from depalma.leader.context import LeaderContext
 from depalma.model import Report, faults
-from depalma.model.digests import is_chunked, is_digest
+from depalma.model.digests import is_chunked, is_digest, where_it_may_be
 from depalma.model.faults import Fault
-from depalma.model.lost_data import where_it_may_be
 from depalma.model.quotes import ALL_QUOTES, NO_QUOTES, Quotes
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.jobs import Job

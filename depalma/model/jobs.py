@@ -44,6 +44,10 @@ FINAL_STATES: frozenset[str] = frozenset({"succeeded", "failed", "cancelled", "t
 #: (job, task index, attempt number): identifies one execution in every write about it.
 AttemptRef = tuple[int, int, int]
 
+#: The most jobs of one graph. Clients and masters check it before they read the jobs.
+MAX_GRAPH = 10_000
+TOO_MANY_JOBS = f"jobs: more than {MAX_GRAPH} given; allowed: 1 to {MAX_GRAPH} in one graph"
+
 
 class Payload(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unknown_fields=True):
     """Bytes, either here (`inline`) or in the blob store under their `digest` (see manifests.py)."""

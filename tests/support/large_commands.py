@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from depalma import items
 from depalma.model import MAX_TASKS, Dependency, JobSpec, Payload, Report
-from depalma.model.graph_size import MAX_GRAPH
+from depalma.model.jobs import MAX_GRAPH
 from depalma.model.sources import MAX_SOURCES, SAME_SUBMISSION, Source, SourceGroup
 from depalma.state import commands as c
 from depalma.state.handlers.validation import MAX_GANG

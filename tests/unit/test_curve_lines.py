@@ -3,7 +3,7 @@
 import pytest
 
 from depalma.agent.progress.record import AttemptRecord
-from depalma.model.curve_lines import RecordedAttempt, lines_of
+from depalma.model.progress import RecordedAttempt, lines_of
 from depalma.state.steps import at_once
 
 HOUR_S = 3600

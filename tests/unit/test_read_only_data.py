@@ -2,7 +2,7 @@
 
 import pytest
 
-from depalma.model.read_only_data import advice
+from depalma.model.error_advice import read_only_advice
 
 
 @pytest.mark.parametrize(
@@ -15,8 +15,8 @@ from depalma.model.read_only_data import advice
     ],
 )
 def test_advice_fits_the_library(error, expected):
-    assert expected in advice(error, ["data"])
+    assert expected in read_only_advice(error, ["data"])
 
 
 def test_an_error_about_another_directory_gets_no_advice():
-    assert advice("reading data/a\nPermission denied: 'metadata/a'", ["data"]) == ""
+    assert read_only_advice("reading data/a\nPermission denied: 'metadata/a'", ["data"]) == ""

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from depalma.client.graphs import GraphError, GraphFile, JobGraph, specs_of
 from depalma.errors import ConfigError
 from depalma.files import yaml_files, yaml_limits
-from depalma.model.graph_size import MAX_GRAPH
+from depalma.model.jobs import MAX_GRAPH
 
 
 def chain(first: str, link: str, length: int) -> str:

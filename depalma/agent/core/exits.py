@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from depalma.agent.core.events import LocalAttempt
 from depalma.model import Report
 from depalma.model.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
-from depalma.model.exception_lines import exception_in
+from depalma.model.output_lines import exception_in
 
 #: The limits that the cluster enforces by a signal. A full scratch directory may have cut any file, though.
 _KILLING_LIMITS = ("memory_limit", "cpu_time_limit", "process_limit", "output_limit")

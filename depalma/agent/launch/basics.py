@@ -16,8 +16,7 @@ from depalma.agent.launch.variables import Source
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.model import JobSpec
 from depalma.model.images import HOST_CWD, REQUIRED_CWD
-from depalma.model.in_task import HIDES_POSITION, REPORT_DIRECTORY
-from depalma.model.nesting import AGENT_SOCKET, JOB_USER, PARENT, TASK_ID
+from depalma.model.in_task import AGENT_SOCKET, HIDES_POSITION, JOB_USER, PARENT, REPORT_DIRECTORY, TASK_ID
 from depalma.model.reuse import hides_position
 from depalma.model.shell_variables import FEW_PROCESSES, MOST_OF_FEW
 from depalma.model.slurm_scripts import SCRIPT_PATH

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import depalma
 from depalma.agent.core.events import LocalAttempt, LocalJob
 from depalma.agent.launch.variables import Source, Variables
-from depalma.model.nesting import TASK_ID
+from depalma.model.in_task import TASK_ID
 from depalma.model.reuse import hides_position
 from depalma.model.set_variables import RECORD, record_of
 from depalma.model.typed_commands import typed_words

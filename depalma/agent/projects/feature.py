@@ -20,8 +20,8 @@ from depalma.agent.projects.runtime import ProjectRuntime
 from depalma.agent.workers.messages import CALLER_PYTHON
 from depalma.agent.workers.project_copy import COPY_SUFFIX, SOURCE_TREE
 from depalma.model.environments import digest_of, python_of, user_of
+from depalma.model.in_task import JOB_PROJECT
 from depalma.model.jobs import Project
-from depalma.model.nesting import JOB_PROJECT
 from depalma.model.projects import OWN_PACKAGES
 from depalma.model.submit_directory import SUBMIT_DIR_ID
 

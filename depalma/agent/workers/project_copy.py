@@ -11,7 +11,7 @@ from collections.abc import Container, Mapping
 from time import process_time
 from typing import TYPE_CHECKING
 
-from depalma.model.nesting import JOB_PROJECT
+from depalma.model.in_task import JOB_PROJECT
 
 if TYPE_CHECKING:
     from depalma.files.walker import Found

@@ -16,15 +16,16 @@ from depalma.api.views.parameters import PAGE_QUERY, page_of, text_of, with_job
 from depalma.api.views.ranking import ranked_page
 from depalma.event_loop import in_slices
 from depalma.model import AttemptRef, TaskView
-from depalma.model.curve_lines import RecordedAttempt, lines_of
 from depalma.model.progress import (
     MAX_ATTEMPTS_IN_FRAME,
     MAX_CURVE_TASKS,
     AttemptCurves,
     JobCurves,
     Point,
+    RecordedAttempt,
     Sweep,
     TaskCurves,
+    lines_of,
     thinned,
 )
 from depalma.state.jobs import Job

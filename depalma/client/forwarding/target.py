@@ -14,7 +14,7 @@ from depalma.client.methods.users import UsersMethods
 from depalma.client.routes import jobs as job_routes
 from depalma.errors import Rejected
 from depalma.model import FINAL_STATES, JobView, TaskView
-from depalma.model.nesting import JOB_USER
+from depalma.model.in_task import JOB_USER
 from depalma.model.ports import port_number
 from depalma.model.views import ExecGranted
 

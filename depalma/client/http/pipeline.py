@@ -17,7 +17,7 @@ from depalma.client.http.transport import ATTEMPT_S, Connections
 from depalma.errors import DepalmaError
 from depalma.model.blob_protocol import POLL_S, Introduction
 from depalma.model.digests import BadBlob
-from depalma.model.version_headers import USER_AGENT
+from depalma.model.http_headers import USER_AGENT
 
 #: A machine that moves no byte for this long is given up.
 _STANDSTILL_S = ATTEMPT_S + POLL_S

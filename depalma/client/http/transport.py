@@ -23,8 +23,7 @@ from urllib.parse import quote, urlencode
 from depalma.back_off import pauses
 from depalma.client.credentials import expiry_warning, log_warning, logins
 from depalma.errors import DepalmaError, HoldersSilent, NoLeader, Rejected
-from depalma.model.credential_headers import LOGIN_HEADER
-from depalma.model.version_headers import USER_AGENT
+from depalma.model.http_headers import LOGIN_HEADER, USER_AGENT
 from depalma.upgrades.previous_masters import is_earlier_master, with_versions
 
 if TYPE_CHECKING:

@@ -21,8 +21,7 @@ from depalma.client.project.request import ProjectError, ProjectRequest, parse_t
 from depalma.files.durable import replace_file
 from depalma.model import saved_text
 from depalma.model.environments import ClusterNeeds
-from depalma.model.package_sources import COMPILED_SUFFIXES
-from depalma.model.projects import Environment
+from depalma.model.projects import COMPILED_SUFFIXES, Environment
 
 _FORMAT = 6  #: Raise it when the same files would be resolved differently, so that old entries are not used.
 #: How the names of variables begin that can change a resolution.

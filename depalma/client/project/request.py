@@ -17,8 +17,8 @@ import msgspec
 from depalma.errors import ConfigError
 from depalma.model import saved_text
 from depalma.model.images import FOREIGN_IMAGE_ENDINGS, IMAGE_PYTHON, Image, package_name
+from depalma.model.in_task import JOB_IMAGE, JOB_PROJECT
 from depalma.model.jobs import Project
-from depalma.model.nesting import JOB_IMAGE, JOB_PROJECT
 
 #: Instead of a directory: the packages of the caller's own environment.
 INSTALLED = "installed"

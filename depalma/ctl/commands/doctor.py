@@ -31,7 +31,7 @@ from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError
-from depalma.model.version_headers import USER_AGENT
+from depalma.model.http_headers import USER_AGENT
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson

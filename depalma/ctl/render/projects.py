@@ -57,7 +57,7 @@ def missing_module_notes(session: CliSession, job: JobViewJson) -> list[str]:
     if not modules or modules[-1].partition(".")[0] in sys.stdlib_module_names:
         return []
     from depalma.client.project.workspace import members_with
-    from depalma.model.missing_modules import advice, member_advice
+    from depalma.model.error_advice import member_advice, module_advice
     from depalma.shipping.installed import requirement_for
 
     asked = job.get("asked") or session.run(job_routes.job(job["id"]))["asked"]
@@ -77,8 +77,12 @@ def missing_module_notes(session: CliSession, job: JobViewJson) -> list[str]:
         return [f"{module} is missing on the host: submit with --project . to send this directory along"]
     package = requirement_for(module).partition("==")[0] or top
     if asked.get("image"):
-        return [f"{module} is missing in the image: {advice(package, {}, in_python=job.get('kind') == 'function')}"]
-    return [f"{module} is missing on the host: {advice(package, project, in_python=job.get('kind') == 'function')}"]
+        return [
+            f"{module} is missing in the image: {module_advice(package, {}, in_python=job.get('kind') == 'function')}"
+        ]
+    return [
+        f"{module} is missing on the host: {module_advice(package, project, in_python=job.get('kind') == 'function')}"
+    ]
 
 
 def _why_not_imported(module: str) -> str:

@@ -10,7 +10,7 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl.render.projects import missing_module_notes
 from depalma.ctl.render.text_format import clean, count, listed, size
 from depalma.ctl.session import CliSession
-from depalma.model import read_only_data
+from depalma.model import error_advice
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobDirectoriesJson, JobViewJson, LeftoverFilesJson, TaskViewJson
@@ -96,7 +96,7 @@ def _failure_notes(session: CliSession, job: JobViewJson) -> list[str]:
         return []
     asked = job["asked"] or session.run(job_routes.job(job["id"]))["asked"] or {}
     paths = [data.get("path") or data["name"] for data in asked.get("data", ())]
-    advice = read_only_data.advice(f"{failure.get('cause')}\n{failure.get('stderr')}", paths)
+    advice = error_advice.read_only_advice(f"{failure.get('cause')}\n{failure.get('stderr')}", paths)
     if paths and advice:
         return [clean(advice)]
     # A command that fails in silence, as `grep` or the writer before `head`, would not have ended the line at home.

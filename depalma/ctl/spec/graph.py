@@ -27,8 +27,7 @@ from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.project_options import given_options, project_errors
 from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import ConfigError
-from depalma.model.graph_size import MAX_GRAPH
-from depalma.model.jobs import JobSpec
+from depalma.model.jobs import MAX_GRAPH, JobSpec
 
 _BESIDE_A_FILE = frozenset(
     ("graph", "wait", "dry_run", "reuse", "project", "packages", "python", "no_project", "image", "entrypoint")

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from depalma.model import Dependency, JobSpec
-from depalma.model.graph_size import MAX_GRAPH
+from depalma.model.jobs import MAX_GRAPH
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import Applied, LogCommandRejected, SubmitGraph
 from depalma.state.handlers.readers import readers_problem

@@ -20,9 +20,9 @@ from depalma.model import (
 )
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
-from depalma.model.exit_words import status_in_words
 from depalma.model.isolation import NO_SANDBOX, Isolation
 from depalma.model.quotes import NO_QUOTES, Quotes
+from depalma.model.signals import status_in_words
 from depalma.model.typed_commands import command_line
 from depalma.model.working_directory import left_files
 from depalma.state.attempt_history import AttemptHistory

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from depalma.api.body_entries import MAX_ENTRIES, packed_entries
 from depalma.config import Settings
-from depalma.model.graph_size import MAX_GRAPH
+from depalma.model.jobs import MAX_GRAPH
 from depalma.state.handlers.validation import MAX_INLINE_BYTES
 
 if TYPE_CHECKING:

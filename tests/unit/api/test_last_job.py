@@ -19,7 +19,7 @@ from depalma.ctl import ids
 from depalma.ctl.main import cli
 from depalma.ctl.session import CliSession
 from depalma.errors import Rejected
-from depalma.model.nesting import JOB_USER
+from depalma.model.in_task import JOB_USER
 from depalma.model.users import HIDDEN
 from depalma.state.snapshot import codec
 from tests.unit.api.test_api_users import JOB, token_of

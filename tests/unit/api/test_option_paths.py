@@ -27,8 +27,8 @@ from depalma.client.job_fields import OptionError, fields_of
 from depalma.client.options import FunctionOptions, JobOptions
 from depalma.ctl.main import cli
 from depalma.errors import Rejected
+from depalma.model.in_task import AGENT_SOCKET, JOB_USER
 from depalma.model.jobs import OPTIONS, Dependency, JobSpec, Parent
-from depalma.model.nesting import AGENT_SOCKET, JOB_USER
 from depalma.model.options import Option
 from depalma.state.commands import TickSchedule
 

@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from depalma.model import Dependency, JobSpec
-from depalma.model.graph_size import MAX_GRAPH
+from depalma.model.jobs import MAX_GRAPH
 from depalma.state.handlers.graphs import check_acyclic
 from depalma.state.queue.job_graph import find_cycle, total_depth
 
