@@ -74,7 +74,7 @@ PAGES = {
         "Views",
         "The values that a client returns about jobs and the cluster. Their fields are also the keys of "
         "`depalmactl -o json`. The [types of the HTTP interface](http-types.md) include the views within them.",
-        "model.JobView model.TaskView model.HostView model.card_views.GpuView model.card_views.GpuHolder "
+        "model.JobView model.TaskView model.HostView model.cards.GpuView model.cards.GpuHolder "
         "model.MasterView model.EventView accounting.JobUse CodeVersion PortForward ExecResult",
     ),
     "errors.md": Page(

@@ -100,7 +100,7 @@ from depalma.config import ClusterConfig, HostConfig, secrets_folder
 from depalma.files import pause_file
 from depalma.loop_errors import error_in
 from depalma.model import AttemptRef
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import Isolation
 from depalma.model.protocol import (
     AskCurves,
     AskDirectory,

@@ -27,7 +27,7 @@ from depalma.agent.leader_finder import ELECTION_S, LeaderFinder, Socket
 from depalma.agent.monitor.clock import boottime
 from depalma.agent.slow_links import LinkProgress
 from depalma.model import HostFacts, Load, Report
-from depalma.model.health import HealthReport
+from depalma.model.hosts import HealthReport
 from depalma.model.protocol import (
     NOT_RECORDED_YET,
     FromAgent,

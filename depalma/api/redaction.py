@@ -20,12 +20,12 @@ from depalma.api.caller import Caller
 from depalma.api.hidden_fields import hides_fields, shown_to
 from depalma.api.schemas import HostAcknowledgement, HostCode
 from depalma.model import CodeView, EventView, HostView, JobSpec, JobView, ProcessView, ScheduleView, TaskView
+from depalma.model.checkpoints import UnusedCheckpoint
 from depalma.model.data_sets import DataSetView
 from depalma.model.images import ImageAnswer
 from depalma.model.job_views import WhyWaiting
 from depalma.model.quotes import NO_QUOTES
 from depalma.model.ranking import RankedTask
-from depalma.model.restores import UnusedCheckpoint
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import AUDIENCES, Audience
 from depalma.state.jobs import Job

@@ -18,8 +18,8 @@ from depalma.blobs.host_links import HostLink
 from depalma.blobs.service import BlobService
 from depalma.event_loop import Slices, in_slices
 from depalma.model.blob_protocol import Keep, Spare
+from depalma.model.checkpoints import HOLD_S, CommitNote, Restore
 from depalma.model.digests import is_chunked
-from depalma.model.restores import HOLD_S, CommitNote, Restore
 
 _ANSWER_S = 5.0
 #: The reviews end with the hold, and a host that spares its cache must still get one.

@@ -12,8 +12,8 @@ from depalma.blob_files.errors import BadBlob, UnknownBlob, Unreachable
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import NoteCommit
+from depalma.model.checkpoints import CommitNote
 from depalma.model.digests import is_chunked
-from depalma.model.restores import CommitNote
 from depalma.state.queries.noted_versions import notes_of_archives
 from depalma.state.steps import Steps
 

@@ -22,7 +22,7 @@ from depalma.blob_files.file_ages import was_written_before
 from depalma.blobs.host_links import HostLink
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import ListCommits
-from depalma.model.restores import HOLD_S, CommitNote, HeldData, UnusedCheckpoint, highest_of_each_task
+from depalma.model.checkpoints import HOLD_S, CommitNote, HeldData, UnusedCheckpoint, highest_of_each_task
 from depalma.state.queries.noted_versions import is_unused, job_of
 from depalma.state.steps import Steps
 

@@ -27,7 +27,7 @@ from depalma.deploy.upgrade import ReleaseFailed, Upgrade, await_agents, handing
 from depalma.errors import DepalmaError, Rejected
 from depalma.files import whole_files
 from depalma.model import saved_text
-from depalma.model.health import AGENT_WAITS
+from depalma.model.hosts import AGENT_WAITS
 from depalma.model.http_headers import UPGRADER
 from depalma.model.releases import RELEASE, is_served, release_of
 from depalma.security.certificates import CA_FILE

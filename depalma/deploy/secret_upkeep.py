@@ -20,8 +20,8 @@ from depalma.files import whole_files
 from depalma.files.durable import replace_file
 from depalma.joining import common_tokens
 from depalma.model import saved_text
+from depalma.model.hosts import TrustView
 from depalma.model.http_headers import UPGRADER
-from depalma.model.identity import TrustView
 from depalma.security import secret_files
 from depalma.security.certificates import CA_FILE, CertificateFiles
 from depalma.security.trust import BadCA, Trust

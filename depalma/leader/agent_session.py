@@ -12,7 +12,7 @@ from aiohttp import WSCloseCode, web
 
 from depalma.model import AttemptRef, HostFacts, Load, protocol
 from depalma.model.faults import Fault
-from depalma.model.health import HealthReport, HostProblem
+from depalma.model.hosts import HealthReport, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import TaskSample
 from depalma.model.protocol import Answer, Refused, RendezvousOffer, ReportsCommitted, ToAgent

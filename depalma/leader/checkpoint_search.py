@@ -22,9 +22,8 @@ from depalma.errors import Rejected
 from depalma.event_loop import in_slices, sleep_aligned
 from depalma.leader.context import LeaderContext
 from depalma.model.blob_protocol import UploadCommit
-from depalma.model.checkpoints import COMMIT
+from depalma.model.checkpoints import COMMIT, HOLD_S, CommitNote
 from depalma.model.digests import is_chunked, where_it_may_be
-from depalma.model.restores import HOLD_S, CommitNote
 from depalma.scheduler.pauses import ALL_TASKS, Pauses
 from depalma.state.commands import AdoptCheckpoints
 from depalma.state.handlers.found_checkpoints import can_adopt

@@ -15,10 +15,9 @@ from depalma.event_loop import in_slices
 from depalma.leader.agent_queries import AgentQueries
 from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
-from depalma.model.checkpoints import Checkpoint
+from depalma.model.checkpoints import Checkpoint, CommitNote
 from depalma.model.digests import is_chunked
 from depalma.model.protocol import CheckpointAnswer, CheckpointStored
-from depalma.model.restores import CommitNote
 from depalma.state.commands import CommitCheckpoint
 from depalma.state.handlers.rank_files import ranks_to_ask
 from depalma.state.queries.noted_versions import is_inherited, note_of, notes_of_ranks, whole_versions

@@ -8,7 +8,7 @@ from math import inf
 
 from depalma.dispatcher import HostOffer, parts, plan_in_steps
 from depalma.model import JobSpec
-from depalma.model.policy_views import TrialView
+from depalma.model.cluster_views import TrialView
 from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.scheduler.backfill import latest_start
 from depalma.scheduler.forecast import Forecast, Forecaster

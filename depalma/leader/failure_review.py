@@ -28,7 +28,7 @@ from depalma.leader.task_failures import FailureReader
 from depalma.leader.task_messages import TaskMessages
 from depalma.model import AttemptRef, Report, faults
 from depalma.model.faults import Fault
-from depalma.model.health import HostProblem
+from depalma.model.hosts import HostProblem
 from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.scheduler.pauses import Pauses
 from depalma.state.attempt_history import NO_SETBACKS, is_setback

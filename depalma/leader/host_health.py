@@ -9,7 +9,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.context import LeaderContext
 from depalma.leader.failure_attribution import WINDOW_S
 from depalma.leader.failure_review import FailureReview
-from depalma.model.health import HealthReport, HostProblem
+from depalma.model.hosts import HealthReport, HostProblem
 from depalma.state.commands import HostRecovered, HostSuspect
 from depalma.state.hosts import Host
 

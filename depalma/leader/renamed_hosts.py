@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable, Iterator
 
 import msgspec
 
-from depalma.model.identity import HostIdentity
+from depalma.model.hosts import HostIdentity
 from depalma.state.commands import AnyLogCommand, DrainHost, RemoveHost, SetHost, SetHostUser, SetOwner
 from depalma.state.hosts import Host
 

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from depalma.model.checkpoints import CommitNote
 from depalma.model.manifests import MAX_MANIFEST_BYTES
-from depalma.model.restores import CommitNote
 
 MAX_MESSAGE_BYTES = 2 * MAX_MANIFEST_BYTES
 #: A request for long work is answered with `pending` within this time, and is then repeated.

@@ -1,15 +1,98 @@
-"""What is known of hosts: their properties, their load over time, and the addresses of masters. [pure]"""
+"""What is known of hosts: their properties, load, identity, problems and isolation; and where masters are. [pure]
+
+A host with a problem is `suspect`, like a silent one, and the state keeps its problem.
+"""
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from depalma.model.identity import HostIdentity
-from depalma.model.isolation import Isolation
+#: Said of a host whose `Isolation.refuses_personal_jobs` is set.
+NO_SANDBOX = (
+    "has no sandbox, and so takes no job of a personal token; "
+    "allow user namespaces there, or set `allow_no_sandbox: true` in its entry of the masters' cluster file"
+)
 
 HostState = Literal["up", "suspect", "lost", "draining", "drained", "lagging", "kicked", "owner", "down"]
+
+_MAX_TEXT = 300
+#: The check of a silent host whose new agent is not admitted yet.
+AGENT_WAITS = "agent"
+#: The check of a drained host that is lost or down while data is out of reach.
+DATA_LEFT = "data"
+#: The check of a drained host with a checkpoint that is held after a restore.
+HELD_LEFT = "held"
+
+
+class Isolation(Struct, frozen=True, gc=False):
+    """An agent's report of how its host isolates users."""
+
+    method: str = ""  #: accounts, namespaces, landlock or none; empty = not known
+    is_root: bool = False
+    keys: tuple[str, ...] = ()  #: those that its account can read and that no agent needs
+    #: what the method would be without `accounts`, if that is not `namespaces`
+    weaker_method: str = ""
+    #: It has no sandbox, and the cluster file does not allow that. The leader fills this in, so the facts in logs of
+    #: earlier releases refuse nothing.
+    refuses_personal_jobs: bool = False
+
+    @property
+    def denies_namespaces(self) -> bool:
+        """Whether the host is known to deny user namespaces to the agent's account."""
+        return (self.weaker_method or self.method) in ("landlock", "none")
+
+    def text(self) -> str:
+        """Returns this for humans, such as `people: namespaces, account: root, keys: token ca.key`."""
+        parts = {"people": self.method, "account": "root" if self.is_root else "", "keys": " ".join(self.keys)}
+        parts["without accounts"] = self.weaker_method
+        return ", ".join(f"{name}: {value}" for name, value in parts.items() if value)
+
+
+class HostIdentity(Struct, frozen=True, array_like=True, gc=False):
+    """What an agent says of itself beyond its name, and what the leader adds."""
+
+    machine: str = ""  #: equal for the agents of one machine, and never for a clone
+    #: equal for agents that differ in their name only. Never shown: who knows it can take the host's place
+    installation: str = ""
+    key_hash: str = ""  #: of the host key, with which the agent asks for new credentials
+    account: str = ""
+    cluster_file: str = ""
+    joined: bool = False  #: by the leader: it came with credentials of its own, not with the common token
+    key_changed_at: float = 0.0  #: by the leader: when an agent with another key took over
+
+
+class MasterCertificate(Struct, frozen=True):
+    """The certificate of one master."""
+
+    master: str
+    expires_at: float
+    renews_until: float  #: until then the master renews its certificate by itself
+    authorities: tuple[str, ...]  #: SHA-256 of those that the master trusts
+
+
+class TrustView(Struct, frozen=True, kw_only=True):
+    """Certificates, revocations, and hosts whose identity needs attention."""
+
+    certificates: list[MasterCertificate]  #: of the masters that answer
+    revoked: list[str]  #: hosts that were revoked and not added again
+    revoked_tokens: list[str]  #: SHA-256 of common tokens that were replaced
+    without_key: list[str]  #: hosts that cannot fetch new credentials, as their agent is too old
+    clones: dict[str, str]  #: host → address of a second agent that asks for its name
+    doubled: list[list[str]]  #: hosts that each offer the whole of the same machine
+    turned_away: list[str] = []  #: hosts that are not in the cluster, and whose agents have asked within a day
+
+
+class HostRevoked(Struct, frozen=True, kw_only=True):
+    """What a revocation did, and what is left to do."""
+
+    host: str
+    token_replaced: bool  #: it had the agents' common token
+    left_behind: list[str]  #: hosts that cannot fetch the new one
+    changed_lately: list[str]  #: hosts that another agent took over in the last week, which the thief could have done
+    keys: list[str]  #: other secrets that its account could read
+    jobs: list[int]  #: those with tasks there, whose tokens it has
 
 
 class HostFacts(Struct, frozen=True, array_like=True, gc=False):
@@ -125,3 +208,25 @@ class MasterAddress(Struct, frozen=True, array_like=True, gc=False):
 def host_and_port(host: str, port: int) -> str:
     """Returns `HOST:PORT` for a URL, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+class HostProblem(Struct, frozen=True, gc=False):
+    """One thing that is wrong with a host. Everybody may read it, so it quotes nothing of a task."""
+
+    #: disk, python, mount, gpu, groups, clock, script, tasks, job, agent, data or held
+    check: Annotated[str, Meta(pattern="^[a-z]{1,20}$")]
+    text: str
+    quarantine_s: int = 0  #: of the check `tasks`: after so long the host is tried again
+
+    @property
+    def reason(self) -> str:
+        """The `reason` of a host that gets no work because of this problem."""
+        return f"unhealthy ({self.check}): {self.text[:_MAX_TEXT]}"
+
+
+class HealthReport(Struct, frozen=True, array_like=True, gc=False):
+    """What an agent knows of its host's health."""
+
+    at: float  #: its wall clock
+    problems: tuple[HostProblem, ...] = ()
+    hanging: tuple[tuple[int, int, int], ...] = ()  #: attempts that have waited for a file system since their start

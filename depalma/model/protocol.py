@@ -15,7 +15,7 @@ from depalma.model.cards import Card
 from depalma.model.checkpoints import Checkpoint, CommitWarning, RankFiles
 from depalma.model.code_tree import CodeEntry
 from depalma.model.environments import FailureKind, Platform
-from depalma.model.health import HealthReport
+from depalma.model.hosts import HealthReport
 from depalma.model.images import Image
 from depalma.model.job_paths import SubmitDirectory
 from depalma.model.jobs import Alternative

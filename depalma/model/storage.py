@@ -7,7 +7,7 @@ from typing import Literal
 from msgspec import Struct
 
 from depalma.model.amounts import size_text
-from depalma.model.restores import HeldData
+from depalma.model.checkpoints import HeldData
 
 #: The name of stored bytes in a quota.
 STORAGE = "storage_bytes"

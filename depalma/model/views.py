@@ -10,10 +10,8 @@ from typing import Literal
 from msgspec import Struct, field
 
 from depalma.model.checkpoints import CheckpointView
-from depalma.model.health import HostProblem
-from depalma.model.hosts import HostState, Load, LoadHistory
+from depalma.model.hosts import HostProblem, HostState, Isolation, Load, LoadHistory
 from depalma.model.images import Image
-from depalma.model.isolation import Isolation
 from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project, TaskState
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress

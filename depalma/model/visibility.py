@@ -10,8 +10,8 @@ from enum import IntEnum
 
 from depalma.model.accounting import HostUse, JobUse
 from depalma.model.attachments import Attached
-from depalma.model.card_views import GpuHolder
-from depalma.model.checkpoints import CheckpointView, VersionView
+from depalma.model.cards import GpuHolder
+from depalma.model.checkpoints import CheckpointView, UnusedCheckpoint, VersionView
 from depalma.model.cluster_views import HostTask, PastJob, PastTask
 from depalma.model.hub import HubPin
 from depalma.model.images import Image, Layer, PlatformImage
@@ -30,7 +30,6 @@ from depalma.model.jobs import (
 )
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.ranking import RankedTask
-from depalma.model.restores import UnusedCheckpoint
 from depalma.model.sources import Source, SourceGroup
 from depalma.model.storage import HostedBlob, Lifetime, StoredItem
 from depalma.model.task_warnings import WarnedTask

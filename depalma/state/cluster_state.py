@@ -7,10 +7,10 @@ from collections import deque
 from msgspec import Struct, field
 
 from depalma.model import JobSpec, MasterAddress
+from depalma.model.checkpoints import Restore
 from depalma.model.code_tree import CodeEntry, code_tree_at, tree_digest
 from depalma.model.data_sets import DataSet
 from depalma.model.progress import TaskSample
-from depalma.model.restores import Restore
 from depalma.model.storage_holds import StorageHold
 from depalma.state.audit import KEEP_ENTRIES, AuditEntry
 from depalma.state.commands.origin import Origin

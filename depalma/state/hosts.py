@@ -11,8 +11,7 @@ from depalma.model import AttemptRef, GpuLoad, HostFacts, HostState, Load
 from depalma.model.amounts import size_text
 from depalma.model.cards import MAX_GPUS, Card, CardFilter
 from depalma.model.gpu_fractions import WHOLE
-from depalma.model.health import HostProblem
-from depalma.model.identity import HostIdentity
+from depalma.model.hosts import HostIdentity, HostProblem
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.releases import RELEASE, release_name, release_of
 from depalma.state.jobs import Attempt

@@ -8,8 +8,7 @@ from msgspec.structs import replace
 
 from depalma.model import HostFacts
 from depalma.model.characters import ascii_int
-from depalma.model.health import HostProblem
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import HostProblem, Isolation
 
 _UNHEALTHY = re.compile(r"unhealthy \(([a-z]{1,20})\): (.*)", re.DOTALL)
 _QUARANTINE = re.compile(r".* tried again after ([0-9]{1,9}) s")

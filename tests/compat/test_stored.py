@@ -25,7 +25,7 @@ from depalma import Client, JobHandle
 from depalma.errors import HostMismatch, Rejected
 from depalma.history.database import STEPS
 from depalma.local.forked_daemons import DaemonForkServer
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import Isolation
 from tests.compat.answers import FINAL, ON_ITS_HOST, answer, differences, settled
 from tests.compat.command_surface import run
 from tests.compat.packing import AGENTS, CONDITIONS, unpack

@@ -26,7 +26,7 @@ from depalma.agent.monitor import process_tree
 from depalma.files import task_files
 from depalma.model import AttemptRef, JobSpec, Payload, Report, exec_protocol
 from depalma.model import protocol as wire
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import Isolation
 from depalma.model.jobs import Project
 from depalma.model.projects import Environment
 from tests.support.directories import paths_below

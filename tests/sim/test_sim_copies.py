@@ -21,7 +21,7 @@ from depalma.blobs.host_copies import HostCopies
 from depalma.blobs.host_links import HostLink, HostLinks
 from depalma.model import HostFacts
 from depalma.model.blob_protocol import Call, Drop, Holding, Holdings, Keep, Release, Reply
-from depalma.model.identity import HostIdentity
+from depalma.model.hosts import HostIdentity
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Drain, Host
 from depalma.testing.clock import ManualClock, Timeline

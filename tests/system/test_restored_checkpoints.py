@@ -19,7 +19,7 @@ import yaml
 from depalma import Client, LocalCluster, config
 from depalma.agent.blobs.blob_cache import BlobCache
 from depalma.backup.master_directories import Additions, restore
-from depalma.model.restores import HOLD_S
+from depalma.model.checkpoints import HOLD_S
 from depalma.state.cluster_state import ClusterState
 
 pytestmark = pytest.mark.timeout(240)

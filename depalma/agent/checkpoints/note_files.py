@@ -15,8 +15,8 @@ import msgspec
 
 from depalma.blob_files.chunked_files import manifest_path
 from depalma.files.durable import replace_file, sync_to_disk
+from depalma.model.checkpoints import CommitNote, highest_of_each_task
 from depalma.model.digests import is_chunked
-from depalma.model.restores import CommitNote, highest_of_each_task
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from depalma.agent.monitor.mounts import MayHang, Mounts
 from depalma.agent.monitor.process_tree import OWNER
 from depalma.config import Settings
 from depalma.model import AttemptRef
-from depalma.model.health import HealthReport, HostProblem
+from depalma.model.hosts import HealthReport, HostProblem
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 import depalma
 from depalma.agent.host import allotment
 from depalma.model import HostFacts, ProcessView
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import Isolation
 
 #: What can be limited, in the order in which it is shown, and how that is done without control groups.
 _LIMITED = {

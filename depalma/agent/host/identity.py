@@ -14,7 +14,7 @@ from depalma.agent.host.boot import boot_id
 from depalma.agent.host.host_facts import printable
 from depalma.agent.host.incarnations import Incarnations, machine_id
 from depalma.files.durable import replace_file
-from depalma.model.identity import HostIdentity
+from depalma.model.hosts import HostIdentity
 from depalma.security.tokens import token_hash
 
 log = logging.getLogger(__name__)

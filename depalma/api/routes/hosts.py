@@ -32,7 +32,7 @@ from depalma.api.schemas import (
 )
 from depalma.leader.change_notifier import HOSTS
 from depalma.model import HostView, LoadHistory
-from depalma.model.health import AGENT_WAITS, DATA_LEFT, HELD_LEFT, HostProblem
+from depalma.model.hosts import AGENT_WAITS, DATA_LEFT, HELD_LEFT, HostProblem
 from depalma.model.lease import outlives_agent
 from depalma.model.previews import Preview
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes

@@ -37,9 +37,9 @@ from depalma.leader.shared_directories import choose_directory
 from depalma.leader.task_failures import with_failures
 from depalma.model import JobSpec, JobView
 from depalma.model.advice import advice_for
+from depalma.model.cluster_views import TrialView
 from depalma.model.job_names import is_job_name
 from depalma.model.jobs import may_get_gpus
-from depalma.model.policy_views import TrialView
 from depalma.model.quotes import Quotes
 from depalma.model.reuse import ReuseForecast
 from depalma.model.submit_directory import DirectoryChoice, statement_of

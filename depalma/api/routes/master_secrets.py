@@ -22,7 +22,7 @@ from depalma.config import Secrets, load_secrets
 from depalma.consensus import tls
 from depalma.errors import ConfigError
 from depalma.model import MasterAddress
-from depalma.model.identity import MasterCertificate
+from depalma.model.hosts import MasterCertificate
 from depalma.security import preissued_certificates, secret_files
 from depalma.security.certificates import HOSTS_FILE, HOSTS_KEY_FILE, CertificateAuthority, CertificateFiles
 from depalma.security.cross_signing import cas_in

@@ -16,7 +16,7 @@ from depalma.api.routes.master_secrets import certificate_of
 from depalma.joining import CredentialsAnswer, CredentialsRequest
 from depalma.leader.known_masters import known_masters
 from depalma.leader.renamed_hosts import doubled
-from depalma.model.identity import HostRevoked, TrustView
+from depalma.model.hosts import HostRevoked, TrustView
 from depalma.security.tokens import token_hash
 from depalma.state.commands import RevokeHost
 from depalma.state.hosts import Host

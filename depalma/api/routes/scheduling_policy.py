@@ -9,7 +9,7 @@ from depalma.api.problems import bad_field
 from depalma.api.request_parsing import BodyDecoder, idempotency_key
 from depalma.api.route import READ_QUERY, Mode, Permission, Route
 from depalma.api.schemas import Empty, LimitToSet, OrderChange, QuotaToSet, ShareToSet
-from depalma.model.policy_views import LimitView, OrderView, QuotaView, ShareView
+from depalma.model.cluster_views import LimitView, OrderView, QuotaView, ShareView
 from depalma.model.storage import STORAGE
 from depalma.state.commands import SetLimit, SetQuota, SetSchedulingPolicy, SetShare
 from depalma.state.queue.concurrency_limits import KINDS

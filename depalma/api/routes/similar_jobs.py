@@ -45,13 +45,13 @@ from depalma.blobs.attached import payloads_of_spec
 from depalma.model import JobSpec
 from depalma.model.amounts import counted
 from depalma.model.arrays import indices_of
+from depalma.model.cluster_views import TrialView
 from depalma.model.each_file import giver_of, lacks_tasks, source_text
 from depalma.model.images import IMAGE_COMMAND
 from depalma.model.job_changes import changed_spec
 from depalma.model.job_names import default_name
 from depalma.model.jobs import OPTIONS, Dependency, checkpoint_dependency, merged_dependencies
 from depalma.model.names import with_normalised_names
-from depalma.model.policy_views import TrialView
 from depalma.model.previews import Preview
 from depalma.model.submit_directory import needs_other_directory
 from depalma.model.typed_commands import line_of_task, typed_words

@@ -16,8 +16,8 @@ from depalma.api.routes.job_listing import MAX_PAGE
 from depalma.api.schemas import Empty
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import FileSizes
+from depalma.model.checkpoints import HeldData
 from depalma.model.digests import is_chunked, where_it_may_be
-from depalma.model.restores import HeldData
 from depalma.model.storage import HostedBlob, HostStorage, OldJob, StorageView, UserStorage
 from depalma.state.jobs import Job
 from depalma.state.queries.lasting_jobs import with_sources

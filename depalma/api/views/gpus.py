@@ -15,8 +15,7 @@ from depalma.api.routes.hosts import find_host
 from depalma.api.views.parameters import page_of, text_of
 from depalma.event_loop import in_slices
 from depalma.leader.hidden_gpus import hides_gpus
-from depalma.model.card_views import GpuPage, GpuState, GpuView
-from depalma.model.cards import MAX_NAME, CardFilter
+from depalma.model.cards import MAX_NAME, CardFilter, GpuPage, GpuState, GpuView
 from depalma.state.hosts import Host
 from depalma.state.queries.gpus import GpuStatus, gpu_view, statuses
 

@@ -16,7 +16,7 @@ from depalma.client.routes import groups as group_routes
 from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import load as load_routes
 from depalma.model import HostView
-from depalma.model.card_views import GpuView
+from depalma.model.cards import GpuView
 from depalma.model.views import GroupView, HostLoad, HostRemoval, Processes
 
 

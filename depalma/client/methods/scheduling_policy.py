@@ -14,7 +14,7 @@ from depalma.client.routes import scheduling_policy as policy_routes
 from depalma.client.routes import storage as storage_routes
 from depalma.client.routes import submissions
 from depalma.client.specs import JobOptions
-from depalma.model.policy_views import OrderView, TrialView
+from depalma.model.cluster_views import OrderView, TrialView
 from depalma.model.storage import StorageView
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.render.text_format import clean, count, listed, moment, size
 from depalma.ctl.session import CliSession
-from depalma.model.restores import HOLD_DAYS
+from depalma.model.checkpoints import HOLD_DAYS
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HeldDataJson

@@ -202,7 +202,7 @@ def isolation_findings(hosts: list[HostViewJson], *, has_people: bool, is_local:
     """
     import msgspec
 
-    from depalma.model.isolation import NO_SANDBOX, Isolation
+    from depalma.model.hosts import NO_SANDBOX, Isolation
 
     if is_local and not has_people:
         return

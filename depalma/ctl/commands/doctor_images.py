@@ -9,7 +9,7 @@ import msgspec
 
 from depalma.ctl.commands.doctor_finding import Finding
 from depalma.ctl.render.text_format import listed
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import Isolation
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson

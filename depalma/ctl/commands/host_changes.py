@@ -257,7 +257,7 @@ def host_drain(session: CliSession, name: str, deadline_s: float | None, reason:
     not restartable end as lost. At a terminal, it asks before it loses work or stops the tasks of others. Repeat the
     command to change the deadline.
     """
-    from depalma.model.health import HELD_LEFT
+    from depalma.model.hosts import HELD_LEFT
 
     view = confirmed_if_lossy(session, partial(host_routes.drain, name, deadline_s, reason), f"Drain {name}?", yes=yes)
     if wait:
@@ -274,7 +274,7 @@ def _drained(session: CliSession, name: str, view: HostViewJson) -> HostViewJson
 
     Errors: Failure if somebody has cancelled the drain, or if the host has data that no other machine has.
     """
-    from depalma.model.health import DATA_LEFT
+    from depalma.model.hosts import DATA_LEFT
 
     told = ""
     while view["state"] == "draining" or view["running"]:

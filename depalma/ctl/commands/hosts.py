@@ -87,7 +87,7 @@ def host() -> None:
 @click.pass_obj
 def host_ls(session: CliSession) -> None:
     """List the hosts with their state and load."""
-    from depalma.model.health import AGENT_WAITS
+    from depalma.model.hosts import AGENT_WAITS
 
     hosts = session.run(host_routes.hosts())
     show_rows(session, hosts, _HOST_COLUMNS, key="name")

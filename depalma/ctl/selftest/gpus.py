@@ -14,7 +14,7 @@ from typing import Any
 from depalma.client.job import JobHandle
 from depalma.ctl.selftest.context import Result, Selftest
 from depalma.model import HostView
-from depalma.model.card_views import GpuView
+from depalma.model.cards import GpuView
 
 #: What a probe has printed.
 Report = dict[str, Any]

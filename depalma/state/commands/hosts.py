@@ -6,7 +6,7 @@ import msgspec
 
 from depalma.model import AttemptRef, HostFacts
 from depalma.model.cards import Card
-from depalma.model.health import HostProblem
+from depalma.model.hosts import HostProblem
 from depalma.state.commands.base import LogCommand
 
 
@@ -41,7 +41,7 @@ class HostUp(LogCommand, frozen=True, tag="host.up"):
 
 
 class HostSuspect(LogCommand, frozen=True, tag="host.suspect"):
-    """The host went silent, or is unhealthy (model/health.py): no new work, its tasks stay."""
+    """The host went silent, or is unhealthy (model/hosts.py): no new work, its tasks stay."""
 
     host: str
     incarnation: str

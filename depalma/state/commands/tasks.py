@@ -5,9 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from depalma.model import AttemptRef, Report
-from depalma.model.checkpoints import Checkpoint, CommitWarning
+from depalma.model.checkpoints import Checkpoint, CommitNote, CommitWarning
 from depalma.model.halving import Rungs
-from depalma.model.restores import CommitNote
 from depalma.state.commands.base import LogCommand
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from depalma.model.restores import CommitNote
+from depalma.model.checkpoints import CommitNote
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AdoptCheckpoints, Applied, LogCommandRejected
 from depalma.state.commands.outcomes import no_such_job

@@ -7,8 +7,8 @@ or replaced it is over for good, and nothing that it still says counts.
 from __future__ import annotations
 
 from depalma.model.cards import MAX_GPUS
+from depalma.model.checkpoints import Restore
 from depalma.model.releases import release_of
-from depalma.model.restores import Restore
 from depalma.state.cluster_state import ClusterState
 from depalma.state.commands import AddHost, Applied, HostLost, HostRecovered, HostSuspect, HostUp, LogCommandRejected
 from depalma.state.event_log import Detail

@@ -8,8 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from depalma.model import AttemptRef, Load
-from depalma.model.card_views import GpuHolder, GpuState, GpuView
-from depalma.model.cards import Card
+from depalma.model.cards import Card, GpuHolder, GpuState, GpuView
 from depalma.model.gpu_fractions import WHOLE
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from depalma.model.amounts import counted
-from depalma.model.isolation import NO_SANDBOX
+from depalma.model.hosts import NO_SANDBOX
 from depalma.state.cluster_state import ClusterState
 from depalma.state.hosts import Host
 from depalma.state.jobs import Job

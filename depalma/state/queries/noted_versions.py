@@ -9,8 +9,7 @@ from itertools import chain
 import msgspec
 from msgspec.structs import astuple, replace
 
-from depalma.model.checkpoints import INHERITED
-from depalma.model.restores import CommitNote
+from depalma.model.checkpoints import INHERITED, CommitNote
 from depalma.state.cluster_state import ClusterState
 from depalma.state.jobs import Job
 from depalma.state.queue.gangs import checkpoint_owner, committing_members

@@ -20,7 +20,7 @@ from depalma.model import (
 )
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.code_tree import CodeEntry
-from depalma.model.isolation import NO_SANDBOX, Isolation
+from depalma.model.hosts import NO_SANDBOX, Isolation
 from depalma.model.quotes import NO_QUOTES, Quotes
 from depalma.model.signals import status_in_words
 from depalma.model.typed_commands import command_line

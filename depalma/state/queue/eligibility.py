@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 
 from depalma.model.amounts import counted
 from depalma.model.environments import is_image
-from depalma.model.isolation import NO_SANDBOX
+from depalma.model.hosts import NO_SANDBOX
 from depalma.state.hosts import Host
 from depalma.state.queue.label_constraints import broken
 from depalma.state.queue.resource_requests import ResourceRequest

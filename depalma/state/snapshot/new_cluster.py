@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from depalma.model import JobSpec
+from depalma.model.checkpoints import Restore
 from depalma.model.code_tree import COMMAND
 from depalma.model.jobs import trees_of
-from depalma.model.restores import Restore
 from depalma.state.cluster_state import ClusterState
 from depalma.state.event_log import Detail
 from depalma.state.handlers.finishing import lose_attempts

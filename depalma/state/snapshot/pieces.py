@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec import Struct
 
 from depalma.model import MasterAddress
+from depalma.model.checkpoints import Restore
 from depalma.model.code_tree import CodeEntry
 from depalma.model.data_sets import DataSet
-from depalma.model.restores import Restore
 from depalma.state.attempt_history import AttemptHistory
 from depalma.state.audit import AuditEntry
 from depalma.state.completions import CompletionsRecord

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from depalma.model import Dependency, HostFacts, HostState, JobSpec, Payload
 from depalma.model.cards import Card
-from depalma.model.health import HostProblem
+from depalma.model.hosts import HostProblem
 from depalma.model.jobs import Alternative
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.storage_holds import StorageHold

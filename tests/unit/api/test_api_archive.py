@@ -11,7 +11,7 @@ import pytest
 from depalma.blobs.service import master_token
 from depalma.config import Settings
 from depalma.jobarchive.peers import KEEP_PATH, RECORDS_PATH
-from depalma.model.restores import Restore
+from depalma.model.checkpoints import Restore
 from depalma.state.commands import ForgetJobs
 from depalma.state.snapshot import codec
 from depalma.state.snapshot.new_cluster import begin_anew

@@ -14,9 +14,9 @@ from depalma.api.hidden_fields import shown_to, structs_in
 from depalma.api.redaction import Redaction
 from depalma.api.route import Permission
 from depalma.model import EventView, JobSpec, Payload
+from depalma.model.checkpoints import UnusedCheckpoint
 from depalma.model.images import Image, ImageAnswer, PlatformImage
 from depalma.model.job_changes import JobChanges
-from depalma.model.restores import UnusedCheckpoint
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import AUDIENCES, Audience, audience_of
 from depalma.web.app import ROUTES

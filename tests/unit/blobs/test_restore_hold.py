@@ -21,7 +21,7 @@ from depalma.blobs.host_links import HostLink
 from depalma.files.chunking import manifest_of
 from depalma.model import HostFacts
 from depalma.model.blob_protocol import Call, Drop, Holdings, Reply
-from depalma.model.restores import HOLD_S, CommitNote
+from depalma.model.checkpoints import HOLD_S, CommitNote
 from depalma.state import commands as c
 from tests.unit.blobs import test_blob_upkeep
 from tests.unit.blobs.test_blob_upkeep import Keeping

@@ -17,7 +17,7 @@ from depalma.leader.agent_session import AgentSession
 from depalma.leader.leader_services import LeaderServices
 from depalma.leader.rates import Rates
 from depalma.model import AttemptRef, HostFacts, JobSpec, Load, Report, protocol
-from depalma.model.health import HealthReport, HostProblem
+from depalma.model.hosts import HealthReport, HostProblem
 from depalma.state import commands as c
 from depalma.state.jobs import Job
 from depalma.state.machine import ClusterStateMachine

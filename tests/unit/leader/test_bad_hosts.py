@@ -12,7 +12,7 @@ import pytest
 
 from depalma.leader.failure_attribution import JOBS, TASKS
 from depalma.model.faults import NO_ROOM, NOT_STARTED, Fault
-from depalma.model.health import HostProblem
+from depalma.model.hosts import HostProblem
 from depalma.state import commands as c
 from tests.unit.leader.model_lab import SLOTS, Fate, Lab, on_virtual_time
 

@@ -6,7 +6,7 @@ from depalma import __version__
 from depalma.dispatcher import HostOffer
 from depalma.leader.dry_run import trial
 from depalma.model import HostFacts, JobSpec
-from depalma.model.policy_views import TrialView
+from depalma.model.cluster_views import TrialView
 from depalma.state import commands as c
 from depalma.state.machine import ClusterStateMachine, digest_of
 

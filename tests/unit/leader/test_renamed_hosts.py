@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from depalma.config import HostConfig
 from depalma.leader.renamed_hosts import doubled
-from depalma.model.identity import HostIdentity
+from depalma.model.hosts import HostIdentity
 from depalma.state import commands as c
 from tests.unit.leader.test_admission import HELLO, one_is_up
 

@@ -12,8 +12,8 @@ from depalma import __version__
 from depalma.dispatcher import HostOffer, parts, plan
 from depalma.leader.dry_run import trial
 from depalma.model import Dependency, HostFacts, JobSpec, Report
+from depalma.model.cluster_views import TrialView
 from depalma.model.jobs import Alternative
-from depalma.model.policy_views import TrialView
 from depalma.scheduler.capacity_timeline import CapacityTimeline, level
 from depalma.scheduler.forecast import start_lines
 from depalma.state import commands as c

@@ -12,9 +12,8 @@ import pytest
 from depalma import __version__, items
 from depalma.dispatcher import Assignment, HostOffer, parts, plan
 from depalma.model import AttemptRef, EventView, HostFacts, JobSpec, Load, MasterAddress, Payload, Report
-from depalma.model.checkpoints import Checkpoint
+from depalma.model.checkpoints import Checkpoint, CommitNote
 from depalma.model.output_tail import OutputTail
-from depalma.model.restores import CommitNote
 from depalma.model.storage_holds import CAUSES
 from depalma.state import commands as c
 from depalma.state.hosts import Host

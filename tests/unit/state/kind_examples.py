@@ -13,11 +13,10 @@ from msgspec.structs import replace
 from depalma import __version__, items
 from depalma.model import Dependency, HostFacts, JobSpec, MasterAddress, Payload, Report
 from depalma.model.cards import Card
-from depalma.model.checkpoints import Checkpoint
+from depalma.model.checkpoints import Checkpoint, CommitNote
 from depalma.model.code_tree import command_digest
 from depalma.model.jobs import DataVersion, EachFile
 from depalma.model.manifests import Manifest
-from depalma.model.restores import CommitNote
 from depalma.state import commands as c
 
 SECRET = "s" * 32

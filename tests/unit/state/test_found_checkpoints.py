@@ -9,8 +9,7 @@ from msgspec.structs import replace
 
 from depalma import items
 from depalma.model import Payload
-from depalma.model.checkpoints import CommitWarning
-from depalma.model.restores import CommitNote
+from depalma.model.checkpoints import CommitNote, CommitWarning
 from depalma.state import commands as c
 from depalma.state.jobs import Job
 from depalma.state.queries.noted_versions import is_unused, job_of, note_of, notes_of_archives, whole_versions

@@ -9,8 +9,7 @@ from msgspec.structs import replace
 
 from depalma.agent.monitor.messages import Exits, ProcessExit, decode_from_monitor, encode
 from depalma.model import HostFacts, Report
-from depalma.model.health import HostProblem
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import HostProblem, Isolation
 from depalma.model.working_directory import DirectoryReport
 from depalma.state.unmet_needs import UnmetNeed
 from depalma.upgrades.agent_reports import upgraded_facts, upgraded_report

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from depalma.model import JobSpec
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import Isolation
 from depalma.model.jobs import Alternative
 from depalma.state import commands as c
 from depalma.state.commands.origin import Origin

@@ -19,7 +19,7 @@ from depalma.agent.sandboxes.account_risks import keys_in_reach
 from depalma.ctl.commands.doctor import isolation_findings
 from depalma.errors import ArchiveError, ConfigError
 from depalma.files import task_files
-from depalma.model.isolation import Isolation
+from depalma.model.hosts import Isolation
 from tests.support.directories import output_members
 
 CLUSTER = "masters: [{id: m1, host: m1, dir: m1}]\n"
