@@ -33,7 +33,7 @@ from depalma.backup.snapshot_inspection import inspect
 from depalma.backup.worker import SCRUB_PARTS, carry_out
 from depalma.backup.worker_process import CopyRequest, Outcome, SaveRequest
 from depalma.client.client import Client
-from depalma.ctl.commands.doctor_backups import backup_findings
+from depalma.ctl.commands.doctor_storage import backup_findings
 from depalma.errors import DepalmaError
 from depalma.files.chunking import manifest_of
 from depalma.master import Master

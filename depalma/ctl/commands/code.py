@@ -16,11 +16,10 @@ from depalma.client.progress_bar import ProgressBar
 from depalma.client.routes import code as code_routes
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, SubGroup
-from depalma.ctl.commands.code_diff import code_diff
 from depalma.ctl.option_values import DURATION, Whole
 from depalma.ctl.questions import YES, confirmed_if_lossy
-from depalma.ctl.render.output import Column, show_rows, show_value
-from depalma.ctl.render.text_format import ago, listed, moment, size
+from depalma.ctl.render.output import Column, print_document, show_rows, show_value
+from depalma.ctl.render.text_format import ago, clean, listed, moment, size
 from depalma.ctl.session import CliSession
 from depalma.files import whole_files
 
@@ -66,6 +65,8 @@ _WAIT = click.option(
     metavar="TIME",
     help="How long to wait for hosts.",
 )
+
+_COLORS = {"+": "green", "-": "red", "@": "cyan"}
 
 
 def one_line(text: str) -> str:
@@ -229,9 +230,6 @@ def _acknowledged(session: CliSession, index: int, wait_s: float) -> CodeViewJso
                 bar.draw(title, done / total, f"{done}/{total}")
 
 
-code.add_command(code_diff)
-
-
 @code.command("ls", examples=("depalmactl code ls", "depalmactl code ls -o json"))
 @click.pass_obj
 def code_ls(session: CliSession) -> None:
@@ -284,3 +282,29 @@ def code_status(session: CliSession, check: bool) -> None:
     lagging = [row["host"] for row in answer["hosts"] if row["lag"]]
     if check and lagging:
         raise failures.Failure(f"behind code index {answer['index']}: {listed(lagging, limit=20)}", code="lagging")
+
+
+@code.command("diff", examples=("depalmactl code diff 12", "depalmactl code diff 12 --from 7 -o name"))
+@click.option(
+    "--from", "earlier", type=Whole(0), metavar="INDEX", help="Compare with this entry (default: the previous one)."
+)
+@click.argument("index", type=Whole(1), metavar="INDEX")
+@click.pass_obj
+def code_diff(session: CliSession, index: int, earlier: int | None) -> None:
+    """Show the difference between two versions of the code."""
+    found = session.run(code_routes.diff(index, earlier))
+    if session.structured:
+        print_document(session, found)
+        return
+    for file in found["files"]:
+        path = clean(file["path"] if file["path"] == file["name"] else f"{file['name']}/{file['path']}")
+        if session.output == "name" or file["note"]:
+            click.echo(path if session.output == "name" else f"{path}: {file['change']}; {clean(file['note'])}")
+            continue
+        click.echo("--- /dev/null" if file["change"] == "added" else f"--- {found['from']}/{path}")
+        click.echo("+++ /dev/null" if file["change"] == "removed" else f"+++ {found['to']}/{path}")
+        for line in file["diff"].split("\n")[:-1]:
+            text = "\t".join(map(clean, line.split("\t")))
+            click.echo(click.style(text, fg=_COLORS.get(line[:1])) if session.color else text)
+    if found["more"]:
+        session.warn(f"these are only the first {len(found['files'])} files")

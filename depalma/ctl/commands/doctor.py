@@ -12,26 +12,27 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import click
+import msgspec
 
+from depalma import __version__
 from depalma.client.routes import code as code_routes
 from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import masters as master_routes
 from depalma.client.routes import users as user_routes
 from depalma.ctl import failures
 from depalma.ctl.command import command
-from depalma.ctl.commands.doctor_backups import backup_findings
 from depalma.ctl.commands.doctor_finding import Finding
-from depalma.ctl.commands.doctor_images import image_findings
-from depalma.ctl.commands.doctor_storage import storage_findings
+from depalma.ctl.commands.doctor_storage import backup_findings, storage_findings
 from depalma.ctl.commands.doctor_trust import trust_findings
-from depalma.ctl.commands.doctor_versions import version_findings
 from depalma.ctl.commands.gpus import gpu_findings
-from depalma.ctl.releases import fetch_releases
+from depalma.ctl.commands.version import Releases, fetch_releases, releases_in_words
 from depalma.ctl.render.output import Column, Row, show_rows
 from depalma.ctl.render.text_format import count, listed
 from depalma.ctl.session import CliSession
 from depalma.errors import DepalmaError
+from depalma.model.hosts import Isolation
 from depalma.model.http_headers import USER_AGENT
+from depalma.model.releases import release_of
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import HostViewJson
@@ -46,6 +47,13 @@ _OWN_ACCOUNT = (
     "move them or, beside a master, give the agent another account by `ssh: ACCOUNT@MACHINE` in its entry of the "
     "cluster file"
 )
+
+#: The sysctl settings that allow user namespaces on Ubuntu, on Debian and on any kernel. `sysctl -e` skips those that a
+#: kernel lacks.
+_SETTINGS = (
+    "kernel.apparmor_restrict_unprivileged_userns=0 kernel.unprivileged_userns_clone=1 user.max_user_namespaces=65536"
+)
+_STEP = f"printf '%s\\n' {_SETTINGS} | sudo tee /etc/sysctl.d/99-depalma.conf | sudo sysctl -e -p -"
 
 
 @command("doctor", examples=("depalmactl doctor", "depalmactl doctor -o json", "depalmactl --context lab doctor"))
@@ -189,7 +197,7 @@ def _hosts(session: CliSession) -> Iterator[Finding]:
             yield Finding(status, "health", f"{host['name']}: {problem['text']}{effect}")
     is_local = all(urlsplit(url).hostname in _LOOPBACK for url in session.connection.masters)
     is_local = is_local and all(host["address"] in _LOOPBACK for host in hosts if host["address"])
-    yield from image_findings(hosts)
+    yield from _image_findings(hosts)
     has_people = session.run(user_routes.whoami())["has_people"]
     yield from isolation_findings(hosts, has_people=has_people, is_local=is_local)
 
@@ -237,3 +245,37 @@ def _code(session: CliSession) -> Iterator[Finding]:
     yield Finding(
         "warn" if lagging else "ok", "code", detail + (f"; behind: {listed(lagging, limit=10)}" if lagging else "")
     )
+
+
+def version_findings(releases: Releases) -> Iterator[Finding]:
+    """Yields a warning for each part that is not of the masters' release, with the step that mends it."""
+    if len(set(map(release_of, releases.masters))) > 1:
+        yield _warning(f"the masters differ: {releases_in_words(releases.masters)}; run: depalmactl cluster up")
+        return
+    cluster = next(iter(releases.masters), __version__)
+    others = {
+        version: hosts for version, hosts in releases.agents.items() if release_of(version) != release_of(cluster)
+    }
+    if others:
+        agents = releases_in_words(others)
+        problem = f"the masters run {cluster}, and these agents of another release get no new tasks: {agents}"
+        yield _warning(f"{problem}; run: depalmactl cluster up")
+    if release_of(__version__) != release_of(cluster):
+        step = f"install Depalma {cluster} here, or upgrade the cluster: depalmactl cluster up"
+        yield _warning(f"the masters run {cluster}, and this program is {__version__}; {step}")
+    elif not others:
+        versions = sorted({__version__, *releases.masters, *releases.agents})
+        yield Finding("ok", "versions", f"{' or '.join(versions)} everywhere")
+
+
+def _warning(detail: str) -> Finding:
+    return Finding("warn", "versions", detail)
+
+
+def _image_findings(hosts: list[HostViewJson]) -> Iterator[Finding]:
+    """Yields a warning that names the hosts which deny user namespaces, with the shell line that allows them."""
+    names = [host["name"] for host in hosts if msgspec.convert(host["isolation"], Isolation).denies_namespaces]
+    if names:
+        problem = f"{listed(names, limit=10)}: user namespaces are denied, so jobs with --image do not run there"
+        advice = f"To allow them for all programs of a host, run this there and restart its agent: {_STEP}"
+        yield Finding("warn", "images", f"{problem}. {advice}")

@@ -1,19 +1,19 @@
-"""What `doctor` says about the store: its room, its quotas, and the copies of blobs."""
+"""What `doctor` says about the store: its room, its quotas, the copies of blobs, and the masters' backups."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.client.routes import storage as storage_routes
 from depalma.ctl.commands.after_restore import hold_findings
 from depalma.ctl.commands.doctor_finding import Finding
-from depalma.ctl.commands.stored_bytes import next_to_go_text
-from depalma.ctl.render.text_format import count, listed, size
+from depalma.ctl.commands.usage_of_users import next_to_go_text
+from depalma.ctl.render.text_format import count, duration, listed, size
 from depalma.ctl.session import CliSession
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import HostedBlobJson, StorageViewJson
+    from depalma.client.routes.json_types import BackupGapJson, HostedBlobJson, MasterViewJson, StorageViewJson
 
 _MOST_NAMED = 10
 _MOST_USERS = 3
@@ -21,6 +21,9 @@ _MOST_USERS = 3
 _NEARLY_FULL, _FULL = 0.2, 0.05
 #: `doctor` warns if the masters have been fetching their backlog of blobs from hosts for this long.
 _LATE_S = 600.0
+
+#: A backup is late when it is older than two intervals plus this allowance for saving it.
+_SPARE_S = 600.0
 
 
 def storage_findings(session: CliSession) -> Iterator[Finding]:
@@ -112,3 +115,58 @@ def _too_few_copies(blob: HostedBlobJson, wanted: int) -> Finding:
         where += "; a host that is drained or leaving does not count, and a machine counts once"
     copies = f"{counted} of {wanted} copies ({where})"
     return Finding("warn", "copies", f"{what} has {copies}: {blob['problem'] or 'another is being made'}")
+
+
+class _Place(NamedTuple):
+    """The state of one master's backups in one place: its own directory, or `settings.backup_dir`."""
+
+    every_s: float
+    age_s: float | None
+    problem: str
+    gap: BackupGapJson | None
+
+
+def backup_findings(masters: list[MasterViewJson]) -> Iterator[tuple[str, str, str]]:
+    """Yields status, check and detail for the masters' backups and for their copies.
+
+    Masters that are unreachable are left out.
+    """
+    known = {master["id"]: backup for master in masters if (backup := master["backup"])}
+    if off := [name for name, backup in known.items() if not backup["every_s"]]:
+        yield "warn", "backup", f"{listed(off)}: no snapshots are saved; set settings.backup_every_s"
+    saving = {name: backup for name, backup in known.items() if name not in off}
+    copying = {name: backup for name, backup in saving.items() if backup["copy_to"]}
+    # Masters of the previous release tell of no gaps.
+    own = {name: _Place(one["every_s"], one["age_s"], one["problem"], one.get("gap")) for name, one in saving.items()}
+    copies = {
+        name: _Place(one["every_s"], one["copy_age_s"], one["copy_problem"], one.get("copy_gap"))
+        for name, one in copying.items()
+    }
+    if own:
+        yield from _of_place("backup", own, "" if copying else "; settings.backup_dir adds a second place")
+    if copies:
+        places = listed(sorted({backup["copy_to"] for backup in copying.values()}))
+        yield from _of_place("backup copy", copies, f" ({places})")
+    saved = [place for place in (*own.values(), *copies.values()) if place.age_s is not None]
+    if saved and all(place.gap and place.gap["is_failure"] for place in saved):
+        advice = "make room, bring its hosts back, or release the job with: depalmactl set JOB --no-keep"
+        yield "fail", "backup", f"the newest backups have all failed, since they lack data of a kept job; {advice}"
+
+
+def _of_place(check: str, backups: dict[str, _Place], remark: str) -> Iterator[tuple[str, str, str]]:
+    """Yields the age of the newest backup that any master has in one place, and each problem with that place."""
+    ages = [(age_s, name) for name, backup in backups.items() if (age_s := backup.age_s) is not None]
+    problems: dict[str, list[str]] = {}
+    for name, backup in backups.items():
+        if problem := backup.problem or (backup.gap["text"] if backup.gap else ""):
+            problems.setdefault(problem, []).append(name)
+    if ages:
+        age_s, name = min(ages)
+        is_late = age_s > 2 * backups[name].every_s + _SPARE_S
+        yield "warn" if is_late else "ok", check, f"the newest snapshot is {duration(age_s)} old, of {name}{remark}"
+    elif problems:
+        yield "warn", check, f"no snapshot is saved{remark}"
+    else:
+        yield "ok", check, f"no snapshot yet: the first comes a minute after a master's start{remark}"
+    for problem, names in problems.items():
+        yield "warn", check, f"{listed(names)}: {problem}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -14,15 +14,35 @@ from depalma.client.routes import load as load_routes
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup, command
 from depalma.ctl.commands.gpus import host_gpus
-from depalma.ctl.commands.host_search import host_search
-from depalma.ctl.commands.host_tasks import host_tasks
 from depalma.ctl.commands.load import percent
+from depalma.ctl.option_values import Whole
 from depalma.ctl.render.output import Column, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, duration, listed, moment, size, slots
 from depalma.ctl.session import CliSession
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import GroupViewJson, HostViewJson, ProcessViewJson
+    from depalma.client.routes.json_types import GroupViewJson, HostRowJson, HostTaskJson, HostViewJson, ProcessViewJson
+
+_SEARCH_COLUMNS: Sequence[Column[HostRowJson]] = (
+    Column("NAME", lambda host: host["name"]),
+    Column("STATE", lambda host: host["state"]),
+    Column("SLOTS", lambda host: f"{host['running']}/{host['slots']}", right=True),
+    Column("CPU", lambda host: f"{host['cpu_percent']}%", right=True),
+    Column("MEMORY", lambda host: f"{host['memory_percent']}%", right=True),
+    Column("GROUPS", lambda host: listed(host["groups"]), cut=True),
+    Column("USER", lambda host: host["person"]),
+    Column("REASON", lambda host: host["reason"], cut=True),
+)
+
+_TASK_COLUMNS: Sequence[Column[HostTaskJson]] = (
+    Column("TASK", lambda task: task["id"]),
+    Column("STATE", lambda task: task["state"]),
+    Column("NAME", lambda task: task["name"], cut=True),
+    Column("USER", lambda task: task["user"]),
+    Column("STARTED", lambda task: ago(task["started_at"])),
+    Column("CPUS", lambda task: f"{task['cpus']:g}", right=True),
+    Column("MEMORY", lambda task: size(task["memory_bytes"] or None), right=True),
+)
 
 
 def since_heard(host: HostViewJson) -> str:
@@ -97,8 +117,6 @@ def host_ls(session: CliSession) -> None:
 
 
 host.add_command(host_gpus)
-host.add_command(host_search)
-host.add_command(host_tasks)
 
 
 @host.command("show", examples=("depalmactl host show h1", "depalmactl host show h1 -o yaml"))
@@ -197,3 +215,34 @@ def ps(session: CliSession, job: str | None) -> None:
             session.narrate(f"task {clean(task)} is paused: {clean(reason)}")
     if answer["missing"]:
         session.warn(f"not shown: {clean(listed(answer['missing']))} did not answer in time")
+
+
+@host.command(
+    "search", examples=("depalmactl host search --state lost,down", "depalmactl host search disk=ssd --sort -cpu")
+)
+@click.option("--state", metavar="STATES", help="List only hosts in these states, separated by commas.")
+@click.option("--group", metavar="GROUP", help="List only the hosts of this group.")
+@click.option("--person", metavar="NAME", help="List only the workstations of this user.")
+@click.option(
+    "--sort", metavar="KEY", help="Sort by name, state, slots, running, cpu or memory. A minus reverses the order."
+)
+@click.option("--limit", type=Whole(1, 1_000), default=1_000, show_default=True, metavar="N", help="List at most N.")
+@click.argument("words", nargs=-1, metavar="[WORD]...")
+@click.pass_obj
+def host_search(session: CliSession, /, words: tuple[str, ...], **filters: Any) -> None:
+    """Find hosts by words in their name, user, groups or labels."""
+    found = session.run(host_routes.search(" ".join(words), filters))
+    show_rows(session, found["hosts"], _SEARCH_COLUMNS, key="name")
+    if found["total"] > len(found["hosts"]):
+        session.warn(f"these are the first {len(found['hosts']):,} of {count(found['total'], 'host')}")
+
+
+@host.command("tasks", examples=("depalmactl host tasks ws17",))
+@click.argument("name", metavar="HOST")
+@click.pass_obj
+def host_tasks(session: CliSession, name: str) -> None:
+    """List the tasks on a host, with their users and requests."""
+    found = session.run(host_routes.tasks_on(name))
+    show_rows(session, found["tasks"], _TASK_COLUMNS, key="id")
+    if found["total"] > len(found["tasks"]):
+        session.warn(f"these are the first {len(found['tasks'])} of {count(found['total'], 'task')}")

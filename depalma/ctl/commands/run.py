@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import io
 import sys
-from typing import TYPE_CHECKING, Any
+import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
-from depalma.client.routes import jobs
+from depalma.client.routes import job_output, jobs
+from depalma.client.routes import jobs as job_routes
 from depalma.client.task_output import INCOMPLETE
 from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.commands.forward import forwarded_ports
-from depalma.ctl.copy_output import copy_until_final
+from depalma.ctl.follow_output import follow_task
 from depalma.ctl.interactive import attend_terminal, run_interactive, submit_detached, wants_terminal, with_terminal
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.failed_tasks import failure_report
-from depalma.ctl.render.job_ending import cause, ending, exit_code
+from depalma.ctl.render.job_ending import FINAL, cause, ending, exit_code
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
@@ -26,6 +30,8 @@ from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_option
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.spec.similar_job import LIKE, Earlier, changes_of, find_earlier, post_copy
 from depalma.ctl.standard_streams import is_input_redirected, unbuffered
+from depalma.ctl.waiting import WaitingNotice
+from depalma.errors import DepalmaError
 from depalma.model.images import IMAGE_COMMAND
 
 if TYPE_CHECKING:
@@ -36,6 +42,13 @@ _MAIN_OPTIONS = main_spec_options(
 )
 del _MAIN_OPTIONS["--cpus"]  # The screen is full, and the first example shows this one.
 _INPUT_WITHHELD = "your stdin was not sent, so reading it fails in the job; -i sends it, </dev/null an empty one"
+
+#: A job that ends within this time needs no threads and no further connections.
+_AT_ONCE_S = 0.05
+#: This much fits into any pipe's buffer, so writing one stream cannot block while the reader waits for the other.
+_SHORT_BYTES = 4096
+#: How often to check whether the reader of our output is gone.
+_SLICE_S = 1.0
 
 
 @command(
@@ -238,3 +251,73 @@ def attend(session: CliSession, job: int, task: int = 0, *, explains_members: bo
             raise incomplete
         failures.report(incomplete, as_json=session.structured, passes_job_code=True)
     return exit_code(session, view)
+
+
+def copy_until_final(
+    session: CliSession, job: int, sinks: Mapping[str, BinaryIO], task: int = 0
+) -> tuple[JobViewJson, list[str]]:
+    """Copies a task's output to `sinks` until the job has ended, and returns its last view and the output's gaps.
+
+    `sinks` has a file for each stream. Threads write to them, so they must come from `standard_streams.unbuffered`.
+    Errors: OSError of a sink, DepalmaError.
+    """
+    view = session.run(job_routes.job_when_over(job, _AT_ONCE_S))
+    if view["state"] in FINAL and _copy_if_short(session, f"{job}.{task}", sinks):
+        return view, []
+    pumps = [_Pump(session, f"{job}.{task}", stream, sink) for stream, sink in sinks.items()]
+    for pump in pumps:
+        pump.start()
+    notice = WaitingNotice(session)
+    while view["state"] not in FINAL:
+        view = session.run(job_routes.job_when_over(job, _SLICE_S))
+        notice.tell(view)
+        if any(isinstance(pump.error, BrokenPipeError) for pump in pumps):
+            raise BrokenPipeError
+    gaps = []
+    for pump in pumps:
+        while pump.is_alive():
+            pump.join(_SLICE_S)
+        if isinstance(pump.error, DepalmaError):
+            gaps.append(str(pump.error))
+        elif pump.error is not None and not isinstance(pump.error, BrokenPipeError):
+            raise pump.error
+    return view, gaps
+
+
+def _copy_if_short(session: CliSession, task: str, sinks: Mapping[str, BinaryIO]) -> bool:
+    """Copies all output of an ended task without starting threads, and returns True.
+
+    It copies nothing and returns False if the output is long, of several attempts, incomplete, or out of reach.
+    """
+    answers = []
+    for stream in sinks:
+        answer = session.run(job_output.logs(task, stream, limit=_SHORT_BYTES, raw=True))
+        if (answer.headers.get("depalma-attempt"), answer.headers.get("depalma-ended")) != ("1", "true"):
+            return False
+        if "depalma-note" in answer.headers:
+            return False
+        answers.append(answer)
+    for answer, sink in zip(answers, sinks.values(), strict=True):
+        with suppress(BrokenPipeError):  # the job has ended: its exit code says more
+            sink.write(answer.body)
+    return True
+
+
+class _Pump(threading.Thread):
+    """A thread that copies one stream of a task, across retries. If it fails, it keeps the exception in `error`."""
+
+    def __init__(self, session: CliSession, task: str, stream: str, sink: BinaryIO) -> None:
+        super().__init__(name=f"pump-{stream}", daemon=True)
+        self.stream = stream
+        self.error: DepalmaError | OSError | None = None
+        self._session = session
+        self._task = task
+        self._sink = sink
+
+    def run(self) -> None:
+        silent = self.stream != "stdout"  # or both pumps would print the same notes
+        try:
+            for chunk in follow_task(self._session, self._task, self.stream, from_the_first=True, silent=silent):
+                self._sink.write(chunk.data)
+        except (DepalmaError, OSError) as error:  # such as a full disk
+            self.error = error

@@ -68,7 +68,7 @@ def act_on_all(ctx: click.Context, action: str, filters: Mapping[str, Any], *, y
             what = "a word" if name == "q" else f"--{name}"
             raise click.UsageError(f"{what} is empty and would match every job; leave it out if you mean that")
     if action == "rm":
-        from depalma.ctl.commands.rm_found import remove_found
+        from depalma.ctl.commands.rm import remove_found
 
         remove_found(session, filters, yes=yes)
         return

@@ -12,8 +12,7 @@ from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import accounting
-from depalma.ctl.commands.stored_bytes import tell_next_to_go
-from depalma.ctl.commands.usage_of_users import show_users
+from depalma.ctl.commands.usage_of_users import show_users, tell_next_to_go
 from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.failures import Failure
 from depalma.ctl.ids import job_id

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from depalma.ctl.ssh_callers import asks_for_agent, scp_place
+from depalma.ctl.commands.ssh import asks_for_agent, scp_place
 from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME, SCP_IN_TASK
 
 
