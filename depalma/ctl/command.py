@@ -15,8 +15,15 @@ import click
 from depalma.client.ctrl_c import plain_ctrl_c
 from depalma.ctl import failures, habits, standard_streams
 from depalma.ctl.global_options import GlobalOption, inherited_options
-from depalma.ctl.render.help_screens import OptionGroups, grouped_options, write_examples, write_options
-from depalma.ctl.render.short_help import one_screen, option_rows, screen_formatter
+from depalma.ctl.render.help_screens import (
+    OptionGroups,
+    grouped_options,
+    one_screen,
+    option_rows,
+    screen_formatter,
+    write_examples,
+    write_options,
+)
 from depalma.ctl.session import CliSession
 from depalma.upgrades.previous_masters import VERSIONS_DIFFER
 

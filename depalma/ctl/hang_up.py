@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from depalma.ctl.own_command import own_command
+from depalma.ctl.global_options import own_command
 from depalma.ctl.session import CliSession
 from depalma.model.views import ExecGranted
 

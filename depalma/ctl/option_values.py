@@ -1,9 +1,10 @@
-"""Option values: sizes, durations, arrays, environment entries. Each parser names what is allowed when it refuses."""
+"""Option values: sizes, durations, times, arrays, variables. Each parser names what is allowed when it refuses."""
 
 from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Callable, Sequence
 from math import isfinite, nan
 from typing import TYPE_CHECKING, Any
@@ -132,3 +133,21 @@ SIZE = Parsed("size", parse_size)
 MEMORY = Parsed("size", parse_memory)
 DURATION = Parsed("duration", parse_duration)
 GPUS = Parsed("gpus", parse_gpus)
+
+
+def _moment(text: str) -> float:
+    """Parses a time such as `03:00` or `+2h`, which is taken to lie ahead, into seconds since the epoch."""
+    from depalma.model.times import parse_moment  # it imports datetime, and few calls name a time
+
+    return parse_moment(text, time.time())
+
+
+def _past(text: str) -> float:
+    """Parses a time such as `03:00` or `2d` (ago), which is taken to lie in the past, into seconds since the epoch."""
+    from depalma.model.times import parse_past
+
+    return parse_past(text, time.time())
+
+
+MOMENT = Parsed("time", _moment)
+PAST = Parsed("time", _past)

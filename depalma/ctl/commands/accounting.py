@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from depalma.ctl.option_values import PAST
 from depalma.ctl.render.csv_output import CSV_FORMATS, time_cell, write_csv
 from depalma.ctl.render.output import Column, Row, print_json, show_rows
 from depalma.ctl.render.text_format import clean, duration, moment
 from depalma.ctl.session import CliSession
-from depalma.ctl.time_options import PAST
 
 if TYPE_CHECKING:
     from depalma.model.accounting import JobUse

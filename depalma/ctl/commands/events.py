@@ -19,13 +19,12 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands.audit import show_audit_log
-from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
-from depalma.ctl.option_values import Whole
+from depalma.ctl.option_values import PAST, Whole
+from depalma.ctl.render.csv_output import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.render.failed_tasks import failure_line
 from depalma.ctl.render.output import Column, Row, print_document, print_json, show_rows, show_value
 from depalma.ctl.render.text_format import clean, count, duration, listed, moment
 from depalma.ctl.session import CliSession
-from depalma.ctl.time_options import PAST
 from depalma.errors import Rejected
 
 if TYPE_CHECKING:

@@ -14,12 +14,11 @@ from depalma.client.routes import jobs as job_routes
 from depalma.client.routes import users as user_routes
 from depalma.ctl.command import command, refuse_other_options
 from depalma.ctl.commands import search
-from depalma.ctl.option_values import Parsed, Whole
+from depalma.ctl.option_values import PAST, Parsed, Whole
 from depalma.ctl.render.job_table import STATES, progress, show_job_rows
 from depalma.ctl.render.output import is_read_at_terminal, print_json
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
-from depalma.ctl.time_options import PAST
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson

@@ -14,10 +14,9 @@ from depalma.ctl import ids
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import report
 from depalma.ctl.commands.checkpoint import checkpoint_rows
-from depalma.ctl.csv_option import OUTPUT_WITH_CSV
 from depalma.ctl.option_values import Whole
 from depalma.ctl.render import gpus, working_directories
-from depalma.ctl.render.csv_output import CSV_FORMATS
+from depalma.ctl.render.csv_output import CSV_FORMATS, OUTPUT_WITH_CSV
 from depalma.ctl.render.failed_tasks import (
     advice_on_limit,
     failure_details,

@@ -26,7 +26,7 @@ from depalma.ctl import failures
 from depalma.ctl.command import PASS_THROUGH, command
 from depalma.ctl.commands.forward import task_of
 from depalma.ctl.failures import Failure
-from depalma.ctl.own_command import own_command
+from depalma.ctl.global_options import own_command
 from depalma.ctl.render.output import print_document
 from depalma.ctl.session import CliSession
 from depalma.model.ssh import SCP_IN_BOTH, SCP_IN_HOME, SCP_IN_TASK, SSH_SERVER

@@ -13,10 +13,10 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl.command import command, refuse_other_options, refuse_without
 from depalma.ctl.commands import accounting
 from depalma.ctl.commands.usage_of_users import show_users, tell_next_to_go
-from depalma.ctl.csv_option import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.failures import Failure
 from depalma.ctl.ids import job_id
 from depalma.ctl.option_values import Whole
+from depalma.ctl.render.csv_output import OUTPUT_WITH_CSV, refuse_csv
 from depalma.ctl.render.output import Column, Row, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import clean, duration, size
 from depalma.ctl.session import CliSession

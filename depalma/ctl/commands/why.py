@@ -10,11 +10,10 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import command
 from depalma.ctl.commands.search import show_queue
-from depalma.ctl.option_values import DURATION, GPUS, MEMORY, Number, Whole
+from depalma.ctl.option_values import DURATION, GPUS, MEMORY, MOMENT, Number, Whole
 from depalma.ctl.render.output import show_value
 from depalma.ctl.render.text_format import clean, count, listed, moment, outage_text
 from depalma.ctl.session import CliSession
-from depalma.ctl.time_options import MOMENT
 from depalma.model.advice import advice_for
 
 if TYPE_CHECKING:

@@ -25,14 +25,16 @@ from depalma.ctl.map.halt import parse_halt
 from depalma.ctl.map.inputs import (
     SEPARATORS,
     csv_table,
+    found_files,
     headings_of,
+    own_files_of,
     parse_colsep,
     rows_of,
     separator,
     sources_of,
     table_of,
+    take_own_inputs,
 )
-from depalma.ctl.map.own_files import found_files, own_files_of, take_own_inputs
 from depalma.ctl.map.tables import Table, listed
 from depalma.ctl.map.tag_option import with_tag_told
 from depalma.ctl.option_values import Parsed

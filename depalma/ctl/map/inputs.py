@@ -1,4 +1,4 @@
-"""The arguments of `map` and `add`: input sources, and the rows that they combine to."""
+"""The arguments of `map` and `add`: input sources, the rows that they combine to, and a file for each task."""
 
 from __future__ import annotations
 
@@ -12,16 +12,24 @@ from typing import NamedTuple
 
 import click
 
+from depalma.client.job_inputs import split_own_inputs
+from depalma.client.routes import jobs
+from depalma.ctl import ids
 from depalma.ctl.map.tables import Table, cut, from_csv
 from depalma.ctl.option_values import MAX_TASKS
+from depalma.ctl.session import CliSession
+from depalma.errors import ArchiveError
 from depalma.files import whole_files
 from depalma.model import saved_text
+from depalma.model.jobs import EachFile
 from depalma.model.map_rows import Row
 
 #: What stands before arguments, and before names of files of arguments; with `+`, linked to the source before.
 SEPARATORS = (":::", "::::", ":::+", "::::+")
 
 _NOTHING = "nothing to map over: no argument came, so nothing was submitted"
+
+_POLL_S = 10.0
 
 
 class Source(NamedTuple):
@@ -151,3 +159,39 @@ def _bytes_of(name: str, end: bytes) -> bytes:
 
 def _shown(name: str) -> str:
     return "stdin" if name == "-" else name
+
+
+def take_own_inputs(ctx: click.Context) -> list[str]:
+    """Takes the inputs that differ by task out of the options, and returns them. Errors: click.UsageError."""
+    own, shared = split_own_inputs(ctx.params["inputs"])
+    if own:
+        ctx.params["inputs"] = tuple(shared)
+    if own or ctx.params["each_file"]:
+        if ctx.params["cwd"]:
+            raise click.UsageError("a task gets its own file in a scratch directory, so leave out --cwd")
+        ctx.params["in_scratch"] = True  # So a ./script is sent.
+    return own
+
+
+def own_files_of(
+    session: CliSession, entries: Sequence[str], rows: Sequence[Row], columns: int, *, upload: bool
+) -> EachFile:
+    """Returns what gives the tasks with these rows their local files. Errors: click.BadParameter."""
+    from depalma.client.own_files import pack_own_files, task_paths, upload_own_files
+
+    try:
+        paths, files = task_paths(entries, columns), pack_own_files(entries, rows)
+        if not upload:
+            return EachFile(paths=paths)
+        progress = False if session.quiet else None
+        return EachFile(paths=paths, tree=session.upload(lambda: session.run(upload_own_files(files, progress))))
+    except ArchiveError as error:
+        raise click.BadParameter(str(error), param_hint="'--input'") from error
+
+
+def found_files(session: CliSession, job: int) -> list[str]:
+    """Waits until the tasks of a job with `--each-file` are found, or it has ended, and returns their files."""
+    view, index = session.run(jobs.job_when_changed(job, None, _POLL_S))
+    while view["awaits_tasks"]:
+        view, index = session.run(jobs.job_when_changed(job, index, _POLL_S))
+    return [task["files_name"] for task in ids.tasks(session, job, None)]

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import html
+import os
 import queue
 import re
+import shlex
 import tempfile
 import threading
 from contextlib import ExitStack, closing, suppress
@@ -24,9 +26,8 @@ from depalma.client.task_archives import fetch_checkpoint
 from depalma.ctl.commands.ui import open_in_browser
 from depalma.ctl.follow_output import follow_task
 from depalma.ctl.forwarding import Narrator
-from depalma.ctl.notebook import earlier_files
+from depalma.ctl.notebook import write_back
 from depalma.ctl.notebook.on_host import TOKEN_VARIABLE
-from depalma.ctl.notebook.reopening import reopening_advice
 from depalma.ctl.notebook.write_back import WriteBack
 from depalma.ctl.render.job_ending import FINAL, ending
 from depalma.ctl.render.output import print_document
@@ -39,12 +40,14 @@ from depalma.model.ports import NOTEBOOK_PORT
 from depalma.model.views import ExecGranted
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import JobViewJson
+    from depalma.client.routes.json_types import AskedJson, JobViewJson
 
 _LOOK_EVERY_S = 1.0
 _MOST_NAMED = 20
 #: A browser has started within this time.
 _BROWSER_START_S = 60.0
+
+_MIB = 1 << 20
 
 
 class NotebookConnection:
@@ -211,10 +214,41 @@ class NotebookConnection:
                 self._session.narrate(f"saved files are copied to {self._write_back.root}")
             self._fetched = digest
             try:
-                earlier_files.remember(self._write_back.root, self._write_back.copied)
+                write_back.remember_files(self._write_back.root, self._write_back.copied)
             except OSError as error:
                 warnings.append(f"the next notebook will lack the files that the project ignores: {error}")
         for warning in warnings:
             if warning not in self._warned:
                 self._warned.add(warning)
                 self._session.warn(clean(warning))
+
+
+def reopening_advice(asked: AskedJson, root: Path) -> str:
+    """Returns advice with the command line for a new notebook like the ended one, whose files are in `root`."""
+    project, image = asked.get("project") or {}, asked.get("image") or {}
+    options = {
+        "--project": "source" in project and root != Path.cwd() and os.path.relpath(root),
+        "--cpus": asked.get("cpus", 1) != 1 and f"{asked['cpus']:g}",
+        "--memory": _size(asked.get("memory_bytes") or 0),
+        "--gpus": asked.get("gpus"),
+        "--gpu-memory": _size(asked.get("gpu_memory_bytes") or 0),
+        "--gpu-model": asked.get("gpu_model"),
+        "--group": asked.get("group"),
+        "--image": image.get("reference"),
+        "--python": not image and project.get("interpreter"),
+    }
+    words = ["depalmactl", "notebook"]
+    for flag, value in options.items():
+        if value:
+            words += [flag, str(value)]
+    for data in asked.get("data") or ():
+        words += ["--data", f"{data['name']}={data['path']}" if data.get("path") else data["name"]]
+    return f"to open its files again, start a new notebook, and repeat any --with: {shlex.join(words)}"
+
+
+def _size(size_bytes: int) -> str:
+    """Returns a size as the value of an option, such as `512M` or `8G`, or "" for less than 1 MiB."""
+    mebibytes = size_bytes // _MIB
+    if not mebibytes:
+        return ""
+    return f"{mebibytes}M" if mebibytes % 1024 else f"{mebibytes // 1024}G"

@@ -27,7 +27,7 @@ HISTORY = ".history.json"
 TOKEN_VARIABLE = "JUPYTER_TOKEN"
 #: Of the files that cells have written: the names of those that are `stored`, and why each other one is `left_out`.
 WRITTEN = ".written.json"
-#: Where the job gets the files of earlier_files.py.
+#: Where the job gets the files of earlier notebooks (write_back.py).
 EARLIER = ".depalma/earlier"
 #: Each save waits until the whole checkpoint is packed, and the user's machine then downloads it.
 MAX_WRITTEN_BYTES = 100 * 1024 * 1024

@@ -11,6 +11,10 @@ import sys
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
+import click
+
+from depalma.ctl.session import FORMATS, CliSession
+
 CSV_FORMATS = ("csv", "csv-us", "csv-de")
 _FORMULA = re.compile(r"\s*[=+\-@]|[\t\r]")
 #: Text that a spreadsheet would turn into a number, a date or a truth value: `007`, `1.10`, `3-4`, `1e5`, `sep-2`.
@@ -67,3 +71,27 @@ def _text(text: str, *, for_spreadsheet: bool) -> str:
         text = "'" + text
     # The module csv quotes only for its own separator, but LibreOffice splits at commas, semicolons and tabs.
     return '"' + text.replace('"', '""') + '"' if re.search(r'[,;\t"\r\n]', text) else text
+
+
+def _store(ctx: click.Context, _option: click.Parameter, value: str | None) -> None:
+    """The callback of `-o`: stores the chosen format in the session, where the subcommand reads it."""
+    if value is not None:
+        ctx.ensure_object(CliSession).output = value
+
+
+OUTPUT_WITH_CSV = click.option(
+    "-o",
+    "--output",
+    type=click.Choice((*FORMATS, *CSV_FORMATS)),
+    metavar="FORMAT",
+    expose_value=False,
+    allow_from_autoenv=False,
+    callback=_store,
+    help=f"Print as {', '.join(FORMATS)} or csv. For spreadsheets, use csv-us or csv-de.",
+)
+
+
+def refuse_csv(session: CliSession, needed: str) -> None:
+    """Refuses `-o csv`, which works only with the option `needed`. Errors: click.UsageError."""
+    if session.output in CSV_FORMATS:
+        raise click.UsageError(f"-o {session.output} needs {needed}")

@@ -16,8 +16,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 import click
 
-from depalma.ctl.render.telling_apart import cut_apart
-from depalma.ctl.render.text_format import clean
+from depalma.ctl.render.text_format import clean, cut_apart
 from depalma.ctl.session import CliSession
 
 Row = Mapping[str, Any]

@@ -10,8 +10,7 @@ from depalma.ctl.render.eta import progress_bar
 from depalma.ctl.render.job_details import reported_values
 from depalma.ctl.render.job_table import running_time
 from depalma.ctl.render.output import Column
-from depalma.ctl.render.telling_apart import figures
-from depalma.ctl.render.text_format import ago, clean
+from depalma.ctl.render.text_format import ago, clean, figures
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import RankedTaskJson, TaskViewJson

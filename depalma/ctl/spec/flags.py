@@ -8,8 +8,19 @@ from typing import Any
 
 import click
 
-from depalma.ctl.option_values import ALL, DURATION, GPUS, MEMORY, SIZE, Number, Parsed, Whole, parse_counts, parse_gang
-from depalma.ctl.time_options import MOMENT
+from depalma.ctl.option_values import (
+    ALL,
+    DURATION,
+    GPUS,
+    MEMORY,
+    MOMENT,
+    SIZE,
+    Number,
+    Parsed,
+    Whole,
+    parse_counts,
+    parse_gang,
+)
 from depalma.model import mail
 from depalma.model.arrays import MAX_HOSTS, Array, parse_array
 from depalma.model.id_lists import parse_ids

@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from depalma.ctl.render.job_ending import ending
-from depalma.ctl.render.telling_apart import cut_apart, figures
-from depalma.ctl.render.text_format import ago, clean, count, duration, listed, size
+from depalma.ctl.render.text_format import ago, clean, count, cut_apart, duration, figures, listed, size
 
 
 @pytest.mark.parametrize(

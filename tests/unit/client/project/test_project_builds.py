@@ -14,7 +14,7 @@ from depalma.client.project.clean_copy import clean_copy
 from depalma.client.project.request import ProjectError, nearest_project, request_of
 from depalma.client.project.resolving import resolve
 from depalma.client.project.resolving_place import path_in_requirement
-from depalma.ctl.notebook.reopening import reopening_advice
+from depalma.ctl.notebook.connection import reopening_advice
 from depalma.model.environments import Platform
 from tests.support.built_packages import built_package
 from tests.support.seeds import SEED
