@@ -20,7 +20,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.bash_functions import with_functions
 from depalma.ctl.spec.command_words import job_spec, read_command
 from depalma.ctl.spec.flags import OPTION_GROUPS, given_values, main_spec_options, spec_options
-from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
+from depalma.ctl.spec.post_job import warn_of_unknown_places
 from depalma.errors import DepalmaError
 from depalma.model.jobs import OPTIONS
 

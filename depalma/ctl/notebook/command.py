@@ -21,11 +21,10 @@ from depalma.ctl.notebook import on_host, write_back
 from depalma.ctl.render.text_format import clean, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.flags import OPTION_GROUPS, main_spec_options, spec_options
-from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
 from depalma.ctl.spec.post_job import post_job
-from depalma.ctl.spec.project_options import given_options, image_of, project_errors, project_of
+from depalma.ctl.spec.project_options import given_options, image_of, pinned_data, project_errors, project_of
 from depalma.model.ports import NOTEBOOK_PORT, NOTEBOOK_TAG
 
 _IDLE_S = 2 * 3600.0

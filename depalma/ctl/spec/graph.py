@@ -24,8 +24,8 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.spec.dry_run import show_graph_trial
 from depalma.ctl.spec.job_options import keywords_of, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of
+from depalma.ctl.spec.post_job import warn_of_unknown_places
 from depalma.ctl.spec.project_options import given_options, project_errors
-from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
 from depalma.errors import ConfigError
 from depalma.model.jobs import MAX_GRAPH, JobSpec
 

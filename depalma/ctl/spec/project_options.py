@@ -1,4 +1,4 @@
-"""`--project`, `--with`, `--python` and `--image`: the source and the software that a job brings."""
+"""`--project`, `--with`, `--python`, `--image`, `--data hf://…`: the source, software and models that a job brings."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import click
 from msgspec.structs import replace
 
 from depalma.client.image_packages import with_more_packages, with_new_packages
+from depalma.client.job_fields import OptionError, fields_of
 from depalma.client.project.request import (
     INSTALLED,
     ProjectRequest,
@@ -28,8 +29,9 @@ from depalma.ctl.failures import USAGE, Failure
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.earlier_job import earlier_job
 from depalma.errors import ConfigError
+from depalma.model.hub import is_hub_address
 from depalma.model.images import Image
-from depalma.model.jobs import Project
+from depalma.model.jobs import DataVersion, Project
 
 if TYPE_CHECKING:
     from depalma.ctl.spec.script import Script
@@ -172,3 +174,22 @@ def _send(session: CliSession, request: ProjectRequest) -> Project:
         request = request._replace(caller_prefix=os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX", ""))
     cluster = Cluster(" ".join(session.connection.masters), session.run, session.narrate, session.warn, session.quiet)
     return session.upload(lambda: SentProject(request, cluster)).project
+
+
+def pinned_data(session: CliSession, options: Mapping[str, Any], *, upload: bool) -> tuple[DataVersion, ...] | None:
+    """Returns the data of a job once the cluster has all of it; None if nothing comes from the hub.
+
+    Without `upload`, as for a dry run, the hub's data is left out. Errors: click.BadParameter, Failure.
+    """
+    if not any(map(is_hub_address, options.get("data") or ())):
+        return None
+    try:
+        data = fields_of({"data": options["data"]})["data"]
+    except OptionError as error:
+        raise click.BadParameter(error.problem, param_hint="'--data'") from error
+    if not upload:
+        return tuple(each for each in data if not each.needs_pin)
+    from depalma.client.hub.sending import pinned
+
+    with project_errors():
+        return session.upload(lambda: session.run(pinned(data, session.narrate, quiet=session.quiet)))

@@ -21,11 +21,11 @@ from depalma.ctl.slurm.outside_image import outside_image, start_of
 from depalma.ctl.slurm.prologue import exported, prologue, variables
 from depalma.ctl.slurm.translation import at_line
 from depalma.ctl.spec.earlier_job import earlier_job
-from depalma.ctl.spec.hub_data import pinned_data
 from depalma.ctl.spec.job_options import build_spec, spare_input_jobs, stage_files
 from depalma.ctl.spec.option_layers import combined, defaults_of, parse_options
 from depalma.ctl.spec.project_options import (
     image_of,
+    pinned_data,
     project_of,
 )
 from depalma.ctl.spec.script import Directive, Script, ScriptError

@@ -17,8 +17,7 @@ from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.command_words import Command, job_spec
 from depalma.ctl.spec.earlier_job import EARLIER_JOB, EarlierJob
-from depalma.ctl.spec.post_job import accepted
-from depalma.ctl.spec.unknown_targets import warn_of_unknown_places
+from depalma.ctl.spec.post_job import accepted, warn_of_unknown_places
 from depalma.model.images import Image
 from depalma.model.jobs import Project
 

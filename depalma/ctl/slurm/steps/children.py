@@ -1,4 +1,7 @@
-"""Starts the processes of tasks, and learns how they end."""
+"""Starts the processes of tasks, and learns how they end.
+
+The tasks of a step get the umask and the `ulimit` values of their srun, on whichever node they run.
+"""
 
 from __future__ import annotations
 
@@ -6,17 +9,19 @@ import asyncio
 import contextlib
 import ctypes
 import os
+import resource
 import signal
 from collections.abc import Coroutine, Mapping, Sequence
 from errno import ENOEXEC
 from typing import Any, NoReturn
 
-from depalma.ctl.slurm.steps.limits import adopt
-
 _PR_SET_PDEATHSIG = 1
 _NOT_EXECUTABLE, _NOT_FOUND = 126, 127  # as in a shell
 #: All signals that a process can handle.
 SIGNALS = frozenset(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP})
+
+#: Those on processes and locked memory are left out, since they follow from the size of each host.
+_PASSED_ON = ("RLIMIT_STACK", "RLIMIT_NOFILE", "RLIMIT_CORE", "RLIMIT_FSIZE", "RLIMIT_AS", "RLIMIT_CPU")
 
 
 class _QuietLoop(asyncio.SelectorEventLoop):
@@ -98,7 +103,7 @@ class Children:
                 os.dup2(descriptor, target)
             for descriptor in streams[3:]:
                 os.set_inheritable(descriptor, True)
-            adopt(limits)
+            _adopt_limits(limits)
             for number in SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
@@ -133,3 +138,32 @@ def _execute(argv: Sequence[str], environ: Mapping[str, str]) -> NoReturn:
 def _complain(environ: Mapping[str, str], message: str) -> None:
     """Writes an error in srun's form to descriptor 2. In the forked child, that is the task's own stderr."""
     os.write(2, os.fsencode(f"srun: error: {environ.get('DEPALMA_HOST')}: {message}\n"))
+
+
+def own_limits() -> dict[str, int]:
+    """Returns the umask and the soft limits, by name."""
+    mask = os.umask(0o077)  # It cannot be read without setting it.
+    os.umask(mask)
+    return {"umask": mask} | {name: resource.getrlimit(getattr(resource, name))[0] for name in _PASSED_ON}
+
+
+def _adopt_limits(limits: Mapping[str, int]) -> None:
+    """Sets what `own_limits` has returned elsewhere, as far as this host's hard limits allow."""
+    os.umask(limits["umask"])
+    for name in _PASSED_ON:
+        number = getattr(resource, name)
+        try:
+            resource.setrlimit(number, (limits[name], resource.getrlimit(number)[1]))
+        except ValueError:
+            _raise_to_hard_limit(number)
+
+
+def raise_file_limit() -> None:
+    """Makes room for several descriptors for each task."""
+    _raise_to_hard_limit(resource.RLIMIT_NOFILE)
+
+
+def _raise_to_hard_limit(number: int) -> None:
+    _, hard = resource.getrlimit(number)
+    with contextlib.suppress(ValueError):  # a hard limit above what the kernel allows
+        resource.setrlimit(number, (hard, hard))

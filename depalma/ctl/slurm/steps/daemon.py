@@ -1,24 +1,30 @@
-"""The step daemon: on each node of a job with several, it starts the tasks that an srun of another node asks for."""
+"""The step daemon: on each node of a job with several, it starts the tasks that an srun of another node asks for.
+
+It also chooses the names in SLURM_JOB_NODELIST. Scripts connect to them, so each must lead to its node from all nodes.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import ipaddress
 import os
 import shlex
 import signal
+import socket
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from depalma.ctl.slurm.steps import channel, naming, nodes, variables
+from depalma.ctl.slurm.steps import channel, nodes, variables
 from depalma.ctl.slurm.steps.channel import Channel
-from depalma.ctl.slurm.steps.children import SIGNALS, Children, run_with_children
-from depalma.ctl.slurm.steps.limits import raise_file_limit
+from depalma.ctl.slurm.steps.children import SIGNALS, Children, raise_file_limit, run_with_children
 from depalma.ctl.slurm.steps.node_tasks import Launch, NodeTasks
 from depalma.ctl.slurm.steps.nodes import Node
 
 _RETRY_S = 0.05
+
+_RESOLVE_S = 2
 
 
 def main(environ: Mapping[str, str]) -> int:
@@ -81,8 +87,8 @@ class Daemon:
             return [await other.receive_value() for other in others]
 
         found = [self._describe(), *[Node(*await other.receive_value()) for other in others]]
-        if not (all(await ask_all(found)) and naming.all_resolve(found)):
-            found = naming.named_by_address(found)
+        if not (all(await ask_all(found)) and _all_resolve(found)):
+            found = _named_by_address(found)
         await ask_all(found)
         for name, value in self._settle(found).items():
             sys.stdout.write(f"export {name}={shlex.quote(value)}\n")
@@ -96,7 +102,7 @@ class Daemon:
         """
         try:
             first.send_value(self._describe())
-            first.send_value(naming.all_resolve([Node(*fields) for fields in await first.receive_value()]))
+            first.send_value(_all_resolve([Node(*fields) for fields in await first.receive_value()]))
             self._settle([Node(*fields) for fields in await first.receive_value()])
             first.send_value("ready")
             await first.receive()
@@ -156,3 +162,34 @@ class Daemon:
             environ=nodes.moved_environment(launch.environ, origin, here, self._environ),
             variables={name: nodes.moved_text(value, origin, here) for name, value in launch.variables.items()},
         )
+
+
+def _all_resolve(nodes: Sequence[Node]) -> bool:
+    """Returns whether the machines' names are distinct and resolve here to their addresses.
+
+    Many do not: Debian resolves a machine's own name to 127.0.1.1.
+    """
+    if len({node.machine for node in nodes}) < len(nodes):
+        return False
+    # A lookup may hang. A process can be ended then, and unlike a thread it holds no lock when tasks are forked.
+    pid = os.fork()
+    if pid == 0:
+        is_right = False
+        try:
+            signal.alarm(_RESOLVE_S)
+            is_right = all(map(_resolves, nodes))
+        finally:
+            os._exit(0 if is_right else 1)
+    return os.waitpid(pid, 0)[1] == 0
+
+
+def _resolves(node: Node) -> bool:
+    """Returns whether the name of a node's machine resolves here to the node's address."""
+    return node.address in [found[4][0] for found in socket.getaddrinfo(node.machine, None)]
+
+
+def _named_by_address(nodes: Sequence[Node]) -> list[Node]:
+    """Returns the nodes with their addresses as names. The hosts of a local cluster get 127.0.0.1, .2 and so on."""
+    if all(node.address == "127.0.0.1" for node in nodes):
+        return [node._replace(name=str(ipaddress.ip_address(node.address) + at)) for at, node in enumerate(nodes)]
+    return [node._replace(name=node.address) for node in nodes]

@@ -34,7 +34,7 @@ class Launch(NamedTuple):
     gpus_per_task: int
     tasks_per_gpu: int
     serves_pmi: bool
-    limits: Mapping[str, int]  #: as srun has them (limits.py)
+    limits: Mapping[str, int]  #: as srun has them (children.py)
 
 
 class NodeTasks:

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping, Sequence
 
 from depalma.ctl.slurm.options import SLURM_RELEASE, STEP, streams_of_srun
-from depalma.ctl.slurm.steps import allocation, limits, nodes, refusals, variables
+from depalma.ctl.slurm.steps import allocation, children, nodes, refusals, variables
 from depalma.ctl.slurm.steps.children import run_with_children
 from depalma.ctl.slurm.steps.node_tasks import Launch
 from depalma.ctl.slurm.steps.request import Request
@@ -53,8 +53,8 @@ def _answer(options: Mapping[str, str]) -> str:
 
 def _step(request: Request, environ: dict[str, str], job_nodes: Sequence[nodes.Node], own: int) -> Step:
     """Waits until the job has free CPUs and GPUs for a step, and returns the step, ready to run."""
-    limits_of_tasks = limits.of_this_process()
-    limits.raise_file_limit()
+    limits_of_tasks = children.own_limits()
+    children.raise_file_limit()
     step_id = allocation.next_step_id(environ, own)
     shares = allocation.allocate(request, environ, own)
     if turn := environ.pop("_d_turn", ""):  # see on_host/srun
