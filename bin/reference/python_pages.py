@@ -27,7 +27,7 @@ class Page(NamedTuple):
 METHOD_GROUPS = {
     "client.methods.jobs.JobMethods": "Jobs and schedules",
     "client.methods.data_sets.DataSetMethods": "Data sets",
-    "client.methods.values.ValueMethods": "Stored values",
+    "client.methods.data_sets.ValueMethods": "Stored values",
     "client.methods.hosts.HostMethods": "Hosts and groups",
     "client.methods.cluster.ClusterMethods": "Masters and code",
     "client.methods.scheduling_policy.SchedulingPolicyMethods": "Limits and shares",

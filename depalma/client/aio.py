@@ -41,12 +41,11 @@ from depalma.client.graphs import JobGraph, expect_notices, resolved, with_proje
 from depalma.client.http.transport import Exchange, Request, Response, SendTo, Wait
 from depalma.client.job import TaskOutcome
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
-from depalma.client.methods.data_sets import DataSetMethods
+from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobHandleMethods, JobMethods, add_schedule, find_ids
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
-from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.named_jobs import find_job
 from depalma.client.specs import JobOptions

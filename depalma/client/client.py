@@ -32,12 +32,11 @@ from depalma.client.http.transport import Request, Response
 from depalma.client.job import JobHandle
 from depalma.client.job_results import JobResults
 from depalma.client.methods.cluster import ClusterMethods, CodeVersion, add_code, packed_code
-from depalma.client.methods.data_sets import DataSetMethods
+from depalma.client.methods.data_sets import DataSetMethods, ValueMethods
 from depalma.client.methods.hosts import HostMethods
 from depalma.client.methods.jobs import HasId, JobMethods, add_schedule, find_ids
 from depalma.client.methods.scheduling_policy import SchedulingPolicyMethods
 from depalma.client.methods.users import UsersMethods
-from depalma.client.methods.values import ValueMethods
 from depalma.client.methods.webhooks import WebhookMethods
 from depalma.client.named_jobs import find_job
 from depalma.client.specs import JobOptions

@@ -11,9 +11,9 @@ from depalma.client.api_call import ApiCall
 from depalma.client.calls import wait_job
 from depalma.client.decoding import decoded
 from depalma.client.http.transport import JSON
+from depalma.client.progress_bar import TransferBar
 from depalma.client.routes import data_sets
 from depalma.client.routes.blobs import Body
-from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import download_tree, upload_packed
 from depalma.errors import ArchiveError, Rejected
 from depalma.files import links

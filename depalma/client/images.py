@@ -124,7 +124,7 @@ class ImageSender:
     def _upload(self, layer: Layer, source: ImageOrigin) -> str:
         """Copies a layer from its source to a temporary file, uploads that, and returns the digest of the blob."""
         from depalma.client import blobs
-        from depalma.client.transfer_bar import TransferBar
+        from depalma.client.progress_bar import TransferBar
 
         with suppress(OSError):
             self._cache.mkdir(mode=0o700, parents=True, exist_ok=True)

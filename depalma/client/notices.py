@@ -1,21 +1,31 @@
-"""What a caller is told about its tasks besides their results: their output, warnings, and the files they left."""
+"""What a caller is told about its tasks besides their results: their output, warnings, and the files they left.
+
+On a stdout or stderr that is a pipe or a file, output is data. So unlike the echo for a person (`echo.py`), nothing is
+marked, folded or cut there. The output of an executor's call comes when the call has ended and before its result, so
+that of two calls is never mixed. A call fails if a part of its output is missing.
+"""
 
 from __future__ import annotations
 
+import codecs
 import logging
 import sys
 import threading
 import warnings
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from depalma.client import plain_output, worker_exits
+from msgspec.structs import replace
+
+from depalma.client import api_call, calls, worker_exits
 from depalma.client.console import is_notebook
 from depalma.client.echo import Echo
 from depalma.client.http.connections import ConnectionPool
 from depalma.client.result_registry import ResultSink
 from depalma.client.worker_exits import PrivateWorkers
-from depalma.model import JobSpec, JobView
+from depalma.errors import DepalmaError
+from depalma.model import JobSpec, JobView, output_tail
 from depalma.model.task_warnings import warning_kind
 from depalma.model.wire import TaskResult
 
@@ -188,7 +198,7 @@ class _NoticingSink:
         if self._is_echoed:
             self._notices.echo.tasks_ended(self._job, results)
         elif self._is_passed_on:
-            results = [plain_output.pass_on(self._notices.connections, self._job, result) for result in results]
+            results = [_pass_on(self._notices.connections, self._job, result) for result in results]
         for result in results:
             if result.leftover_files:
                 self._notices.warn_of_files(self._job, result)
@@ -217,3 +227,44 @@ def _is_terminal() -> bool:
         return sys.stdout.isatty()
     except (AttributeError, ValueError):  # There is no stdout, or it is closed.
         return False
+
+
+def _pass_on(connections: ConnectionPool, job: int, result: TaskResult) -> TaskResult:
+    """Writes the output of an ended task to this program's streams. Returns its result, failed if there is a gap."""
+    for stream in ("stdout", "stderr") if result.tail is not None else ():
+        try:
+            _write(stream, _pieces(connections, f"{job}.{result.task}", result, stream))
+        except DepalmaError as error:
+            if result.state == "succeeded":
+                result = replace(result, state="failed", result=None, error=f"its output is incomplete: {error}")
+    return result
+
+
+def _pieces(connections: ConnectionPool, task: str, result: TaskResult, stream: str) -> Iterator[bytes]:
+    """Yields one stream of a task. Errors: DepalmaError, also after output that had a gap."""
+    if result.tail is not None and result.tail.inline:
+        yield output_tail.unpack(result.tail.inline).of(stream)[0]
+        return
+    offset, gap = 0, ""
+    while True:
+        chunk = api_call.run(calls.output_chunk(task, stream, offset, attempt=result.attempt), connections.call)
+        gap = gap or chunk.note
+        yield chunk.data
+        if chunk.ended or chunk.next_offset <= offset:
+            break
+        offset = chunk.next_offset
+    if gap:
+        raise DepalmaError(gap)
+
+
+def _write(name: str, pieces: Iterator[bytes]) -> None:
+    """Writes bytes behind all that the program itself has printed. A stream that takes only text gets them decoded."""
+    stream, decoder = getattr(sys, name), codecs.getincrementaldecoder("utf-8")("replace")
+    for piece in filter(None, pieces):
+        with suppress(OSError, ValueError, AttributeError):  # The stream is closed, or there is none.
+            if hasattr(stream, "buffer"):
+                stream.flush()
+                stream.buffer.write(piece)
+            else:
+                stream.write(decoder.decode(piece))
+            stream.flush()

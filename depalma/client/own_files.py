@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from depalma.client import outdated_inputs
 from depalma.client.api_call import ApiCall
-from depalma.client.transfer_bar import TransferBar
+from depalma.client.progress_bar import TransferBar
 from depalma.client.trees import upload_packed
 from depalma.errors import ArchiveError
 from depalma.files import links, names, walker

@@ -1,4 +1,7 @@
-"""Shows the progress of jobs, code and transfers: at a terminal, in a notebook, or as lines in a log."""
+"""Shows the progress of jobs, code and transfers: at a terminal, in a notebook, or as lines in a log.
+
+The bar of a transfer is on stderr, and appears only if that takes long enough to be noticed.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Self
 
 from depalma.client.console import is_notebook
+from depalma.model.amounts import size_text
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -15,6 +19,8 @@ if TYPE_CHECKING:
 #: The time between two lines in a log, where a line cannot be redrawn.
 _LOG_PERIOD_S = 10.0
 _TEXT_WIDTH = 20
+
+_REDRAW_S = 0.2
 
 
 class ProgressBar:
@@ -84,3 +90,30 @@ class ProgressBar:
         self._row.update(self._task, description=title, completed=fraction, amount=amount)
         self._live.update(console.Group(self._row, text.Text(note, style="dim")) if note else self._row)
         self._live.start(refresh=True)
+
+
+class TransferBar(ProgressBar):
+    """A progress callback that draws a bar. It takes the bytes done and the total, which is 0 if it is not known.
+
+    If `shown` is None, the bar is shown only at a terminal.
+    """
+
+    def __init__(self, label: str, shown: bool | None = None) -> None:
+        super().__init__()
+        self._label = label
+        self._is_shown = (sys.stderr is not None and sys.stderr.isatty()) if shown is None else shown
+        self._drawn_at = self._began_at = time.monotonic()
+        self._first_bytes: int | None = None  #: what a resumed transfer began with does not count for the rate
+
+    def __call__(self, done_bytes: int, total_bytes: int = 0) -> None:
+        """Redraws the bar with the amount and the rate, at most every `_REDRAW_S`, and at the end if it is visible."""
+        now = time.monotonic()
+        if self._first_bytes is None:
+            self._first_bytes, self._began_at = done_bytes, now
+        is_end_of_drawn = done_bytes == total_bytes and self._drawn_at > self._began_at
+        if self._is_shown and (now - self._drawn_at >= _REDRAW_S or is_end_of_drawn):
+            self._drawn_at = now
+            rate = max(0, done_bytes - self._first_bytes) / max(now - self._began_at, _REDRAW_S)
+            done, total, per_second = (size_text(each, short=True) for each in (done_bytes, total_bytes, rate))
+            amount = f"{done} of {total}" if total_bytes else done
+            self.draw(self._label, done_bytes / total_bytes if total_bytes else None, f"{amount}, {per_second}/s")

@@ -98,7 +98,7 @@ def with_absolute_paths(options: Mapping[str, Any], also: Iterable[str] = ()) ->
     options = rereadable(options)
     values = function_fields(options, also)
     if values.get("cwd") and _was_relative(options["cwd"]):
-        values["cwd"] += "/."  # With an image, it matters later how the path was given (image_directory.py).
+        values["cwd"] += "/."  # With an image, it matters later how the path was given (submit_directory.py).
     return {**options, **{name: values[name] for name in ("cwd", "stdout", "stderr") if name in values}}
 
 

@@ -13,9 +13,9 @@ from typing import IO
 from depalma.client import blobs, host_files, outdated_inputs
 from depalma.client.api_call import ApiCall
 from depalma.client.decoding import decoded
+from depalma.client.progress_bar import TransferBar
 from depalma.client.routes import job_reports
 from depalma.client.routes import jobs as job_routes
-from depalma.client.transfer_bar import TransferBar
 from depalma.errors import ArchiveError, Rejected
 from depalma.files import merging, names, task_files
 from depalma.model import Payload, TaskView

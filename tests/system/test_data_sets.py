@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from depalma import AsyncClient, Client, LocalCluster
-from depalma.client import api_call, blobs, data_sets, task_archives, transfer_bar
+from depalma.client import api_call, blobs, data_sets, progress_bar, task_archives
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import Request, Response
 from depalma.errors import JobCancelled, JobFailed, Rejected
@@ -205,7 +205,7 @@ def transfer(client: Client, call: ApiCall[Any], after_5_mib: Callable[[], objec
 def test_interrupted_transfers_resume_and_show_their_progress(
     client: Client, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(transfer_bar, "_REDRAW_S", 1e-9)
+    monkeypatch.setattr(progress_bar, "_REDRAW_S", 1e-9)
     source = write_files(tmp_path / "source", {"large": noise(9 * MIB), "small": b"1"})
     job = client.command(["cp", "-r", str(source), "out"], outputs=["out"]).wait(60)
 

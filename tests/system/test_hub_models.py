@@ -14,7 +14,7 @@ import pytest
 
 from depalma import AsyncClient, Client, Rejected
 from depalma.client import blobs, calls
-from depalma.client.hub import library
+from depalma.client.hub import sending
 from depalma.client.routes import plain
 from depalma.files.package_files import run_tool, uv_program
 from depalma.model.hub import repository_of
@@ -66,8 +66,8 @@ def real_files(top) -> dict[str, bytes]:
         patch.setenv("UV_COMPILE_BYTECODE", "1")
         patch.setenv("HF_HOME", str(top / "real"))
         repository = repository_of(f"hf://{MODEL}")
-        revision = library.describe(repository)
-        snapshot = library.download(repository, revision.commit, shows_progress=False)
+        revision = sending.describe(repository)
+        snapshot = sending.download(repository, revision.commit, shows_progress=False)
     assert all(file.matches(snapshot / file.name) for file in revision.files)
     return {file.name: (snapshot / file.name).read_bytes() for file in revision.files}
 

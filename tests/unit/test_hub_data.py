@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from depalma.agent.hub import cache as hub_cache
-from depalma.client.hub.library import NotOnHub, Revision, part_of
+from depalma.client.hub.sending import NotOnHub, Revision, part_of
 from depalma.files import hub_listing
 from depalma.files.hub_listing import ListedFile
 from depalma.model.hub import HubPin, readings_of, repository_of

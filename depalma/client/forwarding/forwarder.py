@@ -12,7 +12,7 @@ import contextlib
 import os
 import socket
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future
 from typing import Any
 
@@ -20,11 +20,13 @@ from depalma import back_off
 from depalma.client import api_call
 from depalma.client.forwarding.target import ENDED, Target
 from depalma.client.http.connections import ConnectionPool
-from depalma.client.tunnel import Tunnel, open_tunnel
+from depalma.client.resuming import TRIES, ExecNotStarted, connected
 from depalma.errors import DepalmaError, Rejected
+from depalma.model.stream_protocol import INTERACTIVE_PATIENCE_S
 from depalma.model.views import ExecGranted
 from depalma.streams import tcp
-from depalma.streams.channels import LAST_ANSWERS_S, MAX_CHANNELS, Channel, ChannelError
+from depalma.streams.channels import LAST_ANSWERS_S, MAX_CHANNELS, Channel, ChannelError, Channels
+from depalma.streams.stream import Stream
 
 LOOPBACK = "127.0.0.1"
 #: So long a new connection waits for a task that is moving, or for a server that is starting.
@@ -32,6 +34,72 @@ _HOLD_S = 30.0
 _FIRST_PAUSE_S, _LONGEST_PAUSE_S = 0.05, 1.0
 #: The codes of transient refusals, after which the tunnel is requested again.
 _PASSING = frozenset({"not_running", "host_away", "too_many", "unknown_visit"})
+
+
+class _Tunnel:
+    """Leads to the ports of one attempt, and survives disconnections and changes of the leader."""
+
+    def __init__(self, granted: ExecGranted, stream: Stream) -> None:
+        self.granted = granted
+        self._stream = stream
+        self._channels = Channels(stream)
+        self._channels.offer_winding_down()
+
+    @property
+    def is_retired(self) -> bool:
+        """Whether the tunnel takes no new connections. Those that are open may still deliver their remaining data."""
+        return self.is_over or self._channels.retired.is_set()
+
+    async def wait_retired(self) -> None:
+        """Returns once the tunnel takes no new connections."""
+        await self._channels.retired.wait()
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the tunnel has ended for good, as it does when the attempt ends or the token is revoked."""
+        return self._stream.over.is_set()
+
+    async def wait_over(self) -> str:
+        """Waits until the tunnel has ended, breaks its channels, and returns the reason."""
+        await self._stream.over.wait()
+        self._channels.ended()
+        return self._stream.reason
+
+    async def open(self, port: str) -> Channel:
+        """Returns a connection to the port of this name. Errors: ChannelError."""
+        return await self._channels.open(port)
+
+    async def check(self, port: str) -> None:
+        """Checks that a server listens on a port of the task, by opening and closing a channel.
+
+        Errors: ChannelError.
+        """
+        (await self._channels.open(port, only_asks=True)).close()
+
+
+@contextlib.asynccontextmanager
+async def _open_tunnel(
+    connections: ConnectionPool, grant: Callable[[], Awaitable[ExecGranted]]
+) -> AsyncIterator[_Tunnel]:
+    """Yields a connected tunnel.
+
+    If it fails before the agent was heard, a new grant is requested, up to TRIES times. Errors: those of `grant`;
+    ExecNotStarted.
+    """
+    for left in reversed(range(TRIES)):
+        stream = Stream()
+        tunnel = _Tunnel(await grant(), stream)
+        ending = asyncio.create_task(tunnel.wait_over())
+        try:
+            async with connected(connections, tunnel.granted, stream, INTERACTIVE_PATIENCE_S):
+                yield tunnel
+            return
+        except ExecNotStarted:
+            if stream.has_begun or not left:
+                raise
+        finally:
+            stream.abandon("")
+            await ending
 
 
 class LocalPort:
@@ -76,10 +144,10 @@ class Forwarder:
         self._target = target
         self._ports = ports
         self._observer = observer
-        self._tunnel: Tunnel | None = None
+        self._tunnel: _Tunnel | None = None
         self._closing: Future[None] = Future()  #: `close` cancels it, which ends the event loop
         self._room = asyncio.Semaphore(MAX_CHANNELS)  # Further connections wait in the backlog.
-        self._carriers: dict[asyncio.Task[Any], Tunnel | None] = {}  #: with its tunnel, once it has a channel
+        self._carriers: dict[asyncio.Task[Any], _Tunnel | None] = {}  #: with its tunnel, once it has a channel
         self._retiring: set[asyncio.Task[None]] = set()  #: each closes the tunnel of an attempt that has ended
         self._thread = threading.Thread(target=self._run, name="depalma-forward", daemon=True)
         self._thread.start()
@@ -139,7 +207,7 @@ class Forwarder:
         while True:
             try:
                 async with contextlib.AsyncExitStack() as opened:
-                    tunnel = await opened.enter_async_context(open_tunnel(self._connections, self._grant))
+                    tunnel = await opened.enter_async_context(_open_tunnel(self._connections, self._grant))
                     await self._use(tunnel)
                     retiring = asyncio.create_task(self._retire(tunnel, opened.pop_all()))
                     self._retiring.add(retiring)
@@ -154,7 +222,7 @@ class Forwarder:
         """Looks the task up, and asks the leader for a tunnel to it, without blocking the event loop."""
         return await _in_daemon_thread(lambda: api_call.run(self._target.ask_tunnel(), self._connections.call))
 
-    async def _use(self, tunnel: Tunnel) -> None:
+    async def _use(self, tunnel: _Tunnel) -> None:
         """Routes new connections through this tunnel until it takes no more."""
         self._tunnel = tunnel
         try:
@@ -163,7 +231,7 @@ class Forwarder:
             for port in self._ports:
                 port.answers.clear()
 
-    async def _retire(self, tunnel: Tunnel, opened: contextlib.AsyncExitStack) -> None:
+    async def _retire(self, tunnel: _Tunnel, opened: contextlib.AsyncExitStack) -> None:
         """Closes a tunnel that takes no new connections.
 
         Its open connections get LAST_ANSWERS_S to deliver their data, and are then cut.
@@ -175,7 +243,7 @@ class Forwarder:
         for carrier in carriers:
             carrier.cancel()
 
-    async def _await_server(self, tunnel: Tunnel, port: LocalPort) -> None:
+    async def _await_server(self, tunnel: _Tunnel, port: LocalPort) -> None:
         """Polls a port of the task until its server accepts a connection, and then releases the connections that wait
         for it.
         """
@@ -230,7 +298,7 @@ class Forwarder:
                         self._carriers[carrier] = tunnel
                     await tcp.join(connection, channel)
 
-    async def _open(self, port: LocalPort) -> tuple[Tunnel, Channel]:
+    async def _open(self, port: LocalPort) -> tuple[_Tunnel, Channel]:
         """Waits until the task's server answers, and returns the tunnel and a new channel to that server.
 
         If the attempt ends meanwhile, it waits for the next one. Errors: ChannelError, TimeoutError.

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from urllib.parse import quote, urlencode
 
 from depalma.back_off import pauses
-from depalma.client.credentials import expiry_warning, log_warning, logins
+from depalma.client.login import expiry_warning, log_warning, logins
 from depalma.errors import DepalmaError, HoldersSilent, NoLeader, Rejected
 from depalma.model.http_headers import LOGIN_HEADER, USER_AGENT
 from depalma.upgrades.previous_masters import is_earlier_master, with_versions

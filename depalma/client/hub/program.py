@@ -24,7 +24,7 @@ _DOWNLOADS_AT_ONCE = 8  #: as in `snapshot_download`
 
 
 def describe(kind: str, repo_id: str, revision: str) -> dict[str, object]:
-    """Returns the commit and the files of a revision on the hub, as the fields of a `Revision` (library.py)."""
+    """Returns the commit and the files of a revision on the hub, as the fields of a `Revision` (sending.py)."""
     info = huggingface_hub.repo_info(repo_id, repo_type=kind, revision=revision, timeout=_ANSWER_S)
     entries = huggingface_hub.list_repo_tree(repo_id, repo_type=kind, revision=info.sha, recursive=True)
     files = [

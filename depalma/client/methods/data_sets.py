@@ -1,4 +1,4 @@
-"""Methods of both clients about data sets."""
+"""Methods of both clients that store data in the cluster: data sets, and `put`."""
 
 from __future__ import annotations
 
@@ -6,13 +6,16 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from depalma.client import functions
 from depalma.client.api_call import ApiCall, api_method, file_method
 from depalma.client.decoding import decoded_rows
 from depalma.client.job_fields import user_names
 from depalma.client.job_inputs import is_job_or_task, names_job
 from depalma.client.named_jobs import find_task
 from depalma.client.routes import data_sets as routes
+from depalma.client.uploads import upload_attachments
 from depalma.model.data_sets import DataSetAdded, DataSetView
+from depalma.shipping.stored_value import StoredValue
 
 
 class DataSetMethods:
@@ -69,3 +72,17 @@ class DataSetMethods:
         target = Path(directory).expanduser()
         yield from data_sets.get(name, target, progress)
         return target
+
+
+class ValueMethods:
+    """Values that many calls share."""
+
+    @api_method
+    def put(self, value: object) -> ApiCall[StoredValue]:
+        """Pickles and uploads a value once; returns a handle that stands for it anywhere in a call.
+
+        Tasks get the value as it is now, its large arrays read-only. Errors: pickling errors, Rejected (too_large).
+        """
+        handle = StoredValue(functions.dumps(value, "the value", stored=True), type(value).__qualname__)
+        yield from upload_attachments([handle.data])
+        return handle

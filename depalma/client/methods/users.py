@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from depalma.client.api_call import ApiCall, api_method
-from depalma.client.credentials import log_warning
 from depalma.client.decoding import decoded, decoded_rows
 from depalma.client.job_fields import texts
+from depalma.client.login import log_warning
 from depalma.client.routes import hosts as host_routes
 from depalma.client.routes import users as user_routes
 from depalma.model import HostView

@@ -13,9 +13,8 @@ from msgspec.structs import replace
 
 from depalma.client import functions
 from depalma.client.api_call import ApiCall
-from depalma.client.credentials import log_warning
-from depalma.client.image_directory import host_cwd
 from depalma.client.image_packages import with_more_packages
+from depalma.client.login import log_warning
 from depalma.client.named_jobs import spare_sources
 from depalma.client.project.request import (
     ProjectRequest,
@@ -30,6 +29,7 @@ from depalma.client.project.request import (
     request_of,
 )
 from depalma.client.specs import PreparedJob
+from depalma.client.submit_directory import host_cwd
 from depalma.errors import HostMismatch
 from depalma.model.images import ANY_PYTHON, IMAGE_PYTHON, Image, python_problem
 from depalma.model.jobs import Project

@@ -32,7 +32,7 @@ from depalma.client.project.credentials import Credentials, server_of
 from depalma.client.project.indexes import Indexes
 from depalma.client.project.installed import installed_in
 from depalma.client.project.lock import Package, file_entries, file_name, lock_text, overlaid, read_lock
-from depalma.client.project.managers import pixi, poetry_groups
+from depalma.client.project.managers import pixi, poetry
 from depalma.client.project.managers.pdm import PdmLock
 from depalma.client.project.managers.pins import Pin, PinnedLock, keep_locked_files
 from depalma.client.project.managers.pipenv import PipenvLock
@@ -345,15 +345,15 @@ class Resolver:
         if self._is_package or file.name == "setup.py":
             return self._compile([f"-e .[{','.join(extras)}]" if extras else "-e .", *lines], *options)
         lists_packages = table_at(self._pyproject, "project").keys() & {"dependencies", "dynamic"}
-        if poetry_groups.is_poetry_project(self._pyproject) and not (lists_packages or extras):
+        if poetry.is_poetry_project(self._pyproject) and not (lists_packages or extras):
             return self._compile(lines, *options)  # Given the file, uv would try to build the project to learn more.
         return self._compile(lines, file.name, *options, *(f"--extra={extra}" for extra in extras))
 
     def _default_groups(self) -> tuple[list[str], list[str]]:
         """Returns the names in `[dependency-groups]` that the project's tool installs, and further requirements."""
         of_uv = table_at(self._pyproject, "tool", "uv")
-        if poetry_groups.is_poetry_project(self._pyproject) and "default-groups" not in of_uv:
-            groups = poetry_groups.installed_groups(self._pyproject, self._directory)
+        if poetry.is_poetry_project(self._pyproject) and "default-groups" not in of_uv:
+            groups = poetry.installed_groups(self._pyproject, self._directory)
             if lacking := ", ".join(groups.left_out):
                 raise unusable(Path(self.source), f"only Poetry can resolve {lacking}", "Run `poetry lock`")
             return groups.standard, groups.requirements
@@ -387,7 +387,7 @@ class Resolver:
             is_built = self._is_package and not project.get("dependencies")
             if not is_built and (listed.keys() - {"python"} or (listed and not project)):
                 unused.append("[tool.poetry.dependencies]")
-            unused += poetry_groups.untranslatable(listed)
+            unused += poetry.untranslatable(listed)
             if unused:
                 raise unusable(file, f"only {name} can resolve it with {unused[0]}", f"Run `{tool} lock`")
 

@@ -19,7 +19,7 @@ from depalma.client.project.local_packages import LocalPackages
 from depalma.client.project.lock import Package, file_entries, lock_text
 from depalma.client.project.request import INSTALLED, ProjectError, ProjectRequest
 from depalma.client.project.resolver import Resolver
-from depalma.client.project.uv_settings import build_settings
+from depalma.client.project.uv_setup import build_settings
 from depalma.files.package_files import PackageProblem
 from depalma.model.environments import Platform
 from depalma.model.projects import FETCHED_LOCK, OWN_PACKAGES, BuildSettings, CondaPackage, Environment

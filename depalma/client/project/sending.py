@@ -1,7 +1,11 @@
-"""Stores a project in a cluster. While its lock is unchanged, neither uv nor the code that drives it is loaded."""
+"""Stores a project in a cluster. While its lock is unchanged, neither uv nor the code that drives it is loaded.
+
+The files that builds add to a snapshot, such as `_version.py`, come from the cache, or with fetched code.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import posixpath
 import time
@@ -16,19 +20,18 @@ from msgspec.structs import replace
 from depalma.client import blobs
 from depalma.client.api_call import ApiCall
 from depalma.client.http.transport import JSON, Request
+from depalma.client.progress_bar import TransferBar
 from depalma.client.project.cache import CacheEntry, Delivery, OwnPackage, Resolution, cache_entry
 from depalma.client.project.fetched_code import check_is_sent
-from depalma.client.project.products import fetched_packages, fetched_products, list_of, products_at
 from depalma.client.project.project_snapshot import ProjectSnapshot, chosen_files, git_facts, left_out_line
 from depalma.client.project.request import ProjectError, ProjectRequest
-from depalma.client.transfer_bar import TransferBar
 from depalma.client.trees import upload_tree
 from depalma.errors import ArchiveError
 from depalma.files.tree_packing import Purpose, scan
-from depalma.files.walker import Found
+from depalma.files.walker import Found, look_at, walk
 from depalma.model.environments import ClusterNeeds, EnvironmentCheck, Platform
 from depalma.model.jobs import Payload, Project
-from depalma.model.projects import OWN_PACKAGES
+from depalma.model.projects import FETCHED_FILES, OWN_PACKAGES, PRODUCTS_LIST
 
 #: How long the client assumes that the hosts still reach the same package servers.
 _RECHECK_S = 300.0
@@ -146,14 +149,14 @@ class SentProject:
         root = Path(self._request.root)
         places = {root: ""} if self._request.root else {}
         added = self._own_packages(resolution.own_packages, entry, places)
-        products = products_at(places, resolution.products)
+        products = _products_at(places, resolution.products)
         if resolution.fetched_import_paths is not None:
             top = root if self._request.root else Path(self._request.packages_from).parent
-            added, products = fetched_packages(top) + added, fetched_products(top) + products
+            added, products = _fetched_packages(top) + added, _fetched_products(top) + products
             import_paths = dict.fromkeys((*self.project.import_paths, *resolution.fetched_import_paths))
             self.project = replace(self.project, import_paths=tuple(import_paths))
         if products:
-            added += [*products, list_of(products, entry.directory / "products.json")]
+            added += [*products, _list_of_products(products, entry.directory / "products.json")]
         if snapshot := self._snapshots.get(root):  # Products are sent although they are ignored.
             names = {found.name for found in products}
             snapshot.ignored = [name for name in snapshot.ignored if name not in names]
@@ -305,3 +308,55 @@ def _stamp(status: os.stat_result) -> _Stamp:
 
 def _printable(text: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in text)
+
+
+def _products_at(places: dict[Path, str], products: dict[str, str]) -> list[Found]:
+    """Returns the cached build products as files of a project snapshot.
+
+    `places` says where the snapshot has each source directory. Errors: OSError.
+    """
+    files = []
+    for original, kept in products.items():
+        directory = next((parent for parent in Path(original).parents if parent in places), None)
+        if directory is not None:
+            name = posixpath.join(places[directory], Path(original).relative_to(directory).as_posix())
+            files.append(look_at(name, kept))
+    return files
+
+
+def _list_of_products(products: list[Found], file: Path) -> Found:
+    """Returns the file PRODUCTS_LIST for a project snapshot, which names its build products.
+
+    The content is kept in `file`. Errors: OSError.
+    """
+    data = json.dumps(sorted({found.name for found in products})).encode()
+    if not file.exists() or file.read_bytes() != data:  # A new time would make a new snapshot.
+        file.write_bytes(data)
+    return look_at(PRODUCTS_LIST, str(file))
+
+
+def _fetched_packages(top: Path) -> list[Found]:
+    """Returns the files of the project's own packages in the code that `result --code` has fetched to `top`.
+
+    These are their metadata, their programs, and sources from outside the project. Errors: OSError.
+    """
+    if not (top / OWN_PACKAGES).is_dir():
+        return []
+    files = scan(top / OWN_PACKAGES, lambda name, _: f"{OWN_PACKAGES}/{name}" == FETCHED_FILES)
+    return [found._replace(name=f"{OWN_PACKAGES}/{found.name}") for found in files]
+
+
+def _fetched_products(top: Path) -> list[Found]:
+    """Returns the files that builds had added to a job's code, such as `_version.py`, once that is fetched to `top`.
+
+    Its `.gitignore` would leave them out of a new project snapshot. Errors: ProjectError, OSError.
+    """
+    if not (top / PRODUCTS_LIST).exists():
+        return []
+    try:
+        names = msgspec.json.decode((top / PRODUCTS_LIST).read_bytes(), type=set[str])
+    except msgspec.DecodeError as error:
+        raise ProjectError(f"{top / PRODUCTS_LIST} is damaged ({error}); fetch the code again") from None
+    # The list may be somebody else's. Walking finds only what really lies in the directory.
+    wanted = names | {parent.as_posix() for name in names for parent in Path(name).parents}
+    return [found for found in walk(os.fspath(top), lambda name, _: name not in wanted) if found.name in names]

@@ -1,4 +1,7 @@
-"""Runs uv on this machine with all the indexes that count, and with the user's settings as far as they suit hosts."""
+"""Runs uv on this machine with all the indexes that count, and with the user's settings as far as they suit hosts.
+
+A `pylock.toml` carries none of these settings, so those that concern the hosts are sent beside it.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import tomli_w
+from packaging.utils import canonicalize_name
 
 from depalma.client.project import indexes
 from depalma.client.project.cache import WatchedFiles
@@ -17,9 +21,9 @@ from depalma.client.project.index_pages import IndexPages
 from depalma.client.project.indexes import Indexes
 from depalma.client.project.request import ProjectError, table_at
 from depalma.client.project.uv_files import machine_settings, merged, read_settings
-from depalma.client.project.uv_settings import settings_for_hosts
-from depalma.files.package_files import run_tool, uv_program
+from depalma.files.package_files import is_needed, run_tool, uv_program
 from depalma.files.public_indexes import is_public, is_pypi, is_pytorch_index, pypi_url
+from depalma.model.projects import BuildSettings
 
 #: A project pins the uv of its developers. Ours changes no lock, and refuses one whose format it does not know.
 _PIN = "required-version"
@@ -104,7 +108,7 @@ class UvSetup:
             variables |= {"UV_CONFIG_FILE": None, "UV_NO_SYSTEM_CONFIG": "1", "XDG_CONFIG_HOME": str(directory)}
         if self.asks_this_machines_gpu:
             variables["UV_TORCH_BACKEND"] = None
-        (directory / "pyproject.toml").write_text(settings_for_hosts(self._for_hosts(table), python), encoding="utf-8")
+        (directory / "pyproject.toml").write_text(_settings_for_hosts(self._for_hosts(table), python), encoding="utf-8")
         return variables
 
     def _for_hosts(self, settings: dict[str, Any]) -> dict[str, Any]:
@@ -164,3 +168,39 @@ def run_uv(directory: Path, watched: WatchedFiles, *words: str | Path, needs: It
     setup.look_for(needs)
     with setup.in_file() as variables:
         return run_tool(uv_program(), "--directory", directory, *words, variables=variables)
+
+
+def _settings_for_hosts(settings: dict[str, Any], python: str) -> str:
+    """Returns a table `[tool.uv]` with which uv resolves only for Linux and one minor version of Python.
+
+    Otherwise uv also solves for all later versions, which old pins seldom allow.
+    """
+    minor = ".".join(python.rstrip("t").split(".")[:2])
+    marker = f"sys_platform == 'linux' and python_version == '{minor}'"
+    own = settings.get("environments", [])
+    fitting = [one for one in ([own] if isinstance(own, str) else own) if is_needed(one, python)]
+    table = {key: value for key, value in settings.items() if key not in ("workspace", "sources", "dev-dependencies")}
+    table["environments"] = [f"({one}) and {marker}" for one in fitting] or [marker]
+    return tomli_w.dumps({"tool": {"uv": table}})
+
+
+def build_settings(settings: dict[str, Any], package: str) -> BuildSettings:
+    """Returns how `uv sync` would build a package."""
+
+    def of_package(key: str) -> Any:
+        return {str(canonicalize_name(name)): value for name, value in table_at(settings, key).items()}.get(package, {})
+
+    not_isolated = {str(canonicalize_name(name)) for name in settings.get("no-build-isolation-package", ())}
+    extra = [{"requirement": one} if isinstance(one, str) else one for one in of_package("extra-build-dependencies")]
+    for_backend = table_at(settings, "config-settings") | of_package("config-settings-package")
+    return BuildSettings(
+        isolated=not settings.get("no-build-isolation") and package not in not_isolated,
+        requires=tuple(one["requirement"] for one in extra if not one.get("match-runtime")),
+        requires_locked=tuple(one["requirement"] for one in extra if one.get("match-runtime")),
+        variables=of_package("extra-build-variables"),
+        config_settings=tuple(
+            f"{key}={value}"
+            for key, values in for_backend.items()
+            for value in (values if isinstance(values, list) else [values])
+        ),
+    )

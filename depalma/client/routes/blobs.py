@@ -1,4 +1,7 @@
-"""The routes that store blobs, and the way to post a body that names blobs."""
+"""The routes that store blobs, and the way to post a body that names blobs.
+
+No upload is safe for any period: `rm` of an earlier job with the same bytes frees them at once.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +9,17 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from depalma.client.api_call import ApiCall
-from depalma.client.freed_blobs import send_with_blobs
-from depalma.client.http.transport import BYTES, Request, Response
+from depalma.client.http.transport import BYTES, UNKNOWN_BLOB, RepeatRejected, Request, Response
 from depalma.client.routes.plain import send
+from depalma.errors import Rejected
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AttachmentsMissingJson
 
 PATH = "/v1/blobs"
+
+#: The missing blob may be one that the client cannot send, such as a lost data set.
+_MOST_REPEATS = 2
 
 
 class Body(NamedTuple):
@@ -55,3 +61,21 @@ def missing(digests: Sequence[str] = (), *, extra_time_s: float = 0.0) -> ApiCal
     The master first makes the blobs that it has durable, which for large ones needs `extra_time_s`.
     """
     return send("POST", "/v1/attachments", {"digests": list(digests)}, extra_time_s=extra_time_s)
+
+
+def send_with_blobs(upload: Callable[[bool], ApiCall[Request]]) -> ApiCall[Response]:
+    """Returns the answer to the request that `upload` returns after it has stored the blobs. Errors: Rejected.
+
+    The argument of `upload` says whether the master has missed a blob. Then it must not rely on any earlier upload.
+    """
+    request = yield from upload(False)
+    for _ in range(_MOST_REPEATS):
+        try:
+            return (yield request)
+        except RepeatRejected as error:
+            request = error.request  # Its idempotency key keeps the write from being done twice.
+        except Rejected as error:
+            if error.code != UNKNOWN_BLOB:
+                raise
+        request = request._replace(body=(yield from upload(True)).body)
+    return (yield request)

@@ -12,11 +12,11 @@ import click
 import msgspec
 
 from depalma.client import submit_directory
-from depalma.client.image_directory import host_cwd
 from depalma.client.job_fields import OptionError, new_job_fields
 from depalma.client.job_inputs import is_job_or_task, split_inputs
 from depalma.client.project.request import paths_from_top
 from depalma.client.routes import blobs
+from depalma.client.submit_directory import host_cwd
 from depalma.ctl import ids
 from depalma.ctl.option_values import parse_env
 from depalma.ctl.session import FORMATS, CliSession

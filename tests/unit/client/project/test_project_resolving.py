@@ -19,8 +19,7 @@ from packaging.specifiers import SpecifierSet
 from depalma.client.project.cache import Resolution, cache_entry
 from depalma.client.project.fetching import Fetcher
 from depalma.client.project.lock import read_lock
-from depalma.client.project.managers.poetry import as_specifiers
-from depalma.client.project.managers.poetry_groups import installed_groups
+from depalma.client.project.managers.poetry import as_specifiers, installed_groups
 from depalma.client.project.request import ProjectError, ProjectRequest, layered, request_of, script_metadata
 from depalma.client.project.resolving import resolve
 from depalma.errors import ConfigError
