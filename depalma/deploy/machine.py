@@ -2,24 +2,30 @@
 
 keeper.py starts and stops daemons. This module adds what upgrades need: which release each daemon runs, whether a
 master stays up, agents without a record, and the removal of old releases.
+
+A release is removed when nothing uses it any more, on this machine or on another with the same home directory.
 """
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import gc
 import json
 import os
 import platform
+import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from msgspec.structs import replace
 
 from depalma import __version__
 from depalma.client.http.connections import FAILURES, HttpConnection
-from depalma.deploy import joined_agents, keeper, old_releases
+from depalma.deploy import joined_agents, keeper
 from depalma.deploy.joined_agents import JoinedAgent
 from depalma.deploy.keeper import RecordedDaemon
 from depalma.deploy.messages import (
@@ -44,7 +50,7 @@ def handle(request: HelperRequest) -> HelperReply:
     """Carries out a request, and marks each report with an id of this machine and account."""
     reports = []
     if request.action == "prune":
-        old_releases.remove_unused(Path.home())
+        remove_unused_releases(Path.home())
     elif request.action == "verify":
         reports = [_verified(request, master) for master in request.daemons]
     else:
@@ -180,6 +186,34 @@ def main() -> None:
     os.umask(0o077)
     reply = replace(handle(decode_request(sys.stdin.buffer.read())), executable=sys.executable)
     sys.stdout.buffer.write(b"\n" + REPLY_MARK.encode() + encode(reply) + b"\n")
+
+
+def remove_unused_releases(home: Path) -> None:
+    """Deletes each installed release that no daemon's record, no systemd unit and no running process refers to."""
+    releases = home / ".local/state/depalma/env"
+    with (releases / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # install.py takes the same lock.
+        uses = b"\n".join(_uses(home))
+        for release in releases.iterdir():
+            if release.is_dir() and os.fsencode(f"/{release.name}/") not in uses:
+                (release / "complete").unlink(missing_ok=True)
+                shutil.rmtree(release, ignore_errors=True)  # NFS keeps files that are open: these go the next time
+
+
+def _uses(home: Path) -> Iterator[bytes]:
+    """Yields every text that may contain the path of a release in use: records, units, argvs and DEPALMA_PYTHON."""
+    state = home / ".local/state/depalma"
+    records = state.glob("clusters/*/*/*.json")
+    units = home.glob(".config/systemd/user/depalma-*.service")
+    processes = (Path("/proc", name, "cmdline") for name in os.listdir("/proc") if name.isdigit())
+    for file in (*records, *units, *processes):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
+            yield file.read_bytes()
+    # A command outlives upgrades, and runs `depalmactl` and Slurm's commands from the release that started it.
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with contextlib.suppress(OSError):
+            environment = Path("/proc", name, "environ").read_bytes().split(b"\0")
+            yield from (entry for entry in environment if entry.startswith(b"DEPALMA_PYTHON="))
 
 
 if __name__ == "__main__":

@@ -1,23 +1,32 @@
-"""The daemons that the cluster file does not name: joined with an invitation, renamed, moved, or taken out of it."""
+"""The daemons that the cluster file does not name: joined with an invitation, renamed, moved, or taken out of it.
+
+A file among the secrets remembers on which machine each daemon was seen. Nothing else has this record. A machine that
+is deleted from the cluster file may still run a daemon, and the masters do not know the names for ssh and cannot be
+asked while they are down.
+"""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
+import msgspec
+from msgspec import Struct
 from msgspec.structs import replace
 
 from depalma.client.client import Client
 from depalma.config import ClusterConfig
-from depalma.deploy import draining, inventory, plan
+from depalma.deploy import draining, plan
 from depalma.deploy.fleet import Fleet, MachineOutcome, Placed
-from depalma.deploy.inventory import Seen
-from depalma.deploy.messages import DaemonReport, DaemonSpec
+from depalma.deploy.messages import DaemonReport, DaemonSpec, Role
 from depalma.deploy.plan import Machine
 from depalma.deploy.upgrade import may_stop
-from depalma.errors import Rejected
+from depalma.errors import ConfigError, Rejected
+from depalma.files.durable import replace_file
 from depalma.model import HostView
+
+INVENTORY_FILE = "machines.json"
 
 
 class Unlisted:
@@ -29,7 +38,7 @@ class Unlisted:
     def __init__(self, fleet: Fleet, config: ClusterConfig, secrets: Path) -> None:
         self._fleet = fleet
         self._secrets = secrets
-        self._seen = inventory.read(secrets)
+        self._seen = read_inventory(secrets)
         self._names_in_file = {host.name for host in config.hosts}
         self._listed = {d.name: Placed(machine, d) for machine in fleet.machines.values() for d in machine.daemons}
         self._autostart = any(daemon.autostart for _, daemon in self._listed.values())
@@ -116,9 +125,9 @@ class Unlisted:
                 kept[key] = Seen(*key, True, report.config, "" if plan.RELEASES in report.python else report.python)
         if set(kept.values()) != set(self._seen):
             try:
-                inventory.write(self._secrets, kept.values())
+                _write_inventory(self._secrets, kept.values())
             except OSError as error:
-                fleet.tell(f"{self._secrets / inventory.FILE} cannot be written: {error.strerror}")
+                fleet.tell(f"{self._secrets / INVENTORY_FILE} cannot be written: {error.strerror}")
 
     def outcomes(self, advice: str) -> list[MachineOutcome]:
         """Returns the outcomes of all machines for display, with each host exactly once.
@@ -198,3 +207,29 @@ def _remove(client: Client, host: str) -> None:
     except Rejected as error:
         if error.code != "unknown_host":
             raise
+
+
+class Seen(Struct, frozen=True, order=True, omit_defaults=True):
+    """A daemon on a machine."""
+
+    machine: str  #: the name for `ssh`
+    role: Role
+    id: str
+    joined: bool = False  #: whether the agent joined with an invitation
+    config: str = ""  #: the cluster file of a joined agent that `down` has stopped, and that `up` starts again
+    python: str = ""  #: the interpreter of that agent, if it runs from somebody's own installation
+
+
+def read_inventory(secrets: Path) -> list[Seen]:
+    """Returns the recorded daemons, or none if there is no inventory yet. Errors: ConfigError."""
+    try:
+        return msgspec.json.decode((secrets / INVENTORY_FILE).read_bytes(), type=list[Seen])
+    except FileNotFoundError:
+        return []
+    except (OSError, msgspec.DecodeError) as error:
+        raise ConfigError(f"{secrets / INVENTORY_FILE}: {error}; delete it, and `cluster up` writes it anew") from error
+
+
+def _write_inventory(secrets: Path, seen: Iterable[Seen]) -> None:
+    """Replaces the inventory atomically. Errors: OSError."""
+    replace_file(secrets / INVENTORY_FILE, msgspec.json.format(msgspec.json.encode(sorted(seen))) + b"\n")

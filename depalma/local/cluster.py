@@ -28,7 +28,6 @@ from depalma.local import directory as cluster_directory
 from depalma.local.directory import LocalClusterRecord, ProcessEntry
 from depalma.local.forked_daemons import DaemonForkServer
 from depalma.local.orphan_guard import remove_directory
-from depalma.local.polling import pause_s
 from depalma.local.processes import (
     MARK,
     Daemon,
@@ -40,6 +39,7 @@ from depalma.local.processes import (
     find,
     identify,
     marked,
+    pause_s,
     send,
     stop_all,
 )

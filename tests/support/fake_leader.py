@@ -25,8 +25,7 @@ from chaos.waiting import TooLate
 from depalma.agent.core.agent_core import NO_SLOT
 from depalma.agent.monitor import process_tree
 from depalma.local.forked_daemons import DaemonForkServer, ForkedDaemon
-from depalma.local.polling import pause_s
-from depalma.local.processes import launch
+from depalma.local.processes import launch, pause_s
 from depalma.model import AttemptRef, JobSpec, LoadHistory, Report
 from depalma.model import protocol as wire
 from depalma.model.lease import SurvivalRule

@@ -20,7 +20,7 @@ import pytest
 from chaos.waiting import TooLate
 from depalma import Client, LocalCluster
 from depalma.local.forked_daemons import DaemonForkServer
-from depalma.local.polling import pause_s
+from depalma.local.processes import pause_s
 from tests.system.calm import CALM, START_S, STEADY
 
 Done = subprocess.CompletedProcess[str]

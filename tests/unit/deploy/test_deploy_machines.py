@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from depalma.deploy import dependencies, inventory, old_releases, plan, preflight, release_upload, wheels
+from depalma.deploy import dependencies, machine, plan, preflight, release_upload, unlisted, wheels
 from depalma.deploy.dependencies import RemotePython
 from depalma.deploy.fleet import with_shared_directories
 from depalma.deploy.messages import Findings
@@ -153,7 +153,7 @@ def test_only_releases_that_nothing_uses_are_removed(tmp_path: Path) -> None:
         env={"DEPALMA_PYTHON": f"{releases}/r-of-a-task/bin/python"},
     ) as process:
         process.stdout.readline()
-        old_releases.remove_unused(tmp_path)
+        machine.remove_unused_releases(tmp_path)
 
     assert {path.name for path in releases.iterdir()} == {
         "lock",
@@ -171,9 +171,9 @@ def test_what_an_agent_calls_its_address_goes_to_ssh_only_if_it_is_one(address: 
 
 
 def test_a_damaged_inventory_is_named(tmp_path: Path) -> None:
-    (tmp_path / inventory.FILE).write_text("[{")
+    (tmp_path / unlisted.INVENTORY_FILE).write_text("[{")
     with pytest.raises(ConfigError, match=r"machines\.json: .*delete it"):
-        inventory.read(tmp_path)
+        unlisted.read_inventory(tmp_path)
 
 
 def test_nothing_is_called_that_pythons_built_for_an_old_c_library_lack() -> None:
