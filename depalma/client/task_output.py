@@ -21,6 +21,7 @@ from depalma.client.api_call import ApiCall
 from depalma.client.routes import job_output
 from depalma.client.routes import jobs as job_routes
 from depalma.errors import Rejected
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AttemptViewJson, OutputWindowJson, TaskViewJson
@@ -39,8 +40,6 @@ _UNREACHABLE_S = 5.0
 _LOST_S = 2.0
 _WINDOW_BYTES = 32 * 1024
 _MOST_BYTES = 1024 * 1024
-#: As `model.FINAL_STATES`, whose import would slow the start of `depalmactl logs`.
-_FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost", "pruned"})
 
 
 class Line(NamedTuple):
@@ -123,7 +122,7 @@ class AttemptOutput:
         While the attempt runs, there is no limit to the retries. Once it has ended, `error` is raised after a timeout.
         """
         view, index = yield from job_routes.task_when_changed(self._task, None, 0.0)
-        has_ended = view["attempt"] != self.attempt or view["state"] in _FINAL
+        has_ended = view["attempt"] != self.attempt or view["state"] in FINAL_STATES
         if has_ended and self._give_up_at is None:
             is_lost = _attempt_of(view, self.attempt).get("state") == "lost"
             self._give_up_at = time.monotonic() + (_LOST_S if is_lost else _UNREACHABLE_S)
@@ -263,7 +262,7 @@ class OutputFollower:
         # The task had started before this follower did. Only then may earlier attempts and lines be skipped.
         is_joining = not self.attempt and view["attempt"] > 0
         while view["attempt"] <= self.attempt:
-            if view["state"] in _FINAL:
+            if view["state"] in FINAL_STATES:
                 return False
             view, index = yield from job_routes.task_when_changed(self._task, index, _WAIT_S)
         if self.attempt:
@@ -273,7 +272,7 @@ class OutputFollower:
             how = _how_it_ended(earlier)
             self._note(f"{self._task}: attempt {self.attempt} has ended ({how}); attempt {self.attempt + 1} follows")
         self.attempt = view["attempt"] if is_joining and not self._from_the_first else self.attempt + 1
-        self._is_last_attempt = view["state"] in _FINAL and view["attempt"] == self.attempt
+        self._is_last_attempt = view["state"] in FINAL_STATES and view["attempt"] == self.attempt
         if _attempt_of(view, self.attempt).get("state") != "returned":  # a returned attempt never began
             self._output = AttemptOutput(self._task, self._stream, self.attempt)
             if is_joining and self._tail is not None:

@@ -13,12 +13,13 @@ from depalma.client.routes import jobs
 from depalma.ctl.commands.forward import forwarded_ports
 from depalma.ctl.failures import Failure
 from depalma.ctl.interruptions import attending
-from depalma.ctl.render.job_ending import FINAL, ending, exit_code
+from depalma.ctl.render.job_ending import ending, exit_code
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_job
 from depalma.ctl.waiting import WaitingNotice, wait_for
 from depalma.errors import DepalmaError
+from depalma.model.task_states import FINAL_STATES
 
 _PROMPTS = r"(ba|da|z|k|c|tc|fi)?sh|i?python[0-9.]*|R|julia|node|irb|octave"
 _ONCE = {"restartable": False, "retries": 0, "timeout_retries": 0}
@@ -98,7 +99,7 @@ def _has_ended(session: CliSession, job: int) -> bool:
     """Waits a few seconds for a job to end, after its session was lost, and returns whether it did."""
     session.be_patient(time.monotonic() + 2 * _END_TOLD_S)
     try:
-        return session.run(jobs.job_when_over(job, _END_TOLD_S))["state"] in FINAL
+        return session.run(jobs.job_when_over(job, _END_TOLD_S))["state"] in FINAL_STATES
     except DepalmaError:  # The outage that has cut the session may still last.
         return False
 
@@ -117,8 +118,8 @@ def _await_start(session: CliSession, job: int) -> bool:
     while True:
         page, next_index = session.run(jobs.task_page_when_changed(job, index, wait_s=1.0))
         state = page["tasks"][0]["state"]
-        if state == "running" or state in FINAL:
-            return state not in FINAL
+        if state == "running" or state in FINAL_STATES:
+            return state not in FINAL_STATES
         if index:
             notice.tell(session.run(jobs.job(job)))
         index = next_index

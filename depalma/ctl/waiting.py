@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from depalma.client.routes import jobs as job_routes
-from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.session import CliSession
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -92,7 +92,7 @@ def wait_for(
         if watcher is not None:
             watcher(view)
         now = time.monotonic()
-        if view["state"] in FINAL or (deadline is not None and now >= deadline):
+        if view["state"] in FINAL_STATES or (deadline is not None and now >= deadline):
             return view
         left_s = slice_s if deadline is None else min(slice_s, deadline - now)
         view = session.run(job_routes.job_when_over(job, left_s))

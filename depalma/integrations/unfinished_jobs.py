@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, get_args
 
-from depalma.model.jobs import FINAL_STATES, TaskState
+from depalma.model.task_states import FINAL_STATES, TaskState
 
 if TYPE_CHECKING:
     from depalma.client.client import Client

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
         MasterAddress,
     )
     from depalma.model.jobs import (
-        FINAL_STATES,
         INLINE_LIMIT_BYTES,
         MAX_ALTERNATIVES,
         MAX_TASKS,
@@ -30,12 +29,12 @@ if TYPE_CHECKING:
         Dependency,
         JobSpec,
         Payload,
-        TaskState,
         slots_of,
     )
     from depalma.model.output_tail import OutputTail
     from depalma.model.owner_policy import OwnerPolicy
     from depalma.model.reports import ERROR_CODES, Report
+    from depalma.model.task_states import FINAL_STATES, TaskState
     from depalma.model.views import (
         AttemptView,
         CodeView,
@@ -58,7 +57,7 @@ __all__ = (
     "TaskState", "TaskView", "WebhookView", "slots_of",
 )  # fmt: skip
 
-_PARTS = ("jobs", "reports", "hosts", "views", "owner_policy", "output_tail")
+_PARTS = ("task_states", "jobs", "reports", "hosts", "views", "owner_policy", "output_tail")
 
 
 def __getattr__(name: str) -> object:

@@ -36,11 +36,6 @@ EXIT_CODES, _ANY_SIZE, _ANY_TIME, _ATTEMPTS = (1, 255), (0, MAX_MEMORY_BYTES), (
 _ATTENDED = ("run", "notebook")
 #: The variable that numbers the tasks of a job which run on a host at once; for commands that name it.
 JOB_SLOT = "DEPALMA_JOB_SLOT"
-TaskState = Literal[
-    "held", "blocked", "queued", "assigned", "running", "suspended",
-    "succeeded", "failed", "cancelled", "timed_out", "lost", "pruned",
-]  # fmt: skip
-FINAL_STATES: frozenset[str] = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost", "pruned"})
 #: (job, task index, attempt number): identifies one execution in every write about it.
 AttemptRef = tuple[int, int, int]
 

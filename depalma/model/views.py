@@ -12,10 +12,11 @@ from msgspec import Struct, field
 from depalma.model.checkpoints import CheckpointView
 from depalma.model.hosts import HostProblem, HostState, Isolation, Load, LoadHistory
 from depalma.model.images import Image
-from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project, TaskState
+from depalma.model.jobs import Alternative, DataVersion, Dependency, JobSpec, Payload, Project
 from depalma.model.owner_policy import HostPause, OwnerPolicy
 from depalma.model.progress import CurrentGpuUse, CurrentUse, Progress
 from depalma.model.storage import HostedBlob, Lifetime
+from depalma.model.task_states import TaskState
 from depalma.model.task_warnings import WarnedTask
 from depalma.model.working_directory import LeftoverFiles
 

@@ -16,10 +16,10 @@ from depalma.client.routes import jobs as job_routes
 from depalma.ctl import ids
 from depalma.ctl.command import SubGroup
 from depalma.ctl.questions import YES, confirmed_if_lossy
-from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Column, Row, show_rows, show_value
 from depalma.ctl.render.text_format import ago, clean, count, listed, size
 from depalma.ctl.session import CliSession
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import DataSetViewJson
@@ -70,7 +70,7 @@ def data_add(session: CliSession, name: str, directory: str) -> None:
         job, task = ids.TARGET.with_ids(session, ids.TARGET.convert(directory.partition(":")[2], None, None))
         kind, number = ("job", job) if task is None else ("task", f"{job}.{task}")
         view = session.run(job_routes.job(job)) if task is None else session.run(job_routes.task(number))
-        if view["state"] not in FINAL:
+        if view["state"] not in FINAL_STATES:
             session.narrate(f"waiting for {kind} {number} to end")
         added, origin = session.run(data_sets.add_from_job(name, int(job), task)), f"from {kind} {number}"
     elif Path(directory).is_dir() and directory:

@@ -18,12 +18,12 @@ from depalma.ctl.command import command
 from depalma.ctl.failures import Failure
 from depalma.ctl.follow_output import follow_task
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Row, is_read_at_terminal, print_document, print_json
 from depalma.ctl.render.text_format import clean, count, listed
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import say_why_it_waits
 from depalma.errors import Rejected
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import TaskViewJson
@@ -208,7 +208,7 @@ class _JobOutput:
                 yield task["id"], output
                 if output.gap:
                     self._gaps[task["id"]] = output.gap
-            elif task["state"] in FINAL:
+            elif task["state"] in FINAL_STATES:
                 self._note_never_started(task)
             else:
                 self._not_started += 1

@@ -19,13 +19,13 @@ from depalma.ctl.command import command
 from depalma.ctl.commands.checkpoint import fetch_checkpoints
 from depalma.ctl.commands.result_code import save_code
 from depalma.ctl.option_values import Whole
-from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.output import Column, is_read_at_terminal, print_document, print_json, show_rows
 from depalma.ctl.render.text_format import clean, count, moment
 from depalma.ctl.render.working_directories import offer_of, tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.job_options import checked_output
 from depalma.errors import Rejected
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson, TaskViewJson
@@ -202,7 +202,11 @@ def _get_files(
     if not rows and is_complete:
         session.run(job_reports.check_reader(job))
         where = f"job {job}" if index is None else f"task {job}.{index}"
-        why = "it has left none in a scratch directory" if view["state"] in FINAL else f"the job is {view['state']}"
+        why = (
+            "it has left none in a scratch directory"
+            if view["state"] in FINAL_STATES
+            else f"the job is {view['state']}"
+        )
         if view["state"] == "running":
             why = "it is running, and has written none into a scratch directory so far"
         raise failures.Failure(f"{where} has no output files: {why}; see: depalmactl show {job}", code="no_outputs")
@@ -285,7 +289,7 @@ def _entry(session: CliSession, task: TaskViewJson) -> dict[str, Any]:
     if task["state"] == "succeeded":
         value = _unpickled(task["id"], _fetch(session, task["id"]))
         entry |= {"value": _jsonable(value), "repr": repr(value)}
-    elif task["state"] in FINAL:
+    elif task["state"] in FINAL_STATES:
         entry["error"] = task["error"] or task["reason"] or task["state"]
     return entry
 

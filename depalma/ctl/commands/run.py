@@ -21,7 +21,7 @@ from depalma.ctl.follow_output import follow_task
 from depalma.ctl.interactive import attend_terminal, run_interactive, submit_detached, wants_terminal, with_terminal
 from depalma.ctl.interruptions import attending
 from depalma.ctl.render.failed_tasks import failure_report
-from depalma.ctl.render.job_ending import FINAL, cause, ending, exit_code
+from depalma.ctl.render.job_ending import cause, ending, exit_code
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
@@ -33,6 +33,7 @@ from depalma.ctl.standard_streams import is_input_redirected, unbuffered
 from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError
 from depalma.model.images import IMAGE_COMMAND
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AskedJson, JobViewJson
@@ -262,13 +263,13 @@ def copy_until_final(
     Errors: OSError of a sink, DepalmaError.
     """
     view = session.run(job_routes.job_when_over(job, _AT_ONCE_S))
-    if view["state"] in FINAL and _copy_if_short(session, f"{job}.{task}", sinks):
+    if view["state"] in FINAL_STATES and _copy_if_short(session, f"{job}.{task}", sinks):
         return view, []
     pumps = [_Pump(session, f"{job}.{task}", stream, sink) for stream, sink in sinks.items()]
     for pump in pumps:
         pump.start()
     notice = WaitingNotice(session)
-    while view["state"] not in FINAL:
+    while view["state"] not in FINAL_STATES:
         view = session.run(job_routes.job_when_over(job, _SLICE_S))
         notice.tell(view)
         if any(isinstance(pump.error, BrokenPipeError) for pump in pumps):

@@ -17,12 +17,13 @@ from depalma.ctl.interruptions import watching
 from depalma.ctl.option_values import DURATION
 from depalma.ctl.render.eta import EtaLines, estimate, tasks_over
 from depalma.ctl.render.failed_tasks import failure_report, with_failure_groups
-from depalma.ctl.render.job_ending import FINAL, ending, exit_code
+from depalma.ctl.render.job_ending import ending, exit_code
 from depalma.ctl.render.output import print_document, print_json
 from depalma.ctl.render.text_format import duration
 from depalma.ctl.render.working_directories import tell_directories
 from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice, wait_for
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -71,7 +72,7 @@ def wait_and_print(
         with watching(unfinished), watcher_for(session, eta=eta) as watcher:
             view = wait_for(session, job, deadline=deadline, watcher=watcher)
         unfinished.popleft()
-        if view["state"] not in FINAL:
+        if view["state"] not in FINAL_STATES:
             tasks = view["tasks"]
             done = tasks["total"] - tasks["queued"] - tasks["running"]
             raise failures.Failure(

@@ -18,10 +18,11 @@ from depalma.ctl import ids
 from depalma.ctl.failures import Failure
 from depalma.ctl.map.halt import Halt
 from depalma.ctl.map.printer import Printer
-from depalma.ctl.render.job_ending import FINAL, as_exit_code
+from depalma.ctl.render.job_ending import as_exit_code
 from depalma.ctl.session import CliSession
 from depalma.ctl.spec.post_job import post_tasks
 from depalma.errors import Rejected
+from depalma.model.task_states import FINAL_STATES
 from depalma.model.wire import RETRIED, FrameReader, ResultsRequest, TaskResult
 
 if TYPE_CHECKING:
@@ -64,7 +65,7 @@ class Follower:
             wait_s = _LIVE_WAIT_S if printer and printer.live else _WAIT_S
             view, next_index = self.session.run(jobs.job_when_changed(self.job, index, wait_s))
             results, has_all = self._new_results()
-            is_over = view["state"] in FINAL and has_all
+            is_over = view["state"] in FINAL_STATES and has_all
             index = None if has_all else next_index
             if self.halt is not None:
                 self._control(self.halt, view, results)
@@ -148,7 +149,7 @@ class Follower:
                 self._next_in_order += 1
         ran = [index for index in due if self._unprinted.pop(index)]
         for task in self._views(ran if self.printer or self.log else []):
-            if task["state"] not in FINAL or (task["state"] == "cancelled" and task["started_at"] is None):
+            if task["state"] not in FINAL_STATES or (task["state"] == "cancelled" and task["started_at"] is None):
                 continue
             printed_bytes = self.printer.print_rest(task) if self.printer else 0
             # The log comes last and leaves out what was cut short, so that --resume loses nothing.

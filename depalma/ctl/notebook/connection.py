@@ -29,7 +29,7 @@ from depalma.ctl.forwarding import Narrator
 from depalma.ctl.notebook import write_back
 from depalma.ctl.notebook.on_host import TOKEN_VARIABLE
 from depalma.ctl.notebook.write_back import WriteBack
-from depalma.ctl.render.job_ending import FINAL, ending
+from depalma.ctl.render.job_ending import ending
 from depalma.ctl.render.output import print_document
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import offer_of
@@ -37,6 +37,7 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.ports import NOTEBOOK_PORT
+from depalma.model.task_states import FINAL_STATES
 from depalma.model.views import ExecGranted
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ class NotebookConnection:
         Errors: Rejected, KeyboardInterrupt.
         """
         view = self._session.run(jobs.job(self._job))
-        if view["state"] not in FINAL:
+        if view["state"] not in FINAL_STATES:
             with self._cleanup:
                 view = self._forward_until_final(view)
         self._fetch(view)
@@ -87,7 +88,7 @@ class NotebookConnection:
         with suppress(DepalmaError, OSError):  # The laptop may be offline, or the terminal closed.
             view = api_call.run(jobs.job(self._job), self._session.connections.call)
             self._fetch(view)
-            if view["state"] in FINAL:
+            if view["state"] in FINAL_STATES:
                 self._name_left_out()
                 self._tell_how_to_reopen(view)
 
@@ -120,7 +121,7 @@ class NotebookConnection:
         ports = [LocalPort(name) for name in view["asked"]["ports"]]
         notice = WaitingNotice(session)
         with closing(Forwarder(session.connections, Target(self._job), ports, narrator)) as forwarder:
-            while view["state"] not in FINAL:
+            while view["state"] not in FINAL_STATES:
                 with suppress(queue.Empty):
                     self._announce(answered.get(timeout=_LOOK_EVERY_S))
                 error = forwarder.ended.exception() if forwarder.ended.done() else None

@@ -13,9 +13,6 @@ if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
 
 
-FINAL = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost", "pruned"})
-
-
 def exit_code(session: CliSession, view: JobViewJson) -> int:
     """Returns the code that `wait`, `run` and `submit --wait` exit with for a finished job.
 

@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from depalma.ctl.render.eta import is_job, progress_bar, tasks_over
-from depalma.ctl.render.job_ending import FINAL, cause
+from depalma.ctl.render.job_ending import cause
 from depalma.ctl.render.output import Column, is_read_at_terminal, show_rows
 from depalma.ctl.render.text_format import ago, clean, duration, listed
 from depalma.ctl.session import CliSession
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import AttemptViewJson, JobViewJson
@@ -52,7 +53,7 @@ def remark(job: JobViewJson) -> str:
 
 def _status(job: JobViewJson) -> str:
     """Returns the column STATUS: a progress bar if the job has one, else why it waits or how it ended."""
-    if job["state"] in FINAL or job["never_starts"]:
+    if job["state"] in FINAL_STATES or job["never_starts"]:
         return remark(job)
     failed = job["tasks"]["failed"] + job["tasks"]["lost"]
     return (progress_bar(job) or remark(job)) + (f", {failed} failed" if failed else "")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from depalma.ctl.render.job_ending import FINAL
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import JobViewJson
@@ -80,7 +80,7 @@ def press(screen: Screen, key: str, jobs: Sequence[JobViewJson], output: TaskOut
     if screen.selected is None:
         return Reaction(screen)
     if key == "c":
-        if any(job["id"] == screen.selected and job["state"] in FINAL for job in jobs):
+        if any(job["id"] == screen.selected and job["state"] in FINAL_STATES for job in jobs):
             return Reaction(screen._replace(message=f"Job {screen.selected} has already ended."))
         return Reaction(screen._replace(asks_to_cancel=screen.selected))
     if screen.shows_output:

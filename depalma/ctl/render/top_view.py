@@ -20,12 +20,12 @@ from depalma.ctl.commands.events import event_text
 from depalma.ctl.render.eta import estimate, filled_part, tasks_over
 from depalma.ctl.render.gpus import holders_text, states_text
 from depalma.ctl.render.job_details import reported_numbers
-from depalma.ctl.render.job_ending import FINAL
 from depalma.ctl.render.job_table import remark, running_time
 from depalma.ctl.render.output import STATE_STYLES
 from depalma.ctl.render.text_format import clean, count, duration
 from depalma.ctl.render.text_format import slots as slots_text
 from depalma.ctl.render.top_screen import Screen, TaskOutput, in_order
+from depalma.model.task_states import FINAL_STATES
 
 if TYPE_CHECKING:
     from depalma.client.routes.json_types import (
@@ -383,7 +383,7 @@ def _job_line(picture: ClusterPicture, id_width: int, job: JobViewJson, width: i
     failed = tasks["failed"] + tasks["lost"]
     if tasks["total"] > 1:
         text.append(f"{tasks_over(job):,}/{tasks['total']:,} ")
-    ahead = None if job["state"] in FINAL or job["never_starts"] else estimate(job, picture.now)
+    ahead = None if job["state"] in FINAL_STATES or job["never_starts"] else estimate(job, picture.now)
     if ahead:
         text.append_text(bar(ahead.fraction, 1, max(6, width // 10), "green", bad=failed / tasks["total"]))
         text.append(f" {ahead.text()} ")
