@@ -29,13 +29,13 @@ from depalma.model import (
     ScheduleView,
     TaskView,
 )
+from depalma.model.checkpoints import UnusedCheckpoint
 from depalma.model.data_sets import DataSetView
 from depalma.model.images import ImageAnswer
 from depalma.model.job_views import WhyWaiting
 from depalma.model.jobs import Dependency
 from depalma.model.quotes import NO_QUOTES
 from depalma.model.ranking import RankedTask
-from depalma.model.restores import UnusedCheckpoint
 from depalma.model.users import HIDDEN
 from depalma.model.visibility import AUDIENCES, VARIABLES, Audience, audience_of
 from depalma.state.jobs import Job

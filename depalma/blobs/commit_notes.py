@@ -13,8 +13,8 @@ from depalma.blobs.interfaces import Holdings
 from depalma.blobs.references import ReferencedBlobs
 from depalma.event_loop import in_slices
 from depalma.model.blob_protocol import NoteCommit
+from depalma.model.checkpoints import CommitNote
 from depalma.model.digests import is_chunked
-from depalma.model.restores import CommitNote
 from depalma.state.cluster_state import ClusterState
 from depalma.state.queries.noted_versions import notes_of_archives
 from depalma.state.steps import Steps

@@ -36,13 +36,12 @@ EXIT_CODES, _ANY_SIZE, _ANY_TIME, _ATTEMPTS = (1, 255), (0, MAX_MEMORY_BYTES), (
 _ATTENDED = ("run", "notebook")
 #: The variable that numbers the tasks of a job which run on a host at once; for commands that name it.
 JOB_SLOT = "DEPALMA_JOB_SLOT"
-TaskState = Literal[
-    "held", "blocked", "queued", "assigned", "running", "suspended",
-    "succeeded", "failed", "cancelled", "timed_out", "lost", "pruned",
-]  # fmt: skip
-FINAL_STATES: frozenset[str] = frozenset({"succeeded", "failed", "cancelled", "timed_out", "lost", "pruned"})
 #: (job, task index, attempt number): identifies one execution in every write about it.
 AttemptRef = tuple[int, int, int]
+
+#: The most jobs of one graph. Clients and masters check it before they read the jobs.
+MAX_GRAPH = 10_000
+TOO_MANY_JOBS = f"jobs: more than {MAX_GRAPH} given; allowed: 1 to {MAX_GRAPH} in one graph"
 
 
 class Payload(Struct, frozen=True, omit_defaults=True, gc=False, forbid_unknown_fields=True):

@@ -15,8 +15,8 @@ from depalma.agent.monitor.messages import LEASE_OVER, STUCK
 from depalma.files.globs import matches
 from depalma.model import Report, faults
 from depalma.model.checkpoints import EXIT, SIGNAL, with_checkpoint_problem
-from depalma.model.exception_lines import exception_in
 from depalma.model.faults import Fault
+from depalma.model.output_lines import exception_in
 from depalma.model.reports import ERROR_CODES
 
 LEASE_EXPIRED = "its host heard no leader for longer than the task may go on without one"

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import html
+import os
 import queue
 import re
+import shlex
 import tempfile
 import threading
 from contextlib import ExitStack, closing, suppress
@@ -24,11 +26,10 @@ from depalma.client.task_archives import fetch_checkpoint
 from depalma.ctl.commands.ui import open_in_browser
 from depalma.ctl.follow_output import follow_task
 from depalma.ctl.forwarding import Narrator
-from depalma.ctl.notebook import earlier_files
+from depalma.ctl.notebook import write_back
 from depalma.ctl.notebook.on_host import TOKEN_VARIABLE
-from depalma.ctl.notebook.reopening import reopening_advice
 from depalma.ctl.notebook.write_back import WriteBack
-from depalma.ctl.render.job_ending import FINAL, ending
+from depalma.ctl.render.job_ending import ending
 from depalma.ctl.render.output import print_document
 from depalma.ctl.render.text_format import clean
 from depalma.ctl.render.working_directories import offer_of
@@ -36,15 +37,18 @@ from depalma.ctl.session import CliSession
 from depalma.ctl.waiting import WaitingNotice
 from depalma.errors import DepalmaError, NoLeader, Rejected
 from depalma.model.ports import NOTEBOOK_PORT
+from depalma.model.task_states import FINAL_STATES
 from depalma.model.views import ExecGranted
 
 if TYPE_CHECKING:
-    from depalma.client.routes.json_types import JobViewJson
+    from depalma.client.routes.json_types import AskedJson, JobViewJson
 
 _LOOK_EVERY_S = 1.0
 _MOST_NAMED = 20
 #: A browser has started within this time.
 _BROWSER_START_S = 60.0
+
+_MIB = 1 << 20
 
 
 class NotebookConnection:
@@ -64,7 +68,7 @@ class NotebookConnection:
         Errors: Rejected, KeyboardInterrupt.
         """
         view = self._session.run(jobs.job(self._job))
-        if view["state"] not in FINAL:
+        if view["state"] not in FINAL_STATES:
             with self._cleanup:
                 view = self._forward_until_final(view)
         self._fetch(view)
@@ -84,7 +88,7 @@ class NotebookConnection:
         with suppress(DepalmaError, OSError):  # The laptop may be offline, or the terminal closed.
             view = api_call.run(jobs.job(self._job), self._session.connections.call)
             self._fetch(view)
-            if view["state"] in FINAL:
+            if view["state"] in FINAL_STATES:
                 self._name_left_out()
                 self._tell_how_to_reopen(view)
 
@@ -117,7 +121,7 @@ class NotebookConnection:
         ports = [LocalPort(name) for name in view["asked"]["ports"]]
         notice = WaitingNotice(session)
         with closing(Forwarder(session.connections, Target(self._job), ports, narrator)) as forwarder:
-            while view["state"] not in FINAL:
+            while view["state"] not in FINAL_STATES:
                 with suppress(queue.Empty):
                     self._announce(answered.get(timeout=_LOOK_EVERY_S))
                 error = forwarder.ended.exception() if forwarder.ended.done() else None
@@ -211,10 +215,41 @@ class NotebookConnection:
                 self._session.narrate(f"saved files are copied to {self._write_back.root}")
             self._fetched = digest
             try:
-                earlier_files.remember(self._write_back.root, self._write_back.copied)
+                write_back.remember_files(self._write_back.root, self._write_back.copied)
             except OSError as error:
                 warnings.append(f"the next notebook will lack the files that the project ignores: {error}")
         for warning in warnings:
             if warning not in self._warned:
                 self._warned.add(warning)
                 self._session.warn(clean(warning))
+
+
+def reopening_advice(asked: AskedJson, root: Path) -> str:
+    """Returns advice with the command line for a new notebook like the ended one, whose files are in `root`."""
+    project, image = asked.get("project") or {}, asked.get("image") or {}
+    options = {
+        "--project": "source" in project and root != Path.cwd() and os.path.relpath(root),
+        "--cpus": asked.get("cpus", 1) != 1 and f"{asked['cpus']:g}",
+        "--memory": _size(asked.get("memory_bytes") or 0),
+        "--gpus": asked.get("gpus"),
+        "--gpu-memory": _size(asked.get("gpu_memory_bytes") or 0),
+        "--gpu-model": asked.get("gpu_model"),
+        "--group": asked.get("group"),
+        "--image": image.get("reference"),
+        "--python": not image and project.get("interpreter"),
+    }
+    words = ["depalmactl", "notebook"]
+    for flag, value in options.items():
+        if value:
+            words += [flag, str(value)]
+    for data in asked.get("data") or ():
+        words += ["--data", f"{data['name']}={data['path']}" if data.get("path") else data["name"]]
+    return f"to open its files again, start a new notebook, and repeat any --with: {shlex.join(words)}"
+
+
+def _size(size_bytes: int) -> str:
+    """Returns a size as the value of an option, such as `512M` or `8G`, or "" for less than 1 MiB."""
+    mebibytes = size_bytes // _MIB
+    if not mebibytes:
+        return ""
+    return f"{mebibytes}M" if mebibytes % 1024 else f"{mebibytes // 1024}G"
